@@ -11,7 +11,6 @@
 
 pub mod cpu;
 pub mod http;
-pub mod iroh;
 pub mod load;
 pub mod plan;
 pub mod report;

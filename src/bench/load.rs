@@ -35,8 +35,6 @@ const LEFT_STEPS_MAX_COUNT: u64 = 100_000;
 /// Clients of one load. Each may be a connection.
 pub const CLIENTS_MAX_COUNT: usize = 4_096;
 
-const _: () = assert!(aspen_node::transport::WIRE_CONNECT_TIMEOUT_MS < CONNECT_TIMEOUT_MS);
-
 /// Significant digits of a latency.
 const DIGITS: u8 = 3;
 

@@ -157,7 +157,7 @@ pub enum Command {
     /// Copy a running etcd, with its leases, and follow it until the programs have switched over
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
-    /// Put the nodes at --addr, or those of tickets, under load, and measure them
+    /// Put the nodes at --addr under load, and measure them
     #[command(after_help = BENCH_HELP)]
     Bench(BenchArgs),
 }
@@ -205,18 +205,13 @@ Example:
 
 const BENCH_HELP: &str = "\
 It writes keys that begin with --key-prefix and leaves them there. Each client has one request under way.
-Clients are dealt out to the connections, and those to the addresses of --addr, or to the tickets of
---iroh. A connection over HTTP carries one request at a time, one over iroh those of all its clients.
-
-Over iroh, nodes let in the keys that they were told to: `aspen-node keygen --out FILE` makes one and
-prints its public half, which the nodes are given with --client-key. A key is for one process at a time.
-The processor time of the nodes is reported where --addr names all of them as well.
+Clients are dealt out to the connections, and those to the addresses of --addr. A connection carries one
+request at a time.
 
 Examples:
   aspen bench --clients 64
   aspen bench --mix put=10,get=90 --value-size 4096 --duration 30
-  aspen bench --rate 1000 --histogram latency.hlog --json
-  aspen bench --iroh \"$(cat n1/endpoint)\",\"$(cat n2/endpoint)\" --key-file bench.key --clients 64";
+  aspen bench --rate 1000 --histogram latency.hlog --json";
 
 const TXN_HELP: &str = r#"The transaction is the "txn" of POST /write, as docs/http-api.md describes it.
 

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_bench::http::{HttpNodes, HttpTarget};
-use aspen_bench::iroh::IrohTarget;
 use aspen_bench::load::{self, Done};
 use aspen_bench::report::{Report, write_histograms};
-use aspen_bench::{Kind, Plan, Target, cpu};
-use aspen_node::config::secret_file;
-use aspen_node::transport::client::ClientEndpoint;
+use aspen_bench::{Kind, Plan, cpu};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -19,51 +16,18 @@ use super::args::BenchArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
-/// Connections of a load over iroh by default. One connection carries many requests, so more of them only
-/// cost handshakes and keep-alives.
-const IROH_CONNECTIONS_COUNT: usize = 16;
-
 /// Time between two looks at the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Puts nodes under load over their HTTP API.
-pub(super) async fn over_http(
+pub(super) async fn run(
     nodes: HttpNodes,
     terminal: &mut Terminal<'_>,
     json: bool,
     args: BenchArgs,
 ) -> Result<Exit, CliError> {
-    let plan = plan(&args, args.clients);
+    let plan = plan(&args);
     let target = HttpTarget::new(nodes.clone(), plan.connections);
-    run(target, plan, Some(&nodes), terminal, json, args).await
-}
-
-/// Puts nodes under load over iroh. `measured` are the nodes whose processor time counts.
-pub(super) async fn over_iroh(
-    measured: Option<HttpNodes>,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    args: BenchArgs,
-) -> Result<Exit, CliError> {
-    let path = args.key_file.clone().expect("clap asks for --key-file with --iroh");
-    let secret_key = secret_file::read(&path, None)?.to_key().ok_or(CliError::NotAKey { path })?;
-    let endpoint = ClientEndpoint::open(secret_key, &args.iroh).await?;
-    let plan = plan(&args, args.clients.min(IROH_CONNECTIONS_COUNT));
-    let target = IrohTarget::new(&endpoint, &args.iroh, plan.connections);
-    let ended = run(target, plan, measured.as_ref(), terminal, json, args).await;
-    // The next process with this key is not to find this one's connections.
-    endpoint.close().await;
-    ended
-}
-
-async fn run<T: Target>(
-    target: T,
-    plan: Plan,
-    measured: Option<&HttpNodes>,
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    args: BenchArgs,
-) -> Result<Exit, CliError> {
     let histogram = args.histogram.as_ref().map(|path| File::create(path).map(BufWriter::new));
     let histogram = histogram.transpose().map_err(|source| CliError::OutputFile {
         path: args.histogram.clone().unwrap_or_default(),
@@ -88,8 +52,8 @@ async fn run<T: Target>(
         target,
         &plan,
         done,
-        async || cpu_from = used_s(measured).await,
-        async || cpu_to = used_s(measured).await,
+        async || cpu_from = cpu::used_s(&nodes).await.ok(),
+        async || cpu_to = cpu::used_s(&nodes).await.ok(),
     );
     let outcome = outcome.await.map_err(CliError::Bench)?;
     drop(bar);
@@ -108,16 +72,11 @@ async fn run<T: Target>(
     Ok(if report.errors > 0 { Exit::Unavailable } else { Exit::Done })
 }
 
-/// Processor time of nodes, if they say.
-async fn used_s(nodes: Option<&HttpNodes>) -> Option<f64> {
-    cpu::used_s(nodes?).await.ok()
-}
-
-fn plan(args: &BenchArgs, default_connections: usize) -> Plan {
+fn plan(args: &BenchArgs) -> Plan {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Plan {
         clients: args.clients,
-        connections: args.connections.unwrap_or(default_connections).min(args.clients),
+        connections: args.connections.unwrap_or(args.clients).min(args.clients),
         mix: args.mix.clone(),
         value_bytes: args.value_size,
         keys: args.keys,

@@ -9,8 +9,6 @@ use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::{ErrorBody, FormError};
 use aspen_model::{ClusterId, KvError, NodeId};
-use aspen_node::config::secret_file::SecretFileError;
-use aspen_node::transport::client::OpenError;
 use aspen_raft::backup::BackupError;
 use bytesize::ByteSize;
 
@@ -60,12 +58,6 @@ pub(super) enum CliError {
     Build(#[from] BuildError),
     #[error(transparent)]
     Token(#[from] HttpTokenError),
-    #[error(transparent)]
-    KeyFile(#[from] SecretFileError),
-    #[error("{} holds no secret key, which is 64 hex digits", path.display())]
-    NotAKey { path: PathBuf },
-    #[error(transparent)]
-    Endpoint(#[from] OpenError),
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -146,7 +138,7 @@ impl CliError {
             Self::NotEmpty | Self::SameCluster { .. } => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
             Self::BadTransfer { .. } => Exit::Unavailable,
-            Self::Bench(_) | Self::Endpoint(_) => Exit::Unavailable,
+            Self::Bench(_) => Exit::Unavailable,
             _ => Exit::Usage,
         }
     }
@@ -175,10 +167,6 @@ impl CliError {
                 "name the nodes of one cluster alone, or say which of the clusters all of them belong to now: `aspen --cluster-id ID status`",
             ),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
-            Self::KeyFile(_) | Self::NotAKey { .. } => {
-                ("bad_key", "name a file with --key-file that `aspen-node keygen` has written")
-            }
-            Self::Endpoint(_) => ("no_socket", "check that this machine has a network"),
             Self::EmptyPrefix => ("empty_prefix", "if every key is to be deleted, say so: `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the keys that there are with `aspen range`"),
             Self::Input { .. } => ("bad_input", "name a file that can be read, or - for the standard input"),

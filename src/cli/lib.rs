@@ -121,12 +121,7 @@ async fn dispatch(
         Command::Bench(args) => {
             let token = cli.token_file.as_deref().map(HttpToken::read).transpose()?;
             let nodes = HttpNodes { addresses, token, cluster_id: client.cluster_id() };
-            if args.iroh.is_empty() {
-                return bench::over_http(nodes, terminal, json, args).await;
-            }
-            // Other nodes than those of the tickets, perhaps, unless they were named.
-            let measured = (!cli.addr.is_empty()).then_some(nodes);
-            bench::over_iroh(measured, terminal, json, args).await
+            bench::run(nodes, terminal, json, args).await
         }
     }
 }

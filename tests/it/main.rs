@@ -8,7 +8,6 @@ mod administration;
 mod agents;
 mod backup;
 mod bad_input;
-mod bench_over_iroh;
 mod command_line;
 #[cfg(feature = "hiqlite")]
 mod conformance;

@@ -5,6 +5,7 @@ pub mod cell;
 pub mod components;
 pub mod goals;
 pub mod interrupt;
+pub mod leases;
 pub mod machine;
 pub mod process;
 pub mod store;

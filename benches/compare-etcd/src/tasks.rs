@@ -1,4 +1,4 @@
-//! Watches and lists: what counts is how long one takes, not how many there are in a second.
+//! Watches, lists and leases: what counts is how long one takes, not how many there are in a second.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use etcd_client::{Client, GetOptions};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::leases::{self, LEASES};
 use crate::store::grpc::GrpcTarget;
 
 const WATCHERS: usize = 1_000;
@@ -42,6 +43,8 @@ pub enum Task {
     Event,
     /// A list of many objects, page by page.
     List,
+    /// The life of many leases, step by step.
+    Leases,
 }
 
 impl fmt::Display for Task {
@@ -49,22 +52,26 @@ impl fmt::Display for Task {
         match self {
             Self::Event => write!(f, "put until {WATCHERS} watchers have its event"),
             Self::List => write!(f, "list of {OBJECTS} objects of 1 KiB in pages of {PAGE_OBJECTS}"),
+            Self::Leases => write!(f, "{LEASES} leases"),
         }
     }
 }
 
 impl Task {
-    pub const ALL: [Self; 2] = [Self::Event, Self::List];
+    pub const ALL: [Self; 3] = [Self::Event, Self::List, Self::Leases];
 
-    /// Does the task some times, and returns the median of what it took, in milliseconds.
-    pub async fn measure(self, target: &GrpcTarget) -> anyhow::Result<f64> {
-        let mut took = match self {
-            Self::Event => events(target).await,
-            Self::List => lists(target).await,
+    /// Does the task, and returns the name and the milliseconds of each step. A short step is repeated, and its median counts.
+    pub async fn measure(self, target: &GrpcTarget) -> anyhow::Result<Vec<(String, f64)>> {
+        let median = |mut took: Vec<Duration>| {
+            took.sort_unstable();
+            vec![(self.to_string(), took[took.len() / 2].as_secs_f64() * 1_000.0)]
+        };
+        match self {
+            Self::Event => events(target).await.map(median),
+            Self::List => lists(target).await.map(median),
+            Self::Leases => leases::measure(target).await,
         }
-        .with_context(|| self.to_string())?;
-        took.sort_unstable();
-        Ok(took[took.len() / 2].as_secs_f64() * 1_000.0)
+        .with_context(|| self.to_string())
     }
 }
 
@@ -144,32 +151,31 @@ async fn list(client: &mut Client) -> anyhow::Result<usize> {
     }
 }
 
-/// Durations of a task on each store, run by run, in milliseconds.
+/// The shortest time of a step on each store, in milliseconds: that of the run which was disturbed least.
 #[derive(Clone, Debug)]
 pub struct Times {
-    pub task: Task,
-    pub aspen: Vec<f64>,
-    pub etcd: Vec<f64>,
+    step: String,
+    aspen: f64,
+    etcd: f64,
 }
 
-/// One row a task.
+/// Adds one run of a task on both stores.
+pub fn note(all: &mut Vec<Times>, aspen: Vec<(String, f64)>, etcd: Vec<(String, f64)>) {
+    for ((step, aspen), (_, etcd)) in aspen.into_iter().zip(etcd) {
+        match all.iter_mut().find(|times| times.step == step) {
+            Some(times) => (times.aspen, times.etcd) = (times.aspen.min(aspen), times.etcd.min(etcd)),
+            None => all.push(Times { step, aspen, etcd }),
+        }
+    }
+}
+
+/// One row a step.
 pub fn table(all: &[Times]) -> Table {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN);
     table.set_header(["task", "Aspen ms", "etcd ms", "ratio"]);
-    for Times { task, aspen, etcd } in all {
-        let (aspen, etcd) = (least(aspen), least(etcd));
-        table.add_row([
-            task.to_string(),
-            format!("{aspen:.1}"),
-            format!("{etcd:.1}"),
-            format!("{:.2}", aspen / etcd),
-        ]);
+    for Times { step, aspen, etcd } in all {
+        table.add_row([step.clone(), format!("{aspen:.1}"), format!("{etcd:.1}"), format!("{:.2}", aspen / etcd)]);
     }
     table
-}
-
-/// The run that was disturbed least.
-fn least(runs: &[f64]) -> f64 {
-    runs.iter().copied().fold(f64::INFINITY, f64::min)
 }

@@ -117,12 +117,11 @@ async fn measure(
     }
     bar.finish_and_clear();
     for task in Task::ALL.into_iter().filter(|task| arguments.wants(task)) {
-        let mut times = Times { task, aspen: Vec::new(), etcd: Vec::new() };
         for _ in 0..rounds {
-            times.aspen.push(task.measure(&*aspen.target().await?).await.context("Aspen")?);
-            times.etcd.push(task.measure(&*etcd.target().await?).await.context("etcd")?);
+            let of_aspen = task.measure(&*aspen.target().await?).await.context("Aspen")?;
+            let of_etcd = task.measure(&*etcd.target().await?).await.context("etcd")?;
+            tasks::note(&mut compared.tasks, of_aspen, of_etcd);
         }
-        compared.tasks.push(times);
     }
     Ok(())
 }
