@@ -15,13 +15,14 @@ use aspen_node::{
     Banner, NodeError, SettingsSource, Surroundings, arenas, care, check_secrets, identity, metrics,
     open_files, telemetry,
 };
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Fewest threads of the runtime, however few processors there are. A thread that writes a line to the log
-/// waits for the process that reads the log.
-const RUNTIME_THREADS_MIN_COUNT: usize = 2;
+/// Processors up to which all tasks run on one thread. The threads that sync the log and save the state use the second
+/// one, and tasks that wake each other across threads cost more than they gain there.
+const ONE_THREAD_PROCESSORS_MAX_COUNT: usize = 2;
 
 const FAILED: u8 = 1;
 
@@ -108,10 +109,10 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     arenas::bound();
     open_files::raise_limit();
     let figures = metrics::install()?;
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if std::thread::available_parallelism().is_ok_and(|count| count.get() < RUNTIME_THREADS_MIN_COUNT) {
-        runtime.worker_threads(RUNTIME_THREADS_MIN_COUNT);
-    }
+    let mut runtime = match std::thread::available_parallelism() {
+        Ok(count) if count.get() <= ONE_THREAD_PROCESSORS_MAX_COUNT => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
     let runtime = runtime.enable_all().thread_name("aspen").build()?;
     let result = runtime.block_on(async {
         let stop = CancellationToken::new();

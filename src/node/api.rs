@@ -53,14 +53,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, header};
 use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
+use connection::Connection;
+use error::ApiError;
+use etcd::Etcd;
 use figures::RequestFigures;
 use own_cluster::OwnCluster;
 pub use peers::{PeerError, PeerExchange};
+use rights::Credentials;
 pub use server::serve;
 
 use aspen_client::token::{HTTP_TOKEN_MAX_BYTES, HttpToken};
@@ -147,7 +155,7 @@ struct Shared {
     logins: Semaphore,
     streams: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
-    etcd_kinds: etcd::Kinds,
+    methods: etcd::Methods,
     figures: RequestFigures,
     own_cluster: OwnCluster,
     /// Held by the one request whose sender is being looked up.
@@ -162,27 +170,62 @@ impl Shared {
     }
 }
 
-/// The routes of the API, with everything around them.
-pub fn router(state: ApiState) -> Router {
-    router_within(state, Bounds::default())
+/// The whole API: etcd's methods and Aspen's own routes. Clones share it.
+#[derive(Clone)]
+pub struct Api {
+    shared: Arc<Shared>,
+    routes: Router,
 }
 
-fn router_within(state: ApiState, bounds: Bounds) -> Router {
-    figures::describe();
-    let (etcd_routes, etcd_kinds) = etcd::routes();
-    let shared = Arc::new(Shared {
-        api: state,
-        bounds,
-        requests: Semaphore::new(bounds.requests_max_count),
-        waits: Semaphore::new(WAITS_MAX_COUNT),
-        logins: Semaphore::new(LOGINS_MAX_COUNT),
-        streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
-        bodies: Arc::new(Semaphore::new(bounds.bodies_max_bytes)),
-        etcd_kinds,
-        figures: RequestFigures::default(),
-        own_cluster: OwnCluster::default(),
-        caller_lookups: Mutex::default(),
-    });
+impl Api {
+    /// The API of a node.
+    pub fn new(state: ApiState) -> Self {
+        Self::within(state, Bounds::default())
+    }
+
+    fn within(state: ApiState, bounds: Bounds) -> Self {
+        figures::describe();
+        let shared = Arc::new(Shared {
+            api: state,
+            bounds,
+            requests: Semaphore::new(bounds.requests_max_count),
+            waits: Semaphore::new(WAITS_MAX_COUNT),
+            logins: Semaphore::new(LOGINS_MAX_COUNT),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
+            bodies: Arc::new(Semaphore::new(bounds.bodies_max_bytes)),
+            methods: etcd::methods(),
+            figures: RequestFigures::default(),
+            own_cluster: OwnCluster::default(),
+            caller_lookups: Mutex::default(),
+        });
+        Self { routes: routes(shared.clone()), shared }
+    }
+
+    /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
+    async fn answer(self, connection: Arc<Connection>, mut request: Request) -> Response {
+        let sender = Credentials::of(request.headers(), connection);
+        let response = match self.shared.methods.find(request.uri().path()) {
+            Some((path, route)) if request.method() == Method::POST => {
+                let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
+                guard::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await
+            }
+            Some((path, _)) => {
+                let refused =
+                    ApiError::WrongMethod { path: path.to_owned(), method: request.method().clone() };
+                ([(header::ALLOW, "POST")], refused).into_response()
+            }
+            None => {
+                request.extensions_mut().insert(sender.clone());
+                let Ok(response) = self.routes.oneshot(request).await;
+                response
+            }
+        };
+        reply::hold(response, &sender.connection)
+    }
+}
+
+/// Aspen's own routes.
+fn routes(shared: Arc<Shared>) -> Router {
     let probes = Router::new()
         .route("/health", get(health::health))
         .route("/version", get(health::version))
@@ -217,10 +260,9 @@ fn router_within(state: ApiState, bounds: Bounds) -> Router {
         .route("/peers", get(peers::list).post(peers::add));
     probes
         .merge(counted)
-        .merge(etcd_routes)
         .fallback(guard::unknown_path)
         .method_not_allowed_fallback(guard::wrong_method)
         // One layer: each costs a copy of all that is inside it, for every request.
-        .layer(from_fn_with_state(shared.clone(), guard::enter))
+        .layer(from_fn_with_state(shared.clone(), guard::layer))
         .with_state(shared)
 }

@@ -145,7 +145,7 @@ pub(super) async fn run(
         render_iroh_metrics: Arc::new(String::new),
         token,
     };
-    parts.http(listener, api::router(state), drained.clone());
+    parts.http(listener, api::Api::new(state), drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {

@@ -269,7 +269,7 @@ impl Node {
             }),
             token,
         };
-        parts.http(listener, api::router(state), drained.clone());
+        parts.http(listener, api::Api::new(state), drained.clone());
         parts.recovery(service.clone());
         parts.promotion(service.clone());
         if let Some(come_in) = come_in {

@@ -12,7 +12,6 @@ use aspen_store::log_disk::DiskLogReader;
 use aspen_store::metadata::Metadata;
 use aspen_store::scrub::{SCRUB_STEP_MAX_BYTES, Scrubber};
 use aspen_store::state::StateReader;
-use axum::Router;
 use futures::StreamExt;
 use futures::future::pending;
 use openraft::async_runtime::WatchReceiver;
@@ -89,12 +88,12 @@ impl Parts<'_> {
     }
 
     /// Answers clients; `drained` is cancelled when the last answer is out.
-    pub fn http(&self, listener: TcpListener, router: Router, drained: CancellationToken) {
+    pub fn http(&self, listener: TcpListener, api: api::Api, drained: CancellationToken) {
         let (http_stop, stop) = (self.http_stop.clone(), self.stop.clone());
         let serve = async move {
             // Also when the server panics.
             let drained = drained.drop_guard();
-            api::serve(listener, router, http_stop).await;
+            api::serve(listener, api, http_stop).await;
             drop(drained);
             // A part that ends before the others would be taken for one that failed.
             stop.cancelled().await;

@@ -3,6 +3,7 @@
 //! openraft sends each follower a request of its own for each commit. Such a request, which has no entries, is held back for
 //! a moment. If one with entries follows, it is dropped: the later one tells of the same commit or a newer one.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aspen_store::types::TypeConfig;
@@ -12,16 +13,31 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
 /// How long a request without entries is held back. A read that waits for the commit on another node ends that.
-const HELD: Duration = Duration::from_millis(1);
+pub(super) const HELD: Duration = Duration::from_millis(1);
 
 /// Ends the wait of the requests that are held back.
 #[derive(Debug, Default)]
-pub(super) struct CommitNews(Notify);
+pub(super) struct CommitNews {
+    release: Notify,
+    has_readers: AtomicBool,
+}
 
 impl CommitNews {
     /// Sends at once what is held back.
     pub(super) fn send(&self) {
-        self.0.notify_waiters();
+        self.release.notify_waiters();
+    }
+
+    /// Notes that a client or a watch on a follower waits for the next commit.
+    pub(super) fn expect_reader(&self) {
+        self.has_readers.store(true, Ordering::Relaxed);
+    }
+
+    /// Sends what is held back if a reader is expected.
+    pub(super) fn send_to_readers(&self) {
+        if self.has_readers.swap(false, Ordering::Relaxed) {
+            self.send();
+        }
     }
 }
 
@@ -42,7 +58,7 @@ where
                     Some(next) => request = next,
                     None => break,
                 },
-                () = news.0.notified() => break,
+                () = news.release.notified() => break,
                 () = tokio::time::sleep(HELD) => break,
             }
         }

@@ -85,7 +85,12 @@ pub fn acknowledged_by(metrics: &Metrics, node_id: NodeId) -> Option<LogId> {
 
 /// Whether the node belongs to a cluster.
 pub fn is_initialized(metrics: &Metrics) -> bool {
-    metrics.membership_config.voter_ids().next().is_some()
+    voters(metrics).next().is_some()
+}
+
+/// The voters, some of them twice during a change. Unlike openraft's `voter_ids`, this allocates nothing.
+fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
+    metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
 }
 
 /// The node's part in the cluster.
@@ -100,7 +105,7 @@ pub fn role(metrics: &Metrics) -> Role {
 
 /// Time since a quorum last answered this leader, if that is longer than it may be.
 fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration> {
-    if metrics.membership_config.voter_ids().all(|voter| voter == metrics.id) {
+    if voters(metrics).all(|voter| voter == metrics.id) {
         return None;
     }
     // A leader without any acknowledgement has just been elected, by a quorum.

@@ -21,6 +21,7 @@ pub mod join;
 mod lead;
 mod leader_view;
 pub mod leases;
+mod proposals;
 pub mod removal;
 pub mod room;
 mod rounds;
@@ -51,6 +52,7 @@ use tokio::time::Instant;
 use self::attempt::{Attempt, Retry};
 use self::leader_view::millis;
 use self::leases::LeaseTerm;
+use self::proposals::Proposals;
 use self::rounds::Rounds;
 use crate::RaftHandle;
 use crate::backup::BackupStream;
@@ -100,6 +102,7 @@ pub struct KvService(Arc<Inner>);
 
 struct Inner {
     parts: ServiceParts,
+    proposals: Proposals,
     /// The log index that a read which begins now must wait for.
     read_index: Rounds<(), u64>,
     /// Confirms with a majority that this node leads.
@@ -126,7 +129,9 @@ impl KvService {
             let leadership = Rounds::start(move |asked| lead::confirm(for_leadership.clone(), asked));
             let read_index = Rounds::start(move |reads| confirm_read_index(for_reads.clone(), reads));
             let renewals = Rounds::start(move |ids| leases::renew(for_leases.clone(), ids));
+            let news = parts.freshness.commit_news.clone();
             Inner {
+                proposals: Proposals::start(parts.raft.clone(), parts.reader.clone(), news),
                 parts,
                 read_index,
                 leadership,

@@ -285,7 +285,7 @@ impl<'t> Applier<'t> {
             None => (change.revision, 1, self.take_tombstone(key)?),
         };
         let live = Live { create_revision, changed: change, version, lease };
-        self.tables.put(Table::Keys, key, encoding::seal(Table::Keys, key, &live, &[]));
+        self.tables.put_header(Table::Keys, key, &live);
         self.head.keys += u64::from(before.is_none());
         self.note(run, key, Some(live), previous, &value);
         Ok(response)
@@ -322,8 +322,7 @@ impl<'t> Applier<'t> {
     fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {
         self.attach(key, before.lease, 0);
         self.tables.remove(Table::Keys, key);
-        let tombstone = encoding::seal(Table::Tombstones, key, &run.next, &[]);
-        self.tables.put(Table::Tombstones, key, tombstone);
+        self.tables.put_header(Table::Tombstones, key, &run.next);
         self.head.keys -= 1;
         self.note(run, key, None, Previous::Put(before.changed), &[]);
     }

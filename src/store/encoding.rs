@@ -125,10 +125,22 @@ pub(crate) enum Previous {
 
 /// Encodes and seals a value of a header and raw bytes.
 pub(crate) fn seal<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
+    seal_in(Vec::new(), table, key, header, tail)
+}
+
+/// [`seal`] in a buffer that is used again.
+pub(crate) fn seal_in<H: Serialize>(
+    mut sealed: Vec<u8>,
+    table: Table,
+    key: &[u8],
+    header: &H,
+    tail: &[u8],
+) -> Vec<u8> {
     const CHECKSUM_BYTES: usize = size_of::<u32>();
     const ENCODES: &str = "a header has only types that postcard can encode";
     let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
-    let mut sealed = Vec::with_capacity(CHECKSUM_BYTES + header_bytes + tail.len());
+    sealed.clear();
+    sealed.reserve_exact(CHECKSUM_BYTES + header_bytes + tail.len());
     sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
     let mut sealed = postcard::to_extend(header, sealed).expect(ENCODES);
     sealed.extend_from_slice(tail);

@@ -187,5 +187,5 @@ fn load<T: Default + DeserializeOwned>(tables: &Tables, name: &[u8]) -> Result<T
 }
 
 fn store<T: Serialize>(tables: &mut TableWriter, name: &[u8], fact: &T) {
-    tables.put(Table::Meta, name, encoding::seal(Table::Meta, name, fact, &[]));
+    tables.put_header(Table::Meta, name, fact);
 }

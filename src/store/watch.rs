@@ -164,7 +164,13 @@ impl Watches {
             registry.seen.next()
         };
         match state.look(|tables| self.read_some(tables, from, newest))? {
-            Some((changes, up_to)) => self.registry().deliver(&changes, up_to),
+            Some((changes, up_to)) => {
+                let filled = self.registry().deliver(&changes, up_to);
+                // A task wakes all streams before any of them runs, so that a connection sends their events together.
+                if !filled.is_empty() {
+                    tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.news.notify_one()) });
+                }
+            }
             None => self.registry().leave_behind(),
         }
         self.told.notify_waiters();
@@ -212,8 +218,9 @@ impl Registry {
         self.matching(change).any(|(_, watcher)| watcher.watched.with_previous)
     }
 
-    /// Puts changes into the inboxes of those who want them.
-    fn deliver(&mut self, changes: &[Changed], up_to: Revision) {
+    /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
+    fn deliver(&mut self, changes: &[Changed], up_to: Revision) -> Vec<Arc<Inbox>> {
+        let mut filled = Vec::new();
         for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
             let revision = of_revision[0].at.revision;
             if revision <= self.seen {
@@ -230,7 +237,11 @@ impl Registry {
                 let watcher = &self.watchers[&of_watcher[0].0];
                 let with_previous = watcher.watched.with_previous;
                 let events = of_watcher.iter().map(|(_, change)| change.event(with_previous)).collect();
-                if !watcher.inbox.put(watcher.id, events, revision) {
+                let mut queue = watcher.inbox.queue();
+                if queue.waiting.is_empty() {
+                    filled.push(watcher.inbox.clone());
+                }
+                if !queue.put(watcher.id, events, revision) {
                     behind.push(of_watcher[0].0);
                 }
             }
@@ -239,6 +250,7 @@ impl Registry {
             }
         }
         self.seen = self.seen.max(up_to);
+        filled
     }
 
     /// Sends all watchers to the history, where they learn what is gone.
@@ -273,22 +285,21 @@ impl Registry {
     }
 }
 
-impl Inbox {
+impl Queue {
     /// Adds the changes of a revision. Returns whether the watch stays; if not, there was no room.
-    fn put(&self, id: i64, events: Vec<Event>, revision: Revision) -> bool {
-        let mut queue = self.queue();
-        let has_room = queue.waiting.len() < INBOX_MAX_COUNT && queue.bytes < INBOX_MAX_BYTES;
+    fn put(&mut self, id: i64, events: Vec<Event>, revision: Revision) -> bool {
+        let has_room = self.waiting.len() < INBOX_MAX_COUNT && self.bytes < INBOX_MAX_BYTES;
         if has_room {
-            queue.bytes += bytes_of(&events);
-            queue.waiting.push_back(Delivery::Changes { id, events, revision });
+            self.bytes += bytes_of(&events);
+            self.waiting.push_back(Delivery::Changes { id, events, revision });
         } else {
-            queue.waiting.push_back(Delivery::Behind { id, from: revision });
+            self.waiting.push_back(Delivery::Behind { id, from: revision });
         }
-        drop(queue);
-        self.news.notify_one();
         has_room
     }
+}
 
+impl Inbox {
     fn leave_behind(&self, id: i64, from: Revision) {
         self.queue().waiting.push_back(Delivery::Behind { id, from });
         self.news.notify_one();

@@ -114,6 +114,9 @@ async fn read(
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
         let Ok(data) = frame.into_data() else { continue };
+        if data.is_empty() {
+            continue;
+        }
         let bytes = taken.len() + data.len();
         let fits = if bytes > max_bytes {
             Err(ApiError::BodyTooLarge { max_bytes })

@@ -1,18 +1,20 @@
 //! etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
 //!
-//! Each method is one function, from a message to a message. [`call`] serves it in both forms. Names, error codes and
+//! Each method is one function, from a message to a message. [`grpc`] and [`gateway`] serve it. Names, error codes and
 //! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
 
 mod auth;
-mod call;
 mod cluster;
 mod election;
+mod gateway;
+mod grpc;
 mod health;
 mod json;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod method;
 mod queue;
 mod status;
 mod watch;
@@ -24,11 +26,10 @@ use std::time::Duration;
 use aspen_model::messages::etcdserverpb::ResponseHeader;
 use aspen_model::{KvError, Revision};
 use aspen_raft::service::KvService;
-use axum::Router;
 use tokio::time::Instant;
 
-use self::call::Methods;
-pub(super) use self::call::{Kind, Kinds, refused};
+pub(super) use self::grpc::refused;
+pub(super) use self::method::{Kind, Methods};
 pub(super) use self::status::Refusal;
 use super::Shared;
 use super::rights::{Caller, Credentials};
@@ -100,7 +101,7 @@ impl Etcd {
 }
 
 /// All methods.
-pub(super) fn routes() -> (Router<Arc<Shared>>, Kinds) {
+pub(super) fn methods() -> Methods {
     Methods::default()
         .unary_held("etcdserverpb.KV/Range", &["kv/range"], kv::range)
         .unary_held("etcdserverpb.KV/Put", &["kv/put"], kv::put)
@@ -158,5 +159,4 @@ pub(super) fn routes() -> (Router<Arc<Shared>>, Kinds) {
         .unary("etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"], auth::grant_permission)
         .unary("etcdserverpb.Auth/RoleRevokePermission", &["auth/role/revoke"], auth::revoke_permission)
         .unary("grpc.health.v1.Health/Check", &[], health::check)
-        .into_routes()
 }

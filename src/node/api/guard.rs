@@ -3,19 +3,21 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_client::cluster_header::ClusterHeader;
 use aspen_model::KvError;
+use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use futures::FutureExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::connection::Connection;
 use super::error::{ApiError, OwnFault};
 use super::etcd::Kind;
 use super::request_id::{self, RequestId};
@@ -26,7 +28,7 @@ use super::{HTTP_CONNECTIONS_MAX_COUNT, LOGINS_MAX_COUNT, Shared, WAITS_MAX_COUN
 /// Paths that answer without a token: a probe says only that the node lives, or that it serves.
 const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/version"];
 
-/// Paths that answer when there is too much to do: the probes and figures of [`super::router`].
+/// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
 const UNCOUNTED_PATHS: [&str; 6] = ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics"];
 
 /// What the paths of etcd's methods begin with. Each method says by itself who may call it.
@@ -36,40 +38,65 @@ const ETCD_PATHS: [&str; 6] =
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
-/// The parts of a request that identify its sender.
-#[derive(Clone, Copy)]
-struct Sender<'a> {
-    headers: &'a HeaderMap,
-    connection: Option<&'a Connection>,
-    /// Browsers speak it with encryption alone, so no page can have sent the request.
-    is_http2: bool,
-}
-
-/// Authorizes a request, runs its handler, and logs and counts the answer.
-pub(super) async fn enter(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    let start = Instant::now();
+/// Guards the routes of Aspen's own API.
+pub(super) async fn layer(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    request: Request,
+    next: Next,
+) -> Response {
     // Never the path as sent: strangers would make up as many labels as they like.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
-    let sent_id = RequestId::sent(request.headers());
-    let kind = route.and_then(|route| shared.etcd_kinds.get(route)).copied().unwrap_or_default();
-    let is_http2 = request.version() == Version::HTTP_2;
-    let sender = Sender { headers: request.headers(), connection: connection(&request), is_http2 };
-    let is_grpc = is_grpc(request.headers());
+    enter(&shared, route, Kind::Usual, &sender, request, |request| next.run(request)).await
+}
+
+/// Authorizes a request, runs its handler, and logs and counts the answer.
+pub(super) async fn enter<F: Future<Output = Response>>(
+    shared: &Shared,
+    route: Option<&str>,
+    kind: Kind,
+    sender: &Credentials,
+    request: Request,
+    handler: impl FnOnce(Request) -> F,
+) -> Response {
+    let start = Instant::now();
+    let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
+    let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
-    let authorized = authorize(&shared, route, kind, request.method(), sender);
-    let authorized = tokio::time::timeout(bound, authorized).await;
+    let authorized = tokio::time::timeout(bound, authorize(shared, route, kind, &head, sender)).await;
     let mut response = match authorized.unwrap_or_else(|_| Err(timed_out(bound))) {
         Ok(()) => {
             // A login that anyone may try proves nothing yet.
-            let is_for_anyone = is_open(route) || kind == Kind::LogsIn;
-            if let Some(connection) = connection(&request).filter(|_| !is_for_anyone) {
-                connection.release_stranger_place();
+            if !is_open(route) && kind != Kind::LogsIn {
+                sender.connection.release_stranger_place();
             }
-            answer_of_cluster(&shared, route, kind, request, next).await
+            let answered =
+                answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
+            let mut response = answered.unwrap_or_else(|refused| refused.into_response_as(is_grpc));
+            // Probes tell strangers nothing, and etcd's messages name the cluster by themselves.
+            if !is_open(route)
+                && !is_grpc
+                && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
+            {
+                response.headers_mut().insert(ClusterHeader::NAME, cluster_id);
+            }
+            response
         }
         Err(refused) => refused.into_response_as(is_grpc),
     };
+    note(shared, route, sent_id, start, &mut response);
+    response
+}
+
+/// Logs and counts an answer.
+fn note(
+    shared: &Shared,
+    route: Option<&str>,
+    sent_id: Option<RequestId>,
+    start: Instant,
+    response: &mut Response,
+) {
     let (status, elapsed) = (response.status().as_u16(), start.elapsed());
     // Errors get an id, so that an operator finds them in the log. Other answers have one only if the request brought it.
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
@@ -93,40 +120,20 @@ pub(super) async fn enter(State(shared): State<Arc<Shared>>, request: Request, n
         response.headers_mut().insert(request_id::HEADER, request_id.into());
     }
     shared.figures.count(route, status, elapsed);
-    response
 }
 
-/// The answer to a request that may be answered, with the cluster that it is of. Probes tell strangers nothing.
-async fn answer_of_cluster(
+async fn answer<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
     kind: Kind,
+    sender: &Credentials,
     request: Request,
-    next: Next,
-) -> Response {
-    let is_grpc = is_grpc(request.headers());
-    let answered = answer(shared, route, kind, request, next).await;
-    let mut response = answered.unwrap_or_else(|refused| refused.into_response_as(is_grpc));
-    // Asked for now: the request may have come before this node belonged to a cluster.
-    if !is_open(route)
-        && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
-    {
-        response.headers_mut().insert(ClusterHeader::NAME, cluster_id);
-    }
-    response
-}
-
-async fn answer(
-    shared: &Shared,
-    route: Option<&str>,
-    kind: Kind,
-    request: Request,
-    next: Next,
+    handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
     let is_counted = route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
     // Where there is a token, the request has shown it by now.
     let is_strangers = shared.api.token.is_none();
-    if is_counted && is_strangers && connection(&request).is_some_and(|connection| connection.is_for_probe) {
+    if is_counted && is_strangers && sender.connection.is_for_probe {
         return Err(ApiError::ConnectionsFull { max_count: HTTP_CONNECTIONS_MAX_COUNT });
     }
     let _permit = match kind {
@@ -135,19 +142,15 @@ async fn answer(
         Kind::Waits => Some(let_in(&shared.waits, WAITS_MAX_COUNT)?),
         Kind::LogsIn => Some(let_in(&shared.logins, LOGINS_MAX_COUNT)?),
     };
+    if !is_open(route)
+        && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
+    {
+        body::take_refused(request).await;
+        return Err(refused);
+    }
     // A request that takes too long, its body's arrival included, ends.
     let bound = shared.bounds.request_timeout;
-    let run = async {
-        let meant = shared.own_cluster.check(&*shared.api.cluster, request.headers());
-        match meant {
-            Err(refused) if !is_open(route) => {
-                body::take_refused(request).await;
-                refused.into_response()
-            }
-            _ => next.run(request).await,
-        }
-    };
-    let run = AssertUnwindSafe(run).catch_unwind();
+    let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
     let ended = if kind == Kind::Waits { Ok(run.await) } else { tokio::time::timeout(bound, run).await };
     match ended {
         Ok(Ok(response)) => Ok(response),
@@ -167,28 +170,27 @@ fn is_open(route: Option<&str>) -> bool {
 /// Asks for the token, if the node has one. Without it, whoever is on the machine may read and write keys, and the
 /// user who runs the node, or root, may do the rest.
 async fn authorize(
-    shared: &Arc<Shared>,
+    shared: &Shared,
     route: Option<&str>,
     kind: Kind,
-    method: &Method,
-    sender: Sender<'_>,
+    head: &Parts,
+    credentials: &Credentials,
 ) -> Result<(), ApiError> {
     if is_open(route) {
         return Ok(());
     }
-    let is_operation = route.is_some_and(|route| !is_for_everybody(method, route));
+    let is_operation = route.is_some_and(|route| !is_for_everybody(&head.method, route));
     let Some(token) = &shared.api.token else {
-        if !sender.is_http2 {
-            pages::refuse(sender.headers)?;
+        // Browsers speak HTTP/2 with encryption alone, so no page can have sent such a request.
+        if head.version != Version::HTTP_2 {
+            pages::refuse(&head.headers)?;
         }
-        let proxy = proxy(sender.headers);
-        return if is_operation { ensure_operator(shared, proxy, sender.connection).await } else { Ok(()) };
+        return if is_operation { ensure_operator(shared, credentials).await } else { Ok(()) };
     };
-    let credentials = Credentials::of(sender.headers);
     if credentials.token().is_some_and(|sent| token.matches(sent)) {
         return Ok(());
     }
-    if kind == Kind::LogsIn || (!is_operation && shared.knows(&credentials)) {
+    if kind == Kind::LogsIn || (!is_operation && shared.knows(credentials)) {
         return Ok(());
     }
     Err(ApiError::Unauthorized {
@@ -210,10 +212,6 @@ fn is_for_everybody(method: &Method, route: &str) -> bool {
     }
 }
 
-fn connection(request: &Request) -> Option<&Connection> {
-    request.extensions().get::<Arc<Connection>>().map(|connection| &**connection)
-}
-
 /// The header by which a proxy shows.
 pub(super) fn proxy(headers: &HeaderMap) -> Option<&'static str> {
     PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header))
@@ -222,16 +220,13 @@ pub(super) fn proxy(headers: &HeaderMap) -> Option<&'static str> {
 /// Refuses a request whose sender is neither the user who runs the node nor root.
 pub(super) async fn ensure_operator(
     shared: &Shared,
-    proxy: Option<&'static str>,
-    connection: Option<&Connection>,
+    Credentials { proxy, connection, .. }: &Credentials,
 ) -> Result<(), ApiError> {
     if let Some(header) = proxy {
         return Err(ApiError::OperatorUnknown {
             reason: format!("a proxy passed it on, as its header '{header}' says"),
         });
     }
-    let connection = connection
-        .ok_or_else(|| ApiError::OperatorUnknown { reason: "it came over no socket".to_owned() })?;
     let _turn = shared.caller_lookups.lock().await;
     let user = connection.caller.user().await;
     let user = user.map_err(|error| ApiError::OperatorUnknown { reason: error.to_string() })?;

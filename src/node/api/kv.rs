@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::{ReplyShare, WriteReply};
+use axum::Extension;
 use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::Response;
 use prost::Message;
 use serde::Serialize;
@@ -18,13 +18,13 @@ use super::{Shared, reply};
 /// Runs one write.
 pub(super) async fn write(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     body: JsonBody<WriteForm>,
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, held } = body;
     let encoding = form.encoding;
     let mut request = form.into_request()?;
-    let caller = shared.caller(&Credentials::of(&headers))?;
+    let caller = shared.caller(&sender)?;
     shared.ensure_allowed(&caller, &request).await?;
     request.auth_revision = caller.auth_revision();
     let WriteReply { reply, share } = shared.api.kv.write(request).await?;
@@ -35,12 +35,12 @@ pub(super) async fn write(
 /// Runs one read.
 pub(super) async fn read(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     body: JsonBody<ReadForm>,
 ) -> Result<Response, ApiError> {
     let encoding = body.value.encoding;
     let request = body.value.into_request()?;
-    let (mut caller, range) = (shared.caller(&Credentials::of(&headers))?, request.range());
+    let (mut caller, range) = (shared.caller(&sender)?, request.range());
     shared.ensure_may_read(&caller, &range)?;
     let reply = shared.api.kv.read(request).await?;
     shared.ensure_may_still_read(&mut caller, &range)?;

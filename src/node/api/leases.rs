@@ -5,9 +5,9 @@ use std::sync::Arc;
 use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
+use axum::Extension;
 use axum::Json;
 use axum::extract::State;
-use axum::http::HeaderMap;
 
 use super::Shared;
 use super::body::JsonBody;
@@ -16,9 +16,9 @@ use super::etcd::Etcd;
 use super::named::{Asked, Named};
 use super::rights::{Caller, Credentials};
 
-fn begin(shared: Arc<Shared>, headers: &HeaderMap) -> Result<(Etcd, Caller), ApiError> {
+fn begin(shared: Arc<Shared>, sender: &Credentials) -> Result<(Etcd, Caller), ApiError> {
     let etcd = Etcd(shared);
-    let caller = etcd.caller(&Credentials::of(headers))?;
+    let caller = etcd.caller(sender)?;
     caller.ensure_user()?;
     Ok((etcd, caller))
 }
@@ -30,10 +30,10 @@ fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
 
 pub(super) async fn grant(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     body: JsonBody<GrantForm>,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &headers)?;
+    let (etcd, caller) = begin(shared, &sender)?;
     let GrantForm { ttl_s, lease } = body.value;
     let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
     let granted = etcd.grant(&caller, request).await?;
@@ -42,9 +42,9 @@ pub(super) async fn grant(
 
 pub(super) async fn list(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
 ) -> Result<Json<LeasesForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &headers)?;
+    let (etcd, caller) = begin(shared, &sender)?;
     caller.ensure_root()?;
     let leases = etcd.service()?.leases().await?;
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
@@ -59,11 +59,11 @@ pub(super) struct Encoded {
 
 pub(super) async fn show(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     Asked(Encoded { encoding }): Asked<Encoded>,
     id: Named,
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &headers)?;
+    let (etcd, caller) = begin(shared, &sender)?;
     let id = lease_id(id)?;
     let lease = etcd.service()?.lease(id, true).await?.ok_or(KvError::LeaseNotFound)?;
     // This node may have lagged behind a change of rights when the request came.
@@ -82,10 +82,10 @@ pub(super) async fn show(
 
 pub(super) async fn renew(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     id: Named,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let (etcd, _) = begin(shared, &headers)?;
+    let (etcd, _) = begin(shared, &sender)?;
     let id = lease_id(id)?;
     match etcd.service()?.keep_alive(id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
@@ -95,10 +95,10 @@ pub(super) async fn renew(
 
 pub(super) async fn revoke(
     State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    Extension(sender): Extension<Credentials>,
     id: Named,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &headers)?;
+    let (etcd, caller) = begin(shared, &sender)?;
     let reply = etcd.revoke(&caller, LeaseRevokeRequest { id: lease_id(id)? }).await?;
     Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
 }

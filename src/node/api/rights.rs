@@ -12,7 +12,7 @@ use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::{AuthError, KeyRange, Request, TxnRequest};
 use aspen_store::auth::{Access, AuthView};
-use axum::http::{Extensions, HeaderMap, header};
+use axum::http::{HeaderMap, header};
 use tonic::Status;
 
 use super::connection::Connection;
@@ -23,16 +23,16 @@ use super::{Shared, guard, user_token};
 #[derive(Clone)]
 pub(super) struct Credentials {
     token: Option<Vec<u8>>,
-    connection: Option<Arc<Connection>>,
+    pub(super) connection: Arc<Connection>,
     /// The header by which a proxy shows.
-    proxy: Option<&'static str>,
+    pub(super) proxy: Option<&'static str>,
     /// The client wants to be told where there is no leader, and not the state of a node that is cut off.
     pub(super) needs_leader: bool,
 }
 
 impl Credentials {
     /// Reads them where clients of etcd put them, and where those of Aspen do.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn of(headers: &HeaderMap, connection: Arc<Connection>) -> Self {
         let sent = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
         let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
@@ -40,12 +40,7 @@ impl Credentials {
         };
         let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
         let token = sent.map(|sent| bare(sent.as_bytes()));
-        Self { token, connection: None, proxy: guard::proxy(headers), needs_leader }
-    }
-
-    /// The same with the connection on which the request came.
-    pub(super) fn over(self, extensions: &Extensions) -> Self {
-        Self { connection: extensions.get().cloned(), ..self }
+        Self { token, connection, proxy: guard::proxy(headers), needs_leader }
     }
 
     pub(super) fn token(&self) -> Option<&[u8]> {
@@ -201,8 +196,7 @@ impl Shared {
         if !matches!(caller.who, Who::Anyone) || self.api.token.is_some() {
             return caller.ensure_root();
         }
-        let Credentials { connection, proxy, .. } = &caller.credentials;
-        let refused = guard::ensure_operator(self, *proxy, connection.as_deref()).await;
+        let refused = guard::ensure_operator(self, &caller.credentials).await;
         refused.map_err(|refused| Status::permission_denied(refused.to_string()).into())
     }
 

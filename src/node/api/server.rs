@@ -19,15 +19,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::limits;
-use axum::Router;
-use futures::TryFutureExt;
+use axum::body::Body;
+use futures::FutureExt;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulConnection;
-use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_io_timeout::TimeoutStream;
 use tokio_util::sync::CancellationToken;
@@ -36,7 +35,7 @@ use tokio_util::task::TaskTracker;
 use super::connection::{Connection, ConnectionPlace, ConnectionPlaces};
 use super::gathered::Gathered;
 use super::socket_owner::SocketOwner;
-use super::{HTTP_HEADER_MAX_BYTES, reply};
+use super::{Api, HTTP_HEADER_MAX_BYTES};
 use crate::ACCEPT_RETRY_MS;
 use crate::api::connection::HTTP_STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::strangers::SeldomLine;
@@ -60,9 +59,9 @@ const PREFACE_POLL_INTERVAL_MS: u64 = 5;
 /// Time in which the client must take some more of a reply.
 const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
-/// Serves `router` on `listener` until `shutdown`; then finishes what is in work, within a bound. What
+/// Serves `api` on `listener` until `shutdown`; then finishes what is in work, within a bound. What
 /// goes wrong on one connection ends that connection and nothing else.
-pub async fn serve(listener: TcpListener, router: Router, shutdown: CancellationToken) {
+pub async fn serve(listener: TcpListener, api: Api, shutdown: CancellationToken) {
     let mut places = ConnectionPlaces::default();
     let mut closed = SeldomLine::default();
     let connections = TaskTracker::new();
@@ -78,7 +77,7 @@ pub async fn serve(listener: TcpListener, router: Router, shutdown: Cancellation
             }
         };
         if let Some(place) = places.admit(addr) {
-            connections.spawn(serve_in(place, stream, router.clone(), shutdown.clone()));
+            connections.spawn(serve_in(place, stream, api.clone(), shutdown.clone()));
         } else if let Some(count) = closed.note(Instant::now()) {
             tracing::warn!(
                 "one address has more HTTP connections without a token than the {HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} that it may have: {count} more were closed, the last one from {addr}"
@@ -107,7 +106,7 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-async fn serve_in(place: ConnectionPlace, stream: TcpStream, router: Router, shutdown: CancellationToken) {
+async fn serve_in(place: ConnectionPlace, stream: TcpStream, api: Api, shutdown: CancellationToken) {
     let caller = match stream.set_nodelay(true).and_then(|()| SocketOwner::of(&stream)) {
         Ok(caller) => caller,
         Err(error) => {
@@ -118,12 +117,12 @@ async fn serve_in(place: ConnectionPlace, stream: TcpStream, router: Router, shu
     match place {
         ConnectionPlace::Placed { place, stranger } => {
             let known = Connection::new(caller, stranger, false);
-            serve_connection(stream, known, router, shutdown).await;
+            serve_connection(stream, known, api, shutdown).await;
             drop(place);
         }
         ConnectionPlace::ForProbe(given_up) => {
             let known = Connection::new(caller, None, true);
-            given_up.run_until_cancelled(serve_connection(stream, known, router, shutdown)).await;
+            given_up.run_until_cancelled(serve_connection(stream, known, api, shutdown)).await;
         }
     }
 }
@@ -143,19 +142,18 @@ async fn speaks_http2(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-async fn serve_connection(stream: TcpStream, known: Connection, router: Router, shutdown: CancellationToken) {
+async fn serve_connection(stream: TcpStream, known: Connection, api: Api, shutdown: CancellationToken) {
     let is_for_probe = known.is_for_probe;
     let header_timeout_ms =
         if is_for_probe { HTTP_PROBE_HEADER_TIMEOUT_MS } else { limits::HTTP_HEADER_TIMEOUT_MS };
     let header_timeout = Duration::from_millis(header_timeout_ms);
     let preface = unless(&shutdown, tokio::time::timeout(header_timeout, speaks_http2(&stream))).await;
     let Some(Ok(Ok(is_http2))) = preface else { return };
-    let (known, router) = (Arc::new(known), TowerToHyperService::new(router));
+    let known = Arc::new(known);
     let of_connection = known.clone();
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        let connection = of_connection.clone();
-        request.extensions_mut().insert(connection.clone());
-        router.call(request).map_ok(move |response| reply::hold(response, &connection))
+    // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
+    let service = service_fn(move |request: Request<Incoming>| {
+        Box::pin(api.clone().answer(of_connection.clone(), request.map(Body::new))).never_error()
     });
     let mut stream = TimeoutStream::new(stream);
     let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
@@ -176,6 +174,7 @@ async fn serve_connection(stream: TcpStream, known: Connection, router: Router, 
     let ping_interval = Duration::from_millis(HTTP2_PING_INTERVAL_MS);
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .keep_alive_interval(ping_interval)
         .keep_alive_timeout(ping_interval)
         .max_concurrent_streams(HTTP2_STREAMS_MAX_COUNT)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aspen_model::json::{ChangesForm, Encoding, WatchForm};
 use aspen_model::{KeyRange, KvError, Revision};
 use aspen_store::watch::{News, WatchStream, Watched};
+use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, Sse};
@@ -42,10 +43,11 @@ struct EventStream {
 /// Tells changes as they come, one event for each revision. The event's id is the revision.
 pub(super) async fn watch(
     State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
     headers: HeaderMap,
     Asked(form): Asked<WatchForm>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
-    let caller = shared.caller(&Credentials::of(&headers))?;
+    let caller = shared.caller(&sender)?;
     let range = form.range()?;
     shared.ensure_may_read(&caller, &range)?;
     // A browser repeats the address as it was, with what it has seen since.

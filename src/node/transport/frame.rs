@@ -1,7 +1,7 @@
 //! Messages as they stand on a stream: a length, and as many bytes.
 //!
 //! # Invariants
-//! - Memory for a message is taken as its bytes arrive, never as its length promises.
+//! - Memory for a long message is taken as its bytes arrive, never as its length promises.
 //! - What has begun to arrive is there within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
 //!   given up.
 
@@ -22,6 +22,9 @@ pub(super) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
 
 /// Time for an answer, or a message of answers, to be taken. The node or client that asked gives up earlier.
 pub(super) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
+
+/// Memory that is taken for a message before its bytes arrive. Most messages fit, and one byte more shows their end.
+const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
 
 const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
 const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS < WIRE_ANSWER_TIMEOUT_MS);
@@ -123,7 +126,8 @@ async fn decode<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     len: u64,
 ) -> Result<T, StreamError> {
-    let mut bytes = Vec::new();
+    let mut bytes =
+        Vec::with_capacity(usize::try_from(len).unwrap_or(usize::MAX).min(FIRST_BUFFER_MAX_BYTES) + 1);
     recv.take(len).read_to_end(&mut bytes).await?;
     if bytes.len() as u64 != len {
         return Err(StreamError::Truncated);

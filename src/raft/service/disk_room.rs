@@ -46,7 +46,7 @@ impl KvService {
         let request = decode_request(proposal)
             .map_err(|error| Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())))?;
         let (growth, deleted) =
-            self.growth(&request).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+            Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
         self.refuse_without_quorum(&unwell, growth, needed_bytes)?;
         let reserved = parts.disk.reserve(growth, needed_bytes).await;

@@ -99,8 +99,8 @@ impl KvService {
             Ok(room) => room,
             Err(refused) => return refused,
         };
-        match self.0.parts.raft.client_write(proposal).await {
-            Ok(written) => match written.data {
+        match self.0.proposals.write(proposal).await {
+            Some(Ok(written)) => match written.data {
                 Applied::Request(result) => {
                     let index = written.log_id.index();
                     Attempt::Done(result.map(|reply| (index, reply)).map_err(ClusterError::from))
@@ -109,10 +109,11 @@ impl KvService {
                     panic!("applying a request gave no reply; its log id is {}", written.log_id)
                 }
             },
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => {
                 Attempt::NotDelivered("the leadership changed".to_owned())
             }
-            Err(error) => Attempt::Unknown(error.to_string()),
+            Some(Err(error)) => Attempt::Unknown(error.to_string()),
+            None => Attempt::Unknown("Raft has stopped".to_owned()),
         }
     }
 
@@ -202,6 +203,8 @@ impl ForwardHandler for KvService {
             Route::Local => {
                 if let ForwardRequest::Propose(proposal) = &request {
                     self.check_request(proposal, until).await?;
+                    // The follower answers its client once it has applied the write itself.
+                    self.0.parts.freshness.commit_news.expect_reader();
                 }
                 let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
                 let served = self.serve_here(request, millis(left(until))).await;

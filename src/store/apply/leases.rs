@@ -153,6 +153,6 @@ impl Applier<'_> {
 
     fn put_lease(&mut self, id: u64, lease: Lease) {
         let key = lease_key(id);
-        self.tables.put(Table::Leases, &key, encoding::seal(Table::Leases, &key, &lease, &[]));
+        self.tables.put_header(Table::Leases, &key, &lease);
     }
 }

@@ -265,7 +265,7 @@ impl Applier<'_> {
     }
 
     fn put_row<H: Serialize>(&mut self, key: &[u8], row: &H) {
-        self.tables.put(Table::Admissions, key, encoding::seal(Table::Admissions, key, row, &[]));
+        self.tables.put_header(Table::Admissions, key, row);
     }
 }
 

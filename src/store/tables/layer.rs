@@ -35,23 +35,16 @@ impl Layer {
         as_of(self.read()[table.index()].get(key)?, at).cloned()
     }
 
-    /// Notes what a row becomes by a write, which is the newest one. Returns the key as it stands here.
-    pub(super) fn set(&self, table: Table, key: &[u8], value: Option<Bytes>, at: u64) -> Bytes {
+    /// Notes what a row becomes by a write, which is the newest one.
+    pub(super) fn set(&self, table: Table, key: Bytes, value: Option<Bytes>, at: u64) {
         let value_bytes = value.as_ref().map_or(0, Bytes::len);
         self.bytes.fetch_add(key.len() + value_bytes + CHANGE_OVERHEAD_BYTES, Ordering::Relaxed);
         let mut tables = self.write();
-        let changes = &mut tables[table.index()];
-        let same = (Bound::Included(key), Bound::Included(key));
-        if let Some((key, versions)) = changes.range_mut::<[u8], _>(same).next() {
-            match versions.last_mut() {
-                Some((last, newest)) if *last == at => *newest = value,
-                _ => versions.push((at, value)),
-            }
-            return key.clone();
+        let versions = tables[table.index()].entry(key).or_default();
+        match versions.last_mut() {
+            Some((last, newest)) if *last == at => *newest = value,
+            _ => versions.push((at, value)),
         }
-        let key = Bytes::copy_from_slice(key);
-        changes.insert(key.clone(), SmallVec::from_buf([(at, value)]));
-        key
     }
 
     /// Takes back what the newest write did to a row.

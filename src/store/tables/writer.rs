@@ -3,10 +3,15 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
 
 use super::layer::Layer;
 use super::{DiskTables, OnDisk, SAME_BELOW, Stacked, StateError, Table, Tables};
+use crate::encoding;
+
+/// Size of the blocks that keys and short rows are cut from. A block is freed with the last of them.
+const BLOCK_BYTES: usize = 16 * 1024;
 
 /// The one who writes to the tables. Who takes a view of them sees what was written before, and nothing that follows.
 pub(crate) struct TableWriter {
@@ -15,6 +20,10 @@ pub(crate) struct TableWriter {
     written: Vec<(Table, Bytes, u64)>,
     /// Whether a batch is under way or has failed: the tables hold a part of it.
     is_partial: bool,
+    /// The rest of the newest block. Values of clients are not kept here: a reply would keep the whole block alive.
+    block: BytesMut,
+    /// The buffer in which short rows are encoded.
+    row: Vec<u8>,
 }
 
 /// A place to which writes can be taken back.
@@ -54,7 +63,13 @@ impl TableWriter {
 
     fn over(disk: OnDisk) -> Self {
         let layers = Arc::new([empty_layer()]);
-        Self { tables: Tables { at: 0, layers, disk }, written: Vec::new(), is_partial: false }
+        Self {
+            tables: Tables { at: 0, layers, disk },
+            written: Vec::new(),
+            is_partial: false,
+            block: BytesMut::new(),
+            row: Vec::new(),
+        }
     }
 
     /// Applies a batch. If that fails or panics half way, the tables stay partial for good, and must neither be shown nor
@@ -117,6 +132,13 @@ impl TableWriter {
         self.set(table, key, Some(value.into()));
     }
 
+    /// Sets a row that is a header alone.
+    pub(crate) fn put_header(&mut self, table: Table, key: &[u8], header: &impl Serialize) {
+        self.row = encoding::seal_in(std::mem::take(&mut self.row), table, key, header, &[]);
+        let row = cut(&mut self.block, &self.row);
+        self.set(table, key, Some(row));
+    }
+
     /// Removes a row, if it is there.
     pub(crate) fn remove(&mut self, table: Table, key: &[u8]) {
         self.set(table, key, None);
@@ -124,7 +146,8 @@ impl TableWriter {
 
     fn set(&mut self, table: Table, key: &[u8], value: Option<Bytes>) {
         let at = self.tables.at;
-        let key = self.tables.layers[0].layer.set(table, key, value, at);
+        let key = cut(&mut self.block, key);
+        self.tables.layers[0].layer.set(table, key.clone(), value, at);
         self.written.push((table, key, at));
     }
 
@@ -191,6 +214,15 @@ impl Unsaved {
     pub(crate) fn bytes(&self) -> usize {
         self.layers.iter().map(|stacked| stacked.layer.bytes()).sum()
     }
+}
+
+/// Copies bytes into a block, or into a new one if they do not fit.
+fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
+    if block.capacity() < bytes.len() {
+        *block = BytesMut::with_capacity(BLOCK_BYTES);
+    }
+    block.extend_from_slice(bytes);
+    block.split().freeze()
 }
 
 fn empty_layer() -> Stacked {

@@ -12,9 +12,9 @@ use aspen_store::watch::{News, WatchStream, Watched};
 use futures::{StreamExt, stream};
 use tonic::Status;
 
-use super::call::Messages;
 use super::kv::outcome;
 use super::lock::as_of_client;
+use super::method::Messages;
 use super::queue::{Place, is_created_at, keys_of};
 use super::{Caller, Etcd, Refusal};
 

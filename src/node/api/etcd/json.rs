@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use aspen_model::messages::DESCRIPTORS;
-use prost::{Message, Name};
+use bytes::Bytes;
+use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
 };
@@ -13,14 +14,14 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
 });
 
-fn describe<M: Name>() -> MessageDescriptor {
-    POOL.get_message_by_name(&M::full_name()).expect("all messages are described")
+fn describe(name: &str) -> MessageDescriptor {
+    POOL.get_message_by_name(name).expect("all messages are described")
 }
 
 /// Reads messages that stand one behind the other, as they do in the body of a stream. No bytes are one empty message.
-pub(super) fn decode<M: Message + Name + Default>(json: &[u8]) -> Result<Vec<M>, String> {
+pub(super) fn decode(name: &str, json: &[u8]) -> Result<Vec<Bytes>, String> {
     if json.trim_ascii().is_empty() {
-        return Ok(vec![M::default()]);
+        return Ok(vec![Bytes::new()]);
     }
     let (mut rest, mut messages) = (json, Vec::new());
     let options = DeserializeOptions::new().deny_unknown_fields(false);
@@ -28,17 +29,17 @@ pub(super) fn decode<M: Message + Name + Default>(json: &[u8]) -> Result<Vec<M>,
         let mut values = Deserializer::new(SliceRead::new(rest)).into_iter::<serde_json::Value>();
         let value = values.next().expect("there is more than blanks").map_err(|error| error.to_string())?;
         rest = &rest[values.byte_offset()..];
-        let message = DynamicMessage::deserialize_with_options(describe::<M>(), value, &options);
+        let message = DynamicMessage::deserialize_with_options(describe(name), value, &options);
         let message = message.map_err(|error| error.to_string())?;
-        messages.push(message.transcode_to().map_err(|error| error.to_string())?);
+        messages.push(message.encode_to_vec().into());
     }
     Ok(messages)
 }
 
 /// Writes a message.
-pub(super) fn encode<M: Message + Name>(message: &M) -> serde_json::Value {
+pub(super) fn encode(name: &str, message: &[u8]) -> serde_json::Value {
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let described = DynamicMessage::decode(describe::<M>(), &*message.encode_to_vec());
+    let described = DynamicMessage::decode(describe(name), message);
     let described = described.expect("it was encoded by the same description");
     described.serialize_with_options(serde_json::value::Serializer, &options).expect("a message is JSON")
 }
@@ -50,6 +51,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn decode<M: prost::Name + Default>(json: &[u8]) -> Result<Vec<M>, String> {
+        Ok(super::decode(&M::full_name(), json)?.into_iter().map(|bytes| M::decode(bytes).unwrap()).collect())
+    }
+
+    fn encode<M: prost::Name>(message: &M) -> serde_json::Value {
+        super::encode(&M::full_name(), &message.encode_to_vec())
+    }
 
     #[test]
     fn requests_are_taken_in_all_forms_that_clients_send() {

@@ -9,8 +9,8 @@ use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply};
 use futures::{StreamExt, TryStreamExt};
 
-use super::call::Messages;
 use super::kv::outcome;
+use super::method::Messages;
 use super::{Caller, Etcd, Refusal};
 
 /// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.

@@ -19,7 +19,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use super::call::Messages;
+use super::method::Messages;
 use super::{Caller, ETCD_VERSION, Etcd, Refusal};
 
 pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {

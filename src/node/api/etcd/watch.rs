@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::Status;
 
-use super::call::Messages;
+use super::method::Messages;
 use super::{Caller, Etcd, Refusal};
 
 /// Pause between two looks whether there is a leader, whether the client still has its rights, and which watches are idle.

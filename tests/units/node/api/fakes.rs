@@ -284,3 +284,8 @@ impl NodeAgents for FakeAgents {
         answer.unwrap_or(Err(AgentError::NotAMember { node_id }))
     }
 }
+
+/// The API as the requests on one connection meet it.
+pub(super) fn over(api: super::Api, connection: Arc<connection::Connection>) -> axum::Router {
+    axum::Router::new().fallback(move |request: axum::extract::Request| api.answer(connection, request))
+}

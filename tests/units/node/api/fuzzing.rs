@@ -8,7 +8,7 @@ use aspen_raft::backup::BackupStream;
 use aspen_raft::fuzzing::{self, Seeds};
 use aspen_raft::interface::KeyValueStore;
 use async_trait::async_trait;
-use axum::{Extension, Router};
+use axum::Router;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
 use super::fakes::{FakeAgents, FakeCluster, FakePeers, connection_of};
-use super::{ApiState, router};
+use super::{Api, ApiState};
 
 /// What fits into a connection that nobody reads.
 const STREAM_BYTES: usize = 64 * 1024;
@@ -57,7 +57,7 @@ fn server() -> (Runtime, Router) {
         render_iroh_metrics: Arc::new(String::new),
         token: None,
     };
-    let router = runtime.block_on(async { router(state) }).layer(Extension(connection_of(0)));
+    let router = super::fakes::over(Api::new(state), connection_of(0));
     (runtime, router)
 }
 

@@ -92,7 +92,7 @@ async fn trying_to_log_in_authenticates_no_connection() {
     let caller = SocketOwner { user: Arc::default(), ends: None };
     let place = Places::new(1, 1).take(Source::Relay);
     let connection = Arc::new(Connection::new(caller, place, false));
-    let router = super::super::router(state).layer(Extension(connection.clone()));
+    let router = over(Api::new(state), connection.clone());
     let guess = r#"{"name":"root","password":"guess"}"#;
     for path in ["/v3/auth/authenticate", "/v3beta/auth/authenticate", "/etcdserverpb.Auth/Authenticate"] {
         assert_ne!(status_of(&router, post(path, guess)).await, 401, "anyone may try");

@@ -10,14 +10,14 @@ use aspen_model::{
     AgentError, AgentReply, CompactionRequest, KvError, LeaderHint, NodeId, NodeState, Reply, RestoreId,
     Revision, SnapshotMade,
 };
+use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
-use axum::{Extension, Router};
 use futures::StreamExt;
 use serde_json::{Value as Json, json};
 use tower::ServiceExt;
 
-use super::fakes::{FakeAgents, FakeCluster, FakePeers, FakeStore, any_kv, connection_of, status};
+use super::fakes::{FakeAgents, FakeCluster, FakePeers, FakeStore, any_kv, connection_of, over, status};
 use super::*;
 
 const TOKEN: &str = "0123456789abcdef";
@@ -42,7 +42,7 @@ fn router(state: ApiState) -> Router {
 }
 
 fn router_within(state: ApiState, bounds: Bounds) -> Router {
-    super::router_within(state, bounds).layer(Extension(connection_of(0)))
+    over(Api::within(state, bounds), connection_of(0))
 }
 
 fn api(kv: FakeStore) -> Router {
@@ -251,7 +251,7 @@ async fn browser_is_refused_what_it_sends_for_another_site() {
 #[tokio::test]
 async fn without_a_token_others_may_read_and_write_and_only_root_and_the_own_user_administer() {
     let other = rustix::process::geteuid().as_raw() + 1;
-    let by = |user: u32| super::router(state(FakeStore::default())).layer(Extension(connection_of(user)));
+    let by = |user: u32| over(Api::new(state(FakeStore::default())), connection_of(user));
     let operations = [
         get("/backup"),
         post("/restore", r#"{"abort":{}}"#),
@@ -304,7 +304,9 @@ async fn proxy_does_not_lend_its_user_to_whom_it_serves() {
         );
         assert_eq!(status_of(&router, passed_on("/cluster")).await, 200, "{header}");
     }
-    let without_socket = super::router(state(FakeStore::default()));
+    let unknown = socket_owner::SocketOwner { user: Arc::default(), ends: None };
+    let without_socket =
+        over(Api::new(state(FakeStore::default())), Arc::new(Connection::new(unknown, None, false)));
     assert_eq!(refusal(&without_socket, get("/backup")).await, (403, "not_operator".to_owned()));
 }
 

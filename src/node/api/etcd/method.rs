@@ -1,0 +1,243 @@
+//! The table of etcd's methods.
+//!
+//! A method is written for typed messages and kept as a function of encoded ones. gRPC and the JSON gateway are therefore
+//! compiled once, and not once for each method.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aspen_model::ReplyShare;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use prost::{Message, Name};
+use tonic::Status;
+
+use super::grpc::Framed;
+use super::{Caller, Credentials, Etcd, Refusal, gateway, grpc};
+
+/// Longest request of a user who logs in: a name and a password of a kilobyte, also if each character is escaped. It is
+/// small because anyone may send one.
+const LOGIN_MAX_BYTES: usize = 16 * 1024;
+
+/// Attempts at a request while users or roles keep changing.
+const OUTDATED_MAX_COUNT: usize = 3;
+
+/// Messages of one side of a stream.
+pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;
+
+type Call<Q, A> = Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
+
+pub(super) type Unary = Call<Bytes, (Framed, ReplyShare)>;
+pub(super) type Streaming = Call<Messages<Bytes>, Messages<Bytes>>;
+
+/// A message that gRPC and the gateway can carry.
+pub(super) trait Carried: Message + Name + Default + Send + 'static {}
+
+impl<M: Message + Name + Default + Send + 'static> Carried for M {}
+
+/// How a method is bounded, and who may call it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum Kind {
+    /// It is answered within the time for a request.
+    Usual,
+    /// It is answered when other clients release something, however long that takes.
+    Waits,
+    /// It gives a user the token that other methods ask for, so anyone may call it.
+    LogsIn,
+}
+
+pub(super) struct Method {
+    kind: Kind,
+    /// The full name of the request's message.
+    pub(super) request: String,
+    /// The full name of the response's message.
+    pub(super) response: String,
+    handler: Handler,
+}
+
+enum Handler {
+    Unary(Unary),
+    Streaming(Streaming),
+}
+
+impl Method {
+    /// The limit of a request's body, given the limit of its encoding.
+    pub(super) fn max_bytes(&self, usual: usize) -> usize {
+        if self.kind == Kind::LogsIn { LOGIN_MAX_BYTES } else { usual }
+    }
+}
+
+/// A method under one of its paths.
+pub(in crate::api) struct Route {
+    method: Arc<Method>,
+    encoding: Encoding,
+}
+
+#[derive(Clone, Copy)]
+enum Encoding {
+    Grpc,
+    Json,
+}
+
+impl Route {
+    pub(in crate::api) fn kind(&self) -> Kind {
+        self.method.kind
+    }
+
+    pub(in crate::api) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
+        let method = &self.method;
+        // The others are boxed, so that the future of a put or a get stays small.
+        match (self.encoding, &method.handler) {
+            (Encoding::Grpc, Handler::Unary(call)) => grpc::unary(etcd, method, call, sender, request).await,
+            (Encoding::Grpc, Handler::Streaming(call)) => {
+                grpc::streaming(etcd, call, sender, request).boxed().await
+            }
+            (Encoding::Json, Handler::Unary(call)) => {
+                gateway::unary(etcd, method, call, sender, request).boxed().await
+            }
+            (Encoding::Json, Handler::Streaming(call)) => {
+                gateway::streaming(etcd, method, call, sender, request).boxed().await
+            }
+        }
+    }
+}
+
+/// All routes, by their paths.
+#[derive(Default)]
+pub(in crate::api) struct Methods(HashMap<String, Route>);
+
+impl Methods {
+    pub(in crate::api) fn find(&self, path: &str) -> Option<(&str, &Route)> {
+        self.0.get_key_value(path).map(|(path, route)| (path.as_str(), route))
+    }
+
+    /// Adds a method with one request and one short response.
+    pub(super) fn unary<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<A, Refusal>> + Send + 'static,
+    {
+        self.unary_as(Kind::Usual, name, paths, call)
+    }
+
+    /// Adds a method of any kind, with one request and one short response.
+    pub(super) fn unary_as<Q: Carried, A: Carried, R>(
+        self,
+        kind: Kind,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<A, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            async move { Ok((Framed::of(&call(etcd, caller, decode(message)?).await?), ReplyShare::default())) }.boxed()
+        };
+        self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method whose response may be long. Its memory is counted until the client has taken it.
+    pub(super) fn unary_held<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<(A, ReplyShare), Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            let answered = async move {
+                let (answer, share) = call(etcd, caller, decode(message)?).await?;
+                Ok((Framed::of(&answer), share))
+            };
+            answered.boxed()
+        };
+        self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method whose two sides are streams.
+    pub(super) fn stream<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Messages<Q>) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Messages<A>, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, requests: Messages<Bytes>| {
+            let begun = call(etcd, caller, requests.map(|message| decode(message?)).boxed());
+            begun
+                .map_ok(|answers| answers.map_ok(|answer| Bytes::from(answer.encode_to_vec())).boxed())
+                .boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+    }
+
+    fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
+        let method = Arc::new(method);
+        for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
+            self.0.insert(path, Route { method: method.clone(), encoding: Encoding::Json });
+        }
+        self.0.insert(format!("/{name}"), Route { method, encoding: Encoding::Grpc });
+        self
+    }
+}
+
+fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
+    Method { kind, request: Q::full_name(), response: A::full_name(), handler }
+}
+
+fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()).into())
+}
+
+/// Calls a method, and again if users or roles were changed meanwhile.
+pub(in crate::api) async fn run<Q: Clone, A, R>(
+    etcd: &Etcd,
+    sender: &Credentials,
+    message: Q,
+    call: impl Fn(Etcd, Caller, Q) -> R,
+) -> Result<A, Refusal>
+where
+    R: Future<Output = Result<A, Refusal>>,
+{
+    let mut attempts = 1;
+    loop {
+        let caller = etcd.caller_with_leader(sender).await?;
+        match call(etcd.clone(), caller, message.clone()).await {
+            Err(refusal) if refusal.is_outdated() && attempts < OUTDATED_MAX_COUNT => attempts += 1,
+            answer => return answer,
+        }
+        etcd.catch_up().boxed().await?;
+    }
+}
+
+/// Begins a stream, which counts among the open streams until its last response is taken. When the node stops, the stream
+/// ends with an error that sends its client to another member.
+pub(super) async fn begin(
+    etcd: Etcd,
+    sender: &Credentials,
+    requests: Messages<Bytes>,
+    call: &Streaming,
+) -> Result<Messages<Bytes>, Refusal> {
+    let place = etcd.stream_place()?;
+    let caller = etcd.caller_with_leader(sender).await?;
+    let stopping = etcd.api.stopping.clone();
+    let responses = call(etcd, caller, requests).await?.take_until(stopping.clone().cancelled_owned());
+    let end = async move {
+        drop(place);
+        stream::iter(stopping.is_cancelled().then(|| Err(Refusal::stopping())))
+    };
+    Ok(responses.chain(end.flatten_stream()).boxed())
+}

@@ -1,0 +1,74 @@
+//! Hands the leader's writes to Raft in batches.
+//!
+//! A batch costs each member a message, a sync and a dozen wake-ups, whatever its size. Writes that arrive while a batch is
+//! under way therefore go together in the next one. A write that finds the leader idle does not wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_store::state::StateReader;
+use aspen_store::types::{Proposal, TypeConfig};
+use openraft::alias::WriteResponderOf;
+use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::RaftHandle;
+use crate::commit_news::{self, CommitNews};
+
+/// Writes in one batch, and in the queue for the next one.
+const BATCH_MAX_COUNT: usize = 1_024;
+
+/// Longest wait for the previous batch. Over slow links or disks, several batches are under way at a time.
+const PREVIOUS_BATCH_WAIT_MS: u64 = 4;
+
+type Queued = (Proposal, WriteResponderOf<TypeConfig>);
+
+/// The queue of writes.
+pub(super) struct Proposals(mpsc::Sender<Queued>);
+
+impl Proposals {
+    /// Starts the task that empties the queue. The task ends when this is dropped.
+    pub(super) fn start(raft: RaftHandle, reader: StateReader, news: Arc<CommitNews>) -> Self {
+        let (sender, queue) = mpsc::channel(BATCH_MAX_COUNT);
+        tokio::spawn(run(queue, raft, reader, news));
+        Self(sender)
+    }
+
+    /// Proposes a write and returns Raft's answer; none if Raft stopped without one.
+    pub(super) async fn write(&self, proposal: Proposal) -> Option<ClientWriteResult<TypeConfig>> {
+        let (responder, completed) = ProgressResponder::complete_only();
+        self.0.send((proposal, responder)).await.ok()?;
+        completed.await.ok()
+    }
+}
+
+async fn run(
+    mut queue: mpsc::Receiver<Queued>,
+    raft: RaftHandle,
+    reader: StateReader,
+    news: Arc<CommitNews>,
+) {
+    let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
+    while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
+        // After a pause, the next write is unlikely to come in time to carry this commit to the followers' watches.
+        if idle_since.elapsed() > commit_news::HELD {
+            news.expect_reader();
+        }
+        // This is the batch's last index unless other entries are under way. A lower one only ends the wait early.
+        let last_index = reader.applied_index().unwrap_or(0) + batch.len() as u64;
+        for (proposal, responder) in batch.drain(..) {
+            if raft.write(proposal).responder(responder).await.is_err() {
+                return;
+            }
+        }
+        tokio::time::timeout(Duration::from_millis(PREVIOUS_BATCH_WAIT_MS), reader.applied(last_index))
+            .await
+            .ok();
+        if queue.is_empty() {
+            news.send_to_readers();
+        }
+        idle_since = Instant::now();
+    }
+}
