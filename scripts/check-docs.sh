@@ -15,7 +15,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 DOCUMENTS=("$@")
-((${#DOCUMENTS[@]} > 0)) || DOCUMENTS=(README.md docs/getting-started.md)
+((${#DOCUMENTS[@]} > 0)) || DOCUMENTS=(README.md docs/getting-started.md docs/access.md)
 
 for tool in python3 curl; do
   command -v "$tool" >/dev/null || {

@@ -7,14 +7,11 @@
 use std::time::Duration;
 
 use aspen_client::Address;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 
 use super::OperationError;
-use super::http::HttpNodes;
+use super::http::{HttpNodes, open};
 
 /// Time for a node to report the processor time that it has used. The load goes on meanwhile, so a later
 /// answer would include time that is not measured.
@@ -43,15 +40,12 @@ pub async fn used_s(nodes: &HttpNodes) -> Result<f64, OperationError> {
 
 async fn of_node(nodes: &HttpNodes, address: &Address) -> Result<f64, OperationError> {
     let failed = |error: &dyn std::fmt::Display| OperationError(format!("{address}/metrics: {error}"));
-    let stream = TcpStream::connect(address.authority()).await.map_err(|error| failed(&error))?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
-    tokio::spawn(connection);
+    let mut sender = open(&nodes.connector, address).await?;
     let mut request = Request::get("/metrics").header(header::HOST, address.authority());
     if let Some(token) = &nodes.token {
         request = request.header(header::AUTHORIZATION, token.header());
     }
-    let request = request.body(Empty::<bytes::Bytes>::new()).expect("checked parts make a request");
+    let request = request.body(Full::default()).expect("checked parts make a request");
     let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
     let body = Limited::new(response.into_body(), FIGURES_MAX_BYTES);
     let body = body.collect().await.map_err(|error| failed(&error))?.to_bytes();
@@ -70,7 +64,8 @@ mod tests {
     async fn a_node_that_takes_the_connection_and_says_nothing_is_not_waited_for() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address: Address = listener.local_addr().unwrap().to_string().parse().unwrap();
-        let nodes = HttpNodes { addresses: vec![address], token: None, cluster_id: None };
+        let connector = aspen_client::tls::Connector::new(&Default::default(), &[]).unwrap();
+        let nodes = HttpNodes { addresses: vec![address], connector, token: None, cluster_id: None };
         tokio::time::pause();
         let error = used_s(&nodes).await.unwrap_err();
         assert!(error.0.ends_with("/metrics: no answer within 2000 ms"), "{error}");

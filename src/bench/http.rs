@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use aspen_client::Address;
 use aspen_client::cluster_header::ClusterHeader;
+use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
 use aspen_model::ClusterId;
 use bytes::Bytes;
@@ -11,9 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header;
 use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
 use serde_json::json;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 use super::plan::{Kind, Operation, RANGE_KEYS};
@@ -24,6 +23,8 @@ use super::{OperationError, Session, Target};
 pub struct HttpNodes {
     /// Where they listen.
     pub addresses: Vec<Address>,
+    /// Opens connections to them.
+    pub connector: Connector,
     /// What they ask for.
     pub token: Option<HttpToken>,
     /// The cluster that they must be of.
@@ -44,6 +45,7 @@ type Connection = Arc<Mutex<Option<SendRequest<Full<Bytes>>>>>;
 #[derive(Debug)]
 pub struct HttpSession {
     address: Address,
+    connector: Connector,
     token: Option<HttpToken>,
     cluster: Option<ClusterHeader>,
     connection: Connection,
@@ -65,21 +67,28 @@ impl Target for HttpTarget {
         let connection = self.connections[number].clone();
         let mut sender = connection.lock().await;
         if sender.is_none() {
-            *sender = Some(open(&address).await?);
+            *sender = Some(open(&self.nodes.connector, &address).await?);
         }
         drop(sender);
         let cluster = self.nodes.cluster_id.map(ClusterHeader::new);
-        Ok(HttpSession { address, token: self.nodes.token.clone(), cluster, connection })
+        Ok(HttpSession {
+            address,
+            connector: self.nodes.connector.clone(),
+            token: self.nodes.token.clone(),
+            cluster,
+            connection,
+        })
     }
 }
 
-async fn open(address: &Address) -> Result<SendRequest<Full<Bytes>>, OperationError> {
+pub(super) async fn open(
+    connector: &Connector,
+    address: &Address,
+) -> Result<SendRequest<Full<Bytes>>, OperationError> {
     let failed =
         |error: &dyn std::fmt::Display| OperationError(format!("no connection to {address}: {error}"));
-    let stream = TcpStream::connect(address.authority()).await.map_err(|error| failed(&error))?;
-    stream.set_nodelay(true).map_err(|error| failed(&error))?;
-    let (sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
+    let stream = connector.open(address).await.map_err(|error| failed(&error.source().unwrap_or(&*error)))?;
+    let (sender, connection) = http1::handshake(stream).await.map_err(|error| failed(&error))?;
     tokio::spawn(connection);
     Ok(sender)
 }
@@ -89,7 +98,7 @@ impl Session for HttpSession {
         let mut connection = self.connection.lock().await;
         let mut sender = match connection.take() {
             Some(sender) if !sender.is_closed() => sender,
-            _ => open(&self.address).await?,
+            _ => open(&self.connector, &self.address).await?,
         };
         let (path, body) = request_of(operation);
         let mut request = Request::builder()

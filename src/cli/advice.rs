@@ -6,7 +6,8 @@ use super::args::Cli;
 
 /// Ends of the commands that are completed: they ask the cluster that the failed command has asked. Others are meant for
 /// another node, or for none.
-const COMPLETED: [&str; 6] = ["status", "range", "del --all", "lease list", "member list", "ticket list"];
+const COMPLETED: [&str; 7] =
+    ["client list", "status", "range", "del --all", "lease list", "member list", "ticket list"];
 
 /// The flags with which the user reaches the cluster.
 pub(super) struct Reach(Vec<(&'static str, String)>);
@@ -16,8 +17,16 @@ impl Reach {
         let addresses: Vec<_> = cli.addr.iter().map(ToString::to_string).collect();
         let addresses = (!addresses.is_empty()).then(|| addresses.join(","));
         let cluster_id = cli.cluster_id.map(|id| id.to_string());
-        let token_file = cli.token_file.as_ref().map(|path| path.to_string_lossy().into_owned());
-        let flags = [("--addr", addresses), ("--cluster-id", cluster_id), ("--token-file", token_file)];
+        let file =
+            |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
+        let flags = [
+            ("--addr", addresses),
+            ("--cluster-id", cluster_id),
+            ("--token-file", file(&cli.token_file)),
+            ("--ca-cert", file(&cli.ca_cert)),
+            ("--cert", file(&cli.cert)),
+            ("--cert-key", file(&cli.cert_key)),
+        ];
         Self(flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect())
     }
 

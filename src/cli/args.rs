@@ -1,5 +1,6 @@
 //! The command line: its flags, its commands and their help.
 
+mod access;
 mod bench;
 mod cluster;
 mod keys;
@@ -10,10 +11,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aspen_client::Address;
+use aspen_client::tls::TlsFiles;
 use aspen_model::ClusterId;
 use aspen_node::transport::join_ticket::JoinTicket;
 use clap::{Parser, Subcommand};
 
+pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{BackupArgs, ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand};
 pub use self::keys::{
@@ -35,6 +38,18 @@ pub struct Cli {
     /// File that holds the bearer token
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+
+    /// PEM file with the authorities for https:// addresses [default: those of the system]
+    #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert")]
+    pub ca_cert: Option<PathBuf>,
+
+    /// PEM file with a certificate, for nodes that ask for one
+    #[arg(long, global = true, env = "ASPEN_CERT", value_name = "FILE")]
+    pub cert: Option<PathBuf>,
+
+    /// PEM file with the private key of --cert [default: the same file]
+    #[arg(long, global = true, env = "ASPEN_CERT_KEY", value_name = "FILE")]
+    pub cert_key: Option<PathBuf>,
 
     /// Print JSON, for programs; errors too
     #[arg(long, global = true)]
@@ -80,6 +95,11 @@ pub fn parse<P: Parser>() -> P {
 }
 
 impl Cli {
+    pub(super) fn tls_files(&self) -> TlsFiles {
+        let identity = self.cert.clone().map(|cert| (cert.clone(), self.cert_key.clone().unwrap_or(cert)));
+        TlsFiles { authorities: self.ca_cert.clone(), identity }
+    }
+
     /// Where members listen, as was said or by default.
     pub(super) fn addresses(&self) -> Vec<Address> {
         if self.addr.is_empty() {
@@ -123,6 +143,17 @@ pub enum Command {
     /// Grant, renew, show and revoke leases, with which keys end
     #[command(subcommand)]
     Lease(LeaseCommand),
+    /// Open the cluster's client port on this machine, from anywhere
+    Connect(ConnectArgs),
+    /// Add, list and revoke clients, which have a key or a token of their own
+    #[command(subcommand)]
+    Client(ClientCommand),
+    /// Show who changed members, tickets, clients, users and roles, and who made or restored backups
+    Audit {
+        /// Number of records, counted from the newest; the cluster keeps 10000
+        #[arg(long, value_name = "COUNT", default_value_t = 100)]
+        limit: usize,
+    },
     /// List, add, promote and remove members
     #[command(subcommand)]
     Member(MemberCommand),

@@ -12,6 +12,8 @@ use aspen_model::{ClusterId, KvError, NodeId};
 use aspen_raft::backup::BackupError;
 use bytesize::ByteSize;
 
+use super::connect::ConnectError;
+
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =
     "name the file that holds the node's token with --token-file FILE, or in the variable ASPEN_TOKEN_FILE";
@@ -58,6 +60,8 @@ pub(super) enum CliError {
     Build(#[from] BuildError),
     #[error(transparent)]
     Token(#[from] HttpTokenError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -108,7 +112,7 @@ pub(super) enum CliError {
     #[error("{} cannot be run: {source}", program.display())]
     Program { program: PathBuf, source: io::Error },
     #[error("'{name}' can be held no longer, so the command was stopped: {source}")]
-    Lost { name: String, source: ClientError },
+    Lost { name: String, source: Box<ClientError> },
     #[error("{url} cannot be copied: {reason}")]
     OldStore { url: String, reason: String },
     #[error(
@@ -132,6 +136,7 @@ impl CliError {
             Self::Client(error) if error.is_unavailable() => Exit::Unavailable,
             Self::Client(ClientError::Form(_) | ClientError::Invalid(_)) => Exit::Usage,
             Self::Client(_) => Exit::Refused,
+            Self::Connect(error) => error.exit(),
             Self::NoSuchKey { .. } => Exit::NotFound,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
@@ -166,6 +171,8 @@ impl CliError {
                 "several_clusters",
                 "name the nodes of one cluster alone, or say which of the clusters all of them belong to now: `aspen --cluster-id ID status`",
             ),
+            Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
+            Self::Connect(error) => error.code_and_action(),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "if every key is to be deleted, say so: `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the keys that there are with `aspen range`"),
@@ -203,7 +210,7 @@ impl CliError {
             ),
             Self::OldStore { .. } => (
                 "old_store",
-                "check that it runs and listens there for clients, without TLS and without users; then empty this cluster and run it again",
+                "check that it runs and listens there for clients, without users; then empty this cluster and run it again",
             ),
             Self::Behind { .. } => (
                 "behind",

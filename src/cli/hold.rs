@@ -44,7 +44,7 @@ pub(super) async fn lock(
             status = child.wait() => break status?,
             source = held.lost_but_for(stop_timeout) => {
                 end_by(&mut child, held.ends_at()).await?;
-                return Err(CliError::Lost { name: readable(&name), source });
+                return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
             // The terminal has told the command too.
             _ = interrupt.recv() => {}
@@ -98,7 +98,7 @@ pub(super) async fn elect(
     terminal.flush()?;
     let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::select! {
-        source = held.lost() => return Err(CliError::Lost { name: readable(&name), source }),
+        source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
         _ = interrupt.recv() => {}
         _ = stop.recv() => {}
     }

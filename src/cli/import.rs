@@ -51,6 +51,7 @@ struct Change {
 
 pub(super) async fn import(
     client: &KvClient,
+    connector: aspen_client::tls::Connector,
     terminal: &mut Terminal<'_>,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
@@ -58,7 +59,7 @@ pub(super) async fn import(
     if !client.read(first).await?.range.kvs.is_empty() {
         return Err(CliError::NotEmpty);
     }
-    let (old, leases) = (Old::new(&args.old), Leases::default());
+    let (old, leases) = (Old::new(&args.old, connector), Leases::default());
     let own_id = client.status().await?.cluster_id.map(ClusterId::number);
     if own_id == Some(old.page(&KeyRange::all(), 0).await?.header.cluster_id) {
         return Err(CliError::SameCluster { url: old.url });

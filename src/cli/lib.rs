@@ -1,14 +1,16 @@
 //! The command line `aspen`: the client library for people and for scripts.
 //!
 //! Results go to the standard output, as a table or, with `--json`, as JSON; errors go to the standard
-//! error, and the exit code tells their kinds apart. All that it keeps is which cluster answers at an address
+//! error, and the exit code tells their kinds apart. It remembers which cluster answers at an address
 //! ([`KnownClusters`]), so that another one is not taken for it.
 
+mod access;
 mod advice;
 mod args;
 mod backup;
 mod bench;
 mod cluster;
+mod connect;
 mod error;
 mod hold;
 mod import;
@@ -32,8 +34,9 @@ use std::pin::Pin;
 use self::advice::Reach;
 use self::error::CliError;
 use aspen_bench::http::HttpNodes;
+use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
-use aspen_client::{KnownClusters, KvClient};
+use aspen_client::{Address, BuildError, KnownClusters, KvClient};
 
 /// Runs one command and says how it went.
 pub fn run(
@@ -47,7 +50,7 @@ pub fn run(
 
 async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
     let (json, reach) = (cli.json, Reach::of(&cli));
-    let result = match connect(&cli, known.clone()) {
+    let result = match client_of(&cli, known.clone()) {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
@@ -62,8 +65,8 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
     })
 }
 
-fn connect(cli: &Cli, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
-    let mut builder = KvClient::builder().addresses(cli.addresses());
+fn client_of(cli: &Cli, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
+    let mut builder = KvClient::builder().addresses(cli.addresses()).tls(cli.tls_files());
     if let Some(known) = known {
         builder = builder.known_clusters(known);
     }
@@ -89,6 +92,8 @@ async fn dispatch(
 ) -> Result<Exit, CliError> {
     let json = cli.json;
     let addresses = cli.addresses();
+    let tls_files = cli.tls_files();
+    let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
     match cli.command {
         Command::Status => cluster::status(client, terminal, json).await,
         Command::Get(args) => kv::get(client, terminal, json, args).await,
@@ -101,6 +106,9 @@ async fn dispatch(
         Command::Lock(args) => hold::lock(client, terminal, args).await,
         Command::Elect(args) => hold::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, command).await,
+        Command::Connect(args) => Box::pin(connect::run(terminal, json, cli.timeout, args)).await,
+        Command::Client(command) => access::client(client, terminal, json, command).await,
+        Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
         Command::Member(command) => cluster::member(client, terminal, json, command).await,
         Command::Node(command) => nodes::node(client, terminal, json, command).await,
         Command::Init { force } => match &addresses[..] {
@@ -117,10 +125,17 @@ async fn dispatch(
         Command::Backup(args) if args.check => backup::check(terminal, json, &args.file),
         Command::Backup(args) => backup::run(client, terminal, json, args).await,
         Command::Restore(args) => restore::run(client, terminal, json, args).await,
-        Command::Import(args) => import::import(client, terminal, args).await,
+        Command::Import(args) => {
+            import::import(client, connector(std::slice::from_ref(&args.old))?, terminal, args).await
+        }
         Command::Bench(args) => {
             let token = cli.token_file.as_deref().map(HttpToken::read).transpose()?;
-            let nodes = HttpNodes { addresses, token, cluster_id: client.cluster_id() };
+            let nodes = HttpNodes {
+                connector: connector(&addresses)?,
+                addresses,
+                token,
+                cluster_id: client.cluster_id(),
+            };
             bench::run(nodes, terminal, json, args).await
         }
     }

@@ -3,13 +3,12 @@
 use aspen_client::KvClient;
 use aspen_model::{ClusterOverview, Election, NodeId, NodeReport, NodeView, PathType, PeerPath};
 use bytesize::ByteSize;
-use chrono::{DateTime, SecondsFormat, Utc};
 use serde::Serialize;
 
 use super::args::NodeCommand;
 use super::cluster::{disk_line, listed_role};
 use super::error::{CliError, Exit};
-use super::output::Terminal;
+use super::output::{Terminal, time_of};
 
 const NONE: &str = "-";
 
@@ -73,12 +72,6 @@ fn path_cell(path: &PeerPath) -> String {
         Some(us) => format!("{kind}, {}.{} ms", us / 1_000, us % 1_000 / 100),
         None => kind.to_owned(),
     }
-}
-
-/// A time of day in UTC, to the second.
-fn time_of(since_epoch_ms: u64) -> String {
-    let time = i64::try_from(since_epoch_ms).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
-    time.map_or(NONE.to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
 pub(super) async fn node(

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorForm, FormError, KeyValueForm};
+use chrono::{DateTime, SecondsFormat, Utc};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
@@ -128,4 +129,10 @@ pub(super) fn read_up_to(input: &mut dyn Read, max_bytes: usize) -> io::Result<V
     let mut bytes = Vec::new();
     input.take(max_bytes as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// A time of day in UTC, to the second.
+pub(super) fn time_of(since_epoch_ms: u64) -> String {
+    let time = i64::try_from(since_epoch_ms).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
+    time.map_or("-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }

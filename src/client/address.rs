@@ -8,9 +8,12 @@ use std::sync::Mutex;
 use hyper::Uri;
 use hyper::http::uri::Authority;
 
-/// The address of a member's HTTP API: `http://host:port`, or `host:port`.
+/// The address of a member's HTTP API: `https://host:port`, `http://host:port`, or `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address(Authority);
+pub struct Address {
+    has_tls: bool,
+    authority: Authority,
+}
 
 /// A string that is no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,12 +29,8 @@ impl FromStr for Address {
     fn from_str(given: &str) -> Result<Self, Self::Err> {
         let error = |problem| ParseAddressError { given: given.to_owned(), problem };
         let trimmed = given.trim();
-        if trimmed.starts_with("https://") {
-            let problem =
-                "nodes speak plain http; for TLS, run a proxy or a tunnel beside this client and name that";
-            return Err(error(problem));
-        }
-        let rest = trimmed.strip_prefix("http://").unwrap_or(trimmed);
+        let encrypted = trimmed.strip_prefix("https://");
+        let rest = encrypted.or_else(|| trimmed.strip_prefix("http://")).unwrap_or(trimmed);
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let authority =
             rest.parse::<Authority>().map_err(|_| error("it must be like http://127.0.0.1:4600"))?;
@@ -41,7 +40,7 @@ impl FromStr for Address {
         match authority.port_u16() {
             None | Some(0) => Err(error("it needs a port, as in http://127.0.0.1:4600")),
             Some(_) if authority.host().is_empty() => Err(error("it needs a host")),
-            Some(_) => Ok(Self(authority)),
+            Some(_) => Ok(Self { has_tls: encrypted.is_some(), authority }),
         }
     }
 }
@@ -49,33 +48,42 @@ impl FromStr for Address {
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Self {
         let authority = address.to_string().parse().expect("a socket address is an authority");
-        Self(authority)
+        Self { has_tls: false, authority }
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}", self.0)
+        write!(f, "{}://{}", self.scheme(), self.authority)
     }
 }
 
 impl Address {
     /// Host and port.
     pub fn authority(&self) -> &str {
-        self.0.as_str()
+        self.authority.as_str()
+    }
+
+    /// Whether it begins with `https://`.
+    pub fn has_tls(&self) -> bool {
+        self.has_tls
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.has_tls { "https" } else { "http" }
     }
 
     pub(super) fn uri(&self, path: &str) -> Uri {
         Uri::builder()
-            .scheme("http")
-            .authority(self.0.clone())
+            .scheme(self.scheme())
+            .authority(self.authority.clone())
             .path_and_query(path)
             .build()
             .expect("a checked authority and a fixed path make a URI")
     }
 
     fn is_loopback(&self) -> bool {
-        let host = self.0.host().trim_matches(['[', ']']);
+        let host = self.authority.host().trim_matches(['[', ']']);
         host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 }
@@ -135,7 +143,7 @@ impl Targets {
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
     let ip = http_addr.ip();
     let usable = http_addr.port() != 0 && !ip.is_unspecified() && (!ip.is_loopback() || from.is_loopback());
-    usable.then(|| http_addr.into())
+    usable.then(|| Address { has_tls: from.has_tls, ..http_addr.into() })
 }
 
 #[cfg(test)]
@@ -160,7 +168,7 @@ mod tests {
         for (text, problem) in [
             ("", "must be like"),
             ("127.0.0.1", "needs a port"),
-            ("https://127.0.0.1:4600", "plain http"),
+            ("https://127.0.0.1", "needs a port"),
             ("http://a:b@127.0.0.1:4600", "no credentials"),
             ("http://127.0.0.1:4600/path", "must be like"),
             ("127.0.0.1:99999", "needs a port"),

@@ -182,7 +182,11 @@ impl KvClient {
         self.inner.http.call(&Call { also_answer, attempt_timeout, ..call }).await
     }
 
-    async fn change<R: DeserializeOwned>(&self, path: &'static str, body: Bytes) -> Result<R, ClientError> {
+    pub(super) async fn change<R: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        body: Bytes,
+    ) -> Result<R, ClientError> {
         let deadline = Deadline::after(self.inner.slow_timeout);
         let call = Call::new(Method::POST, path, body, Repeat::Never, deadline);
         let attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);

@@ -16,6 +16,9 @@ const CHANGED_CLUSTER_ACTION: &str = "most likely the node lost its data directo
 /// Why a client could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
+    /// A certificate or a key cannot be used.
+    #[error(transparent)]
+    Tls(#[from] crate::tls::TlsFileError),
     /// There is nowhere to send a request to.
     #[error("no address of a node was given")]
     NoAddress,
@@ -187,6 +190,9 @@ impl ClientError {
             Self::Refused { error, .. } => &error.action,
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
+            Self::Unreachable { tried, .. } if tried.iter().any(Address::has_tls) => {
+                "check that the nodes run with TLS at these addresses, that their authority is trusted (--ca-cert), and that they accept this client's certificate if they ask for one (--cert)"
+            }
             Self::Unreachable { .. } => "check that the nodes run and that their addresses are right",
             Self::NotUnderstood { .. } => "check that the address is that of an Aspen node's HTTP API",
             Self::Busy { .. } => "send fewer writes at a time, or wait longer",

@@ -36,14 +36,7 @@ impl KnownClusters {
     /// Remembers them for this user, as the command line does: in `aspen/clusters` below `$XDG_STATE_HOME` or
     /// `~/.local/state`. None if the environment names no home.
     pub fn of_user() -> Option<Self> {
-        Self::of_environment(env::var_os("XDG_STATE_HOME"), env::var_os("HOME"))
-    }
-
-    fn of_environment(state_home: Option<OsString>, home: Option<OsString>) -> Option<Self> {
-        let absolute = |path: OsString| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
-        let state_home = state_home.and_then(absolute);
-        let state_home = state_home.or_else(|| Some(home.and_then(absolute)?.join(".local/state")))?;
-        Some(Self::in_dir(state_home.join("aspen/clusters")))
+        Some(Self::in_dir(state_home()?.join("clusters")))
     }
 
     /// The cluster that answered at this address last.
@@ -79,6 +72,18 @@ fn write_synced(path: &Path, cluster_id: ClusterId) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     writeln!(file, "{cluster_id}")?;
     file.sync_all()
+}
+
+/// The directory in which `aspen` keeps the state of this user; none for a user without a home.
+pub fn state_home() -> Option<PathBuf> {
+    state_home_of(env::var_os("XDG_STATE_HOME"), env::var_os("HOME"))
+}
+
+fn state_home_of(state_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
+    let absolute = |path: OsString| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
+    let state_home =
+        state_home.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".local/state")))?;
+    Some(state_home.join("aspen"))
 }
 
 #[cfg(test)]
@@ -120,12 +125,11 @@ mod tests {
     #[test]
     fn the_directory_follows_the_environment() {
         let of = |state_home: Option<&str>, home: Option<&str>| {
-            KnownClusters::of_environment(state_home.map(OsString::from), home.map(OsString::from))
-                .map(|known| known.dir)
+            state_home_of(state_home.map(OsString::from), home.map(OsString::from))
         };
-        assert_eq!(of(Some("/state"), Some("/home/a")), Some("/state/aspen/clusters".into()));
+        assert_eq!(of(Some("/state"), Some("/home/a")), Some("/state/aspen".into()));
         for unusable in [None, Some(""), Some("relative")] {
-            let below_home = Some("/home/a/.local/state/aspen/clusters".into());
+            let below_home = Some("/home/a/.local/state/aspen".into());
             assert_eq!(of(unusable, Some("/home/a")), below_home, "{unusable:?}");
         }
         assert_eq!(of(None, None), None);

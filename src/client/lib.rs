@@ -14,6 +14,7 @@
 //! Every call ends within the client's timeout. At most `LANES_MAX_COUNT` writes of
 //! one client are in work; clones share that bound, the connections and the sessions.
 
+mod access;
 mod address;
 mod backup;
 mod cluster;
@@ -28,6 +29,7 @@ mod request;
 #[cfg(test)]
 #[path = "../../tests/units/client/mod.rs"]
 mod tests;
+pub mod tls;
 pub mod token;
 mod verdict;
 mod watch;
@@ -44,7 +46,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub use address::{Address, ParseAddressError};
 pub use backup::BackupBody;
 pub use error::{BuildError, ClientError, Effect};
-pub use known::KnownClusters;
+pub use known::{KnownClusters, state_home};
 pub use lease::Held;
 pub use watch::{Changes, Watch};
 
@@ -53,6 +55,7 @@ use self::held::HeldCluster;
 use self::lane::{Lane, Lanes};
 use self::request::{Call, Deadline, Http, Patience, Repeat};
 use crate::lane::LANES_MAX_COUNT;
+use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
 use aspen_model::json::{Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::response_op::Response;
@@ -104,6 +107,7 @@ pub struct KvClientBuilder {
     cluster_id: Option<ClusterId>,
     known_clusters: Option<KnownClusters>,
     token: Option<HttpToken>,
+    tls: TlsFiles,
     timeout: Option<Duration>,
     is_impatient: bool,
 }
@@ -150,6 +154,12 @@ impl KvClientBuilder {
         self
     }
 
+    /// Sets the files for addresses that begin with `https://`.
+    pub fn tls(mut self, files: TlsFiles) -> Self {
+        self.tls = files;
+        self
+    }
+
     /// Bounds every call, retries included.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -169,13 +179,14 @@ impl KvClientBuilder {
     /// [`BuildError`].
     pub fn build(self) -> Result<KvClient, BuildError> {
         let cluster = HeldCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
+        let connector = Connector::new(&self.tls, &self.addresses)?;
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
         let patience = if self.is_impatient { Patience::OF_PEOPLE } else { Patience::OF_PROGRAMS };
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));
         let inner = Inner {
             timeout: timeout(TIMEOUT_MS),
             slow_timeout: timeout(SLOW_TIMEOUT_MS),
-            http: Http::new(targets, self.token, cluster, patience),
+            http: Http::new(targets, self.token, cluster, patience, connector),
             lanes: Lanes::new(),
             seen: AtomicU64::new(0),
         };

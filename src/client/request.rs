@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode, header};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -31,10 +32,8 @@ use super::verdict::{Again, Attempt, Hope, REMOVED, Verdict, judge};
 use super::{Address, ClientError, Effect};
 use crate::cluster_header::ClusterHeader;
 use crate::lane::LANES_MAX_COUNT;
+use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
-
-/// Time to connect to one address. After that, the next address is more likely to answer.
-const CONNECT_TIMEOUT_MS: u64 = 2_000;
 
 /// Time after which a program's call fails while no address accepts connections. A node restarts faster.
 pub(super) const ABSENT_TIMEOUT_MS: u64 = 5_000;
@@ -240,7 +239,7 @@ impl Progress {
 /// Sends requests to the members.
 #[derive(Debug)]
 pub(super) struct Http {
-    client: legacy::Client<HttpConnector, Full<Bytes>>,
+    client: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     token: Option<HttpToken>,
     targets: Targets,
     cluster: HeldCluster,
@@ -260,10 +259,8 @@ impl Http {
         token: Option<HttpToken>,
         cluster: HeldCluster,
         patience: Patience,
+        Connector(connector): Connector,
     ) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(Duration::from_millis(CONNECT_TIMEOUT_MS)));
         let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
@@ -405,7 +402,7 @@ impl Http {
             }
             Ok(Err(error)) => {
                 let reason = with_causes(&error);
-                Err(if error.is_connect() {
+                Err(if error.is_connect() || refuses_certificate(&error) {
                     Attempt::NotSent { reason }
                 } else {
                     Attempt::NoAnswer { reason }

@@ -62,14 +62,14 @@ impl HttpToken {
         }
     }
 
-    /// Reads a token from a file that holds nothing else.
+    /// Reads a token from the first line of a file. A node's file has a second line while its token is replaced.
     ///
     /// # Errors
     /// The errors of reading the file, and of [`HttpToken::new`].
     pub fn read(path: &Path) -> Result<Self, HttpTokenError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| HttpTokenError::Unreadable { path: path.to_owned(), source })?;
-        Self::new(&text)
+        Self::new(text.trim().lines().next().unwrap_or_default())
     }
 
     /// Whether this is the token, in a time that tells nothing about it but its length.
@@ -80,6 +80,12 @@ impl HttpToken {
     /// The value of the header `authorization`.
     pub fn header(&self) -> String {
         format!("Bearer {}", self.0)
+    }
+}
+
+impl PartialEq for HttpToken {
+    fn eq(&self, other: &Self) -> bool {
+        self.matches(other.0.as_bytes())
     }
 }
 

@@ -235,6 +235,7 @@ impl KeyValueStore for HiqliteStore {
             Op::Restore(_) => return Err(unsupported("restore")),
             Op::Admission(_) => return Err(unsupported("join tickets")),
             Op::LeaseGrant(_) | Op::LeaseRevoke(_) => return Err(unsupported("leases")),
+            Op::Noop(_) => return Err(unsupported("audit log")),
             Op::Auth(_) => return Err(unsupported("users and roles")),
         };
         evaluate::ensure_supported(&txn)?;

@@ -6,7 +6,7 @@ use super::auth_change::Change;
 use super::messages::authpb::Permission;
 use super::messages::authpb::permission::Type;
 use super::requests::bad;
-use super::{AuthChange, KeyRange, KvError};
+use super::{AuthChange, CLIENTS_MAX_COUNT, KeyRange, KvError};
 
 /// The user, and the role, who may do everything. Without them nobody could administer the others.
 pub const ROOT: &str = "root";
@@ -90,6 +90,44 @@ pub enum AuthError {
     /// The last administrator would be locked out.
     #[error("user 'root' and its role 'root' must stay while authentication is on")]
     RootNeeded,
+    /// The client's rights do not reach so far.
+    #[error("client '{name}' may not do this; it has {rights}")]
+    ClientDenied {
+        /// The client.
+        name: String,
+        /// Its rights, in words.
+        rights: String,
+    },
+    /// No client or node has the key or the token.
+    #[error("the key or token was revoked, or this cluster never admitted it")]
+    NotAdmitted,
+    /// Another key came first.
+    #[error("the ticket of client '{name}' was used already, by another key")]
+    TicketUsed {
+        /// The client.
+        name: String,
+    },
+    /// The key came too late.
+    #[error("the ticket of client '{name}' expired before it was used")]
+    TicketExpired {
+        /// The client.
+        name: String,
+    },
+    /// One key would have two sets of rights.
+    #[error("the key belongs to client '{name}' already")]
+    KeyTaken {
+        /// The client that has it.
+        name: String,
+    },
+    /// There is no room for another client.
+    #[error("the cluster has {CLIENTS_MAX_COUNT} clients, which is the limit")]
+    TooManyClients,
+    /// A member cannot change its own settings.
+    #[error("client '{name}' is declared in the settings of this node")]
+    ClientConfigured {
+        /// The client.
+        name: String,
+    },
 }
 
 /// What names stand for.
@@ -99,6 +137,8 @@ pub enum AuthNoun {
     User,
     /// A set of permissions.
     Role,
+    /// A program or machine with a key or a token.
+    Client,
 }
 
 impl std::fmt::Display for AuthNoun {
@@ -106,6 +146,7 @@ impl std::fmt::Display for AuthNoun {
         f.write_str(match self {
             Self::User => "user",
             Self::Role => "role",
+            Self::Client => "client",
         })
     }
 }
@@ -115,10 +156,13 @@ impl AuthError {
         match self {
             Self::NotEnabled => "auth_not_enabled",
             Self::NoUser | Self::BadToken | Self::BadPassword => "unauthenticated",
-            Self::Denied => "permission_denied",
+            Self::Denied | Self::ClientDenied { .. } => "permission_denied",
+            Self::NotAdmitted | Self::TicketUsed { .. } | Self::TicketExpired { .. } => "not_admitted",
+            Self::TooManyClients => "too_many_clients",
+            Self::ClientConfigured { .. } => "client_configured",
             Self::Outdated => "auth_changed",
             Self::NoName { .. } | Self::NoPermission => "bad_request",
-            Self::Exists { .. } => "already_exists",
+            Self::Exists { .. } | Self::KeyTaken { .. } => "already_exists",
             Self::NotFound { .. } => "not_found",
             Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => "not_granted",
             Self::NoRootUser | Self::NoRootRole | Self::RootNeeded => "root_needed",
@@ -133,6 +177,19 @@ impl AuthError {
             Self::NoUser | Self::BadToken | Self::BadPassword => "log in with a user and its password",
             Self::Denied => "have an administrator grant the user a role that allows it",
             Self::Outdated => "send it again",
+            Self::ClientDenied { .. } => {
+                "have an administrator add a client with more rights: `aspen client add --help`"
+            }
+            Self::NotAdmitted => "have an administrator admit you: `aspen client add NAME`",
+            Self::TicketUsed { .. } | Self::TicketExpired { .. } => {
+                "have an administrator revoke the client and add it again"
+            }
+            Self::KeyTaken { .. } => "use another key, or revoke that client first",
+            Self::TooManyClients => "revoke clients that are not used: `aspen client list`",
+            Self::ClientConfigured { .. } => {
+                "remove it from client_keys on each node, and send the nodes SIGHUP"
+            }
+            Self::NotFound { what: AuthNoun::Client, .. } => "check the name: `aspen client list`",
             Self::NoName { .. } | Self::NoPermission => "complete the request",
             Self::Exists { .. } => "choose another name, or change what there is",
             Self::NotFound { .. } | Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => {
@@ -167,6 +224,12 @@ impl AuthChange {
                 is_key.then_some(()).ok_or_else(|| bad("it brings no key for tokens".to_owned()))
             }
             Change::Disable(_) => Ok(()),
+            Change::AddClient(client) => client.validate(),
+            Change::RevokeClient(revoke) => name(AuthNoun::Client, &revoke.name),
+            Change::RedeemClientTicket(redeem) => {
+                let is_whole = redeem.ticket_hash.len() == 32 && redeem.public_key.len() == 32;
+                is_whole.then_some(()).ok_or_else(|| bad("it lacks the ticket or the key".to_owned()))
+            }
             Change::AddUser(add) => {
                 let has_none = add.options.is_some_and(|options| options.no_password);
                 name(user, &add.name)?;

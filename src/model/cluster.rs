@@ -244,6 +244,21 @@ pub struct MembershipChange {
     pub force: bool,
 }
 
+impl std::fmt::Display for MembershipChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let sets = [
+            ("voters", self.voters.as_ref()),
+            ("promote", Some(&self.promote)),
+            ("remove", Some(&self.remove)),
+        ];
+        let parts = sets.into_iter().filter_map(|(name, ids)| {
+            let ids: Vec<String> = ids?.iter().map(ToString::to_string).collect();
+            (!ids.is_empty()).then(|| format!("{name} {}", ids.join(" ")))
+        });
+        f.write_str(&parts.chain(self.force.then(|| "forced".to_owned())).collect::<Vec<_>>().join(", "))
+    }
+}
+
 impl MembershipChange {
     /// The voters afterwards, of a cluster with these.
     pub fn voters_after(&self, current: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {

@@ -210,9 +210,6 @@ pub enum KvError {
     /// A request that only the cluster itself makes.
     #[error("only the cluster's leader makes this request; clients cannot send it")]
     NotForClients,
-    /// A command for administrators, by a client that has a key alone.
-    #[error("a client over iroh may read and write keys, and this command is for administrators")]
-    NotOverIroh,
     /// Other writes came between, again and again. Nothing was changed.
     #[error("for {waited_ms} ms other writes kept changing the keys that this one depends on")]
     Contended {
@@ -390,7 +387,6 @@ impl KvError {
             Self::BackupsFull { .. } => "backups_full",
             Self::BadRestore { .. } => "bad_restore",
             Self::NotForClients => "not_for_clients",
-            Self::NotOverIroh => "not_over_iroh",
             Self::Contended { .. } => "contended",
             Self::DiskStalled { .. } => "disk_stalled",
             Self::Removed { .. } => "removed",
@@ -463,7 +459,6 @@ impl KvError {
             }
             Self::LeaderVersion { .. } => "bring all nodes to the same version, then send it again",
             Self::NotForClients => "use POST /tickets or POST /change-membership",
-            Self::NotOverIroh => "send it over HTTP, as `aspen --addr http://HOST:PORT restore FILE` does",
             Self::RestoreOutOfOrder { .. } => "send the chunks in their order",
             Self::BadRequest { .. } => "correct the request, or bring all nodes to the version of the client",
             Self::DuplicateKey { .. } => "name each key once in a transaction",

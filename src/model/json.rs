@@ -5,6 +5,7 @@
 //! for the reply. Requests refuse unknown fields, so that a misspelt option is an error and not a
 //! default; replies ignore them, so that an older client understands a newer node.
 
+mod access;
 mod cluster;
 mod error;
 mod lease;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
+pub use access::{AuditForm, AuditRecordForm, ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm};
 pub use cluster::{
     AddLearnerForm, AddPeersForm, ChangeMembershipForm, Connection, HealthForm, KnownPeer, LeaderForm,
     LogFilterForm, NewTicket, NewTicketForm, OTHER_CLUSTER, OTHER_CLUSTER_ACTION, PeersForm,

@@ -3,7 +3,9 @@
 //! A client's request is one message from the edge to the disk, and so is its reply (`messages.rs`).
 
 mod agent;
+mod audit;
 mod auth;
+mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
@@ -25,6 +27,7 @@ pub use agent::{
     NodeReport, NodeView, PathType, PeerPath, SnapshotMade,
 };
 pub use auth::{AuthError, AuthNoun, ROOT};
+pub use client::CLIENTS_MAX_COUNT;
 pub use cluster::{
     BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
@@ -36,10 +39,11 @@ pub use member::{
     Admitted, JoinCall, JoinRefusal, Joiner, OutstandingTicket, ParseTicketIdError, SecretHash, TicketId,
 };
 pub use messages::aspen::{
-    Admission, AdmissionReply, AuthChange, AuthEnabling, AuthReply, BackupTotals, HistoryPurge,
-    HistoryPurgeReply, LeaseRevocation, MemberRecord, MemberRecords, Reply, Request, RestoreAbort,
-    RestoreBegin, RestoreChunk, RestoreReply, RestoreStep, RevisionRaise, Session, TicketIssue,
-    TicketRedemption, TicketRevocation, VersionRaise, admission, auth_change, reply, request, restore_step,
+    Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupTotals, Client,
+    ClientRedemption, ClientRevocation, HistoryPurge, HistoryPurgeReply, LeaseRevocation, MemberRecord,
+    MemberRecords, Noop, Reply, Request, RestoreAbort, RestoreBegin, RestoreChunk, RestoreReply, RestoreStep,
+    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
+    auth_change, reply, request, restore_step,
 };
 pub use messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 pub use messages::etcdserverpb::{

@@ -92,10 +92,10 @@ pub const HTTP_HEADER_TIMEOUT_MS: u64 = 10_000;
 /// still.
 pub const HTTP_BODY_MAX_BYTES: usize = 6 * 1024 * 1024;
 
-/// Bytes of client requests that a node holds at a time, separately over HTTP and over iroh.
+/// Bytes of client requests that a node holds at a time.
 pub const CLIENT_REQUESTS_MAX_BYTES: usize = 256 * 1024 * 1024;
 
-/// Client requests that a node works on at a time, separately over HTTP, over iroh, and from each other node.
+/// Client requests that a node works on at a time, separately on its client port and from each other node.
 /// Further ones over HTTP and iroh are refused at once; those from other nodes wait.
 pub const CLIENT_REQUESTS_MAX_COUNT: usize = 4_096;
 

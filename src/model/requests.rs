@@ -97,7 +97,7 @@ impl Request {
     pub fn is_idempotent(&self) -> bool {
         match &self.op {
             Some(Op::Restore(step)) => step.is_idempotent(),
-            Some(Op::HistoryPurge(_)) => true,
+            Some(Op::HistoryPurge(_) | Op::Noop(_)) => true,
             _ => false,
         }
     }
@@ -123,7 +123,7 @@ impl Request {
             Some(Op::Put(put)) => put.validate(),
             Some(Op::DeleteRange(delete)) => delete.range().validate(),
             Some(Op::Txn(txn)) => txn.validate(),
-            Some(Op::Compaction(_) | Op::HistoryPurge(_) | Op::LeaseRevoke(_)) => Ok(()),
+            Some(Op::Compaction(_) | Op::HistoryPurge(_) | Op::LeaseRevoke(_) | Op::Noop(_)) => Ok(()),
             Some(Op::LeaseGrant(grant)) => grant.validate(),
             Some(Op::Restore(step)) => step.validate(),
             Some(Op::Auth(change)) => change.validate(),

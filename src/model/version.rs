@@ -23,10 +23,11 @@ use super::request::Op;
 use super::request_op::Request as OneOf;
 use super::restore_step::Step;
 use super::{
-    Admission, AuthChange, AuthEnabling, BackupTotals, CompactionRequest, Compare, DeleteRangeRequest,
-    HistoryPurge, LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, MemberRecords, PutRequest,
-    RangeRequest, Request, RequestOp, RestoreAbort, RestoreBegin, RestoreChunk, RestoreStep, RevisionRaise,
-    Session, TicketIssue, TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
+    Admission, AuditRecord, AuthChange, AuthEnabling, BackupTotals, Client, ClientRedemption,
+    ClientRevocation, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, LeaseGrantRequest,
+    LeaseRevokeRequest, MemberRecord, MemberRecords, Noop, PutRequest, RangeRequest, Request, RequestOp,
+    RestoreAbort, RestoreBegin, RestoreChunk, RestoreStep, RevisionRaise, Session, TicketIssue,
+    TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
 /// A version of a cluster. It says nothing of formats on disk, and is not the version of a program: many programs
@@ -68,9 +69,14 @@ impl Request {
             accepted_at_ms: _,
             op,
             auth_revision: _,
+            is_of_client: _,
+            audit,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
+        let (None
+        | Some(AuditRecord { at_ms: _, id: _, node_id: _, user: _, action: _, detail: _, outcome: _ })) =
+            audit.as_deref();
         #[cfg(feature = "next-version")]
         if *runs_twice {
             return NEXT;
@@ -82,7 +88,8 @@ impl Request {
             Some(Op::Txn(txn)) => of_txn(txn),
             Some(
                 Op::Compaction(CompactionRequest { revision: _, physical: _ })
-                | Op::HistoryPurge(HistoryPurge {}),
+                | Op::HistoryPurge(HistoryPurge {})
+                | Op::Noop(Noop {}),
             ) => V1,
             Some(Op::Restore(RestoreStep { id: _, step })) => match step {
                 None
@@ -152,6 +159,18 @@ fn of_txn(TxnRequest { compare, success, failure }: &TxnRequest) -> ClusterVersi
 fn of_auth(change: &Change) -> ClusterVersion {
     match change {
         Change::Enable(AuthEnabling { token_key: _ })
+        | Change::AddClient(Client {
+            name: _,
+            public_key: _,
+            token_hash: _,
+            ticket_hash: _,
+            ticket_expires_at_ms: _,
+            roles: _,
+            permissions: _,
+            read_only: _,
+        })
+        | Change::RevokeClient(ClientRevocation { name: _ })
+        | Change::RedeemClientTicket(ClientRedemption { ticket_hash: _, public_key: _ })
         | Change::Disable(AuthDisableRequest {})
         | Change::AddUser(AuthUserAddRequest {
             name: _,

@@ -15,8 +15,11 @@
 //!   clients.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
+mod audit;
 mod backup;
 mod body;
+mod caller;
+mod clients;
 mod cluster;
 mod connection;
 mod error;
@@ -43,9 +46,11 @@ mod request_id;
 mod rights;
 mod server;
 mod socket_owner;
+mod streams;
 #[cfg(test)]
 #[path = "../../tests/units/node/api/mod.rs"]
 mod tests;
+mod tls;
 mod user_token;
 mod watch;
 
@@ -58,21 +63,23 @@ use axum::http::{Method, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use caller::Credentials;
 use connection::Connection;
 use error::ApiError;
 use etcd::Etcd;
 use figures::RequestFigures;
 use own_cluster::OwnCluster;
 pub use peers::{PeerError, PeerExchange};
-use rights::Credentials;
-pub use server::serve;
+pub use server::{ClientPort, Halves, Tunneled, serve};
+pub use tls::{Tls, TlsPaths};
 
-use aspen_client::token::{HTTP_TOKEN_MAX_BYTES, HttpToken};
-use aspen_model::{KvError, limits};
+use crate::access::Access;
+use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
+use aspen_model::limits;
 use aspen_raft::interface::{ClusterController, KeyValueStore, NodeAgents};
 use aspen_raft::service::KvService;
 
@@ -122,9 +129,8 @@ pub struct ApiState {
     pub render_iroh_metrics: RenderMetrics,
     /// Cancelled when the node stops: streams end then, which would go on for ever.
     pub stopping: CancellationToken,
-    /// The token that requests must bear. Without one the node must listen on loopback alone: there, whoever is on
-    /// the machine may read and write, and root and the user who runs the node may administer it.
-    pub token: Option<HttpToken>,
+    /// The tokens and keys that are admitted.
+    pub access: Access,
 }
 
 /// The bounds of one router.
@@ -160,14 +166,6 @@ struct Shared {
     own_cluster: OwnCluster,
     /// Held by the one request whose sender is being looked up.
     caller_lookups: Mutex<()>,
-}
-
-impl Shared {
-    /// A place for a stream, to be held until it ends.
-    fn stream_place(&self) -> Result<OwnedSemaphorePermit, KvError> {
-        let place = self.streams.clone().try_acquire_owned();
-        place.map_err(|_| KvError::Overloaded { in_work: STREAMS_MAX_COUNT })
-    }
 }
 
 /// The whole API: etcd's methods and Aspen's own routes. Clones share it.
@@ -247,6 +245,9 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/change-membership", post(cluster::change_membership))
         .route("/tickets", get(cluster::tickets).post(cluster::new_ticket))
         .route("/tickets/{id}", delete(cluster::revoke_ticket))
+        .route("/clients", get(clients::list).post(clients::add))
+        .route("/clients/{name}", delete(clients::revoke))
+        .route("/audit", get(audit::list))
         .route("/replace-member", post(cluster::replace_member))
         .route("/transfer-leader", post(cluster::transfer_leader))
         .route("/cluster", get(cluster::cluster))

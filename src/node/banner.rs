@@ -13,6 +13,8 @@ pub struct Banner {
     pub peer: Peer,
     /// Where its HTTP API listens.
     pub http_addr: SocketAddr,
+    /// Whether that port speaks TLS.
+    pub has_tls: bool,
     /// Where it keeps its data.
     pub data_dir: PathBuf,
     /// How it stands.
@@ -25,15 +27,17 @@ pub struct Banner {
 
 impl fmt::Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, http_addr, data_dir, status, makes_no_cluster, hiqlite } = self;
+        let Self { peer, http_addr, has_tls, data_dir, status, makes_no_cluster, hiqlite } = self;
+        let url = format!("{}://{http_addr}", if *has_tls { "https" } else { "http" });
+        let addr = if *has_tls { url.clone() } else { http_addr.to_string() };
         writeln!(f, "Aspen {} — node {}", env!("CARGO_PKG_VERSION"), peer.node_id)?;
         if let Some(hiqlite) = hiqlite {
             writeln!(f, "  hiqlite     {hiqlite}")?;
-            writeln!(f, "  HTTP API    http://{http_addr}")?;
+            writeln!(f, "  HTTP API    {url}")?;
         } else {
             let addresses: Vec<String> = peer.info.addresses.iter().map(ToString::to_string).collect();
             writeln!(f, "  public key  {}", peer.info.public_key)?;
-            writeln!(f, "  HTTP API    http://{http_addr}")?;
+            writeln!(f, "  HTTP API    {url}")?;
             match (addresses.is_empty(), &peer.info.relay_url) {
                 (true, Some(relay)) => writeln!(f, "  iroh        by relay alone, {relay}")?,
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
@@ -48,7 +52,7 @@ impl fmt::Display for Banner {
             writeln!(f, "\nIts ticket, for other nodes: {}\nTry:", ticket.display())?;
             writeln!(
                 f,
-                "  aspen --addr {http_addr} init                                   # a cluster of this node"
+                "  aspen --addr {addr} init                                   # a cluster of this node"
             )?;
             writeln!(
                 f,
@@ -57,9 +61,9 @@ impl fmt::Display for Banner {
             )
         } else {
             writeln!(f, "\nTry:")?;
-            writeln!(f, "  aspen --addr {http_addr} put greeting hello")?;
-            writeln!(f, "  aspen --addr {http_addr} get greeting")?;
-            writeln!(f, "  curl -s http://{http_addr}/health")
+            writeln!(f, "  aspen --addr {addr} put greeting hello")?;
+            writeln!(f, "  aspen --addr {addr} get greeting")?;
+            writeln!(f, "  curl -s {url}/health")
         }
     }
 }

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use aspen_model::{NodeId, PublicKey};
+use aspen_model::NodeId;
 use figment::Figment;
 use figment::value::Value;
 use serde::{Deserialize, Deserializer};
@@ -26,6 +26,7 @@ use crate::telemetry::LogFormat;
 
 mod backend;
 mod check;
+mod client;
 mod error;
 pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -39,8 +40,10 @@ pub mod secret_file;
 #[cfg(test)]
 #[path = "../../tests/units/node/config.rs"]
 mod tests;
+mod text_or;
 
 pub use backend::{HiqliteConfig, HiqliteMode, HiqliteTls};
+pub use client::ClientSetting;
 pub use error::{ConfigError, Origin};
 pub use flags::Flags;
 use keys::{KEYS, Key};
@@ -68,6 +71,12 @@ pub struct Config {
     pub http_addr: SocketAddr,
     /// The file with the bearer token that HTTP requests must carry; absent: a credential, else none.
     pub http_token_file: Option<PathBuf>,
+    /// The certificate of the client port; absent: the port has no TLS.
+    pub tls_cert: Option<PathBuf>,
+    /// The private key of that certificate.
+    pub tls_key: Option<PathBuf>,
+    /// The authorities of clients; with them, every client must show a certificate.
+    pub client_ca: Option<PathBuf>,
     /// The UDP address of the iroh endpoint.
     pub iroh_addr: SocketAddr,
     /// The relays in use.
@@ -82,8 +91,8 @@ pub struct Config {
     pub secret_key_file: Option<PathBuf>,
     /// Other nodes.
     pub peers: Vec<PeerSetting>,
-    /// Public keys of clients that may read and write over iroh.
-    pub client_keys: Vec<PublicKey>,
+    /// Clients that may use `aspen connect`, beside those that the cluster admits.
+    pub client_keys: Vec<ClientSetting>,
     /// How a new node comes to its cluster.
     pub bootstrap: Bootstrap,
     /// The file with a ticket to join a cluster with.

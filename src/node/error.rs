@@ -23,6 +23,9 @@ use crate::transport::ticket::ParseTicketError;
 /// Why a node did not start, or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// A certificate or its key cannot be used.
+    #[error("{0}. Check tls_cert, tls_key and client_ca")]
+    Tls(#[from] aspen_client::tls::TlsFileError),
     /// The data directory.
     #[error(transparent)]
     DataDir(#[from] DataDirError),

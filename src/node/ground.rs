@@ -1,7 +1,9 @@
 //! What stands before anything of a node runs: its configuration is resolved, its data directory is its own,
 //! and its ports are open.
 
+use std::fs::File;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use aspen_client::token::HttpToken;
 use aspen_model::{Founders, Peer};
@@ -15,6 +17,8 @@ use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
 use super::identity::Identity;
 use super::join::{ComeIn, ComeInError};
+use crate::access::{Access, Configured};
+use crate::api::{Tls, TlsPaths};
 use crate::config::secret_file::SecretFileError;
 use crate::config::{Bootstrap, Config, NetworkProfile, Paths, PeerSetting, Relay};
 use crate::transport::peers::{DeclareError, PeerBook};
@@ -28,7 +32,8 @@ pub(super) struct Ground {
     pub(super) data_dir: DataDir,
     pub(super) metadata: Metadata,
     pub(super) transport: Transport,
-    pub(super) token: Option<HttpToken>,
+    pub(super) access: Access,
+    pub(super) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
     pub(super) come_in: Option<ComeIn>,
     pub(super) listener: TcpListener,
@@ -70,7 +75,7 @@ impl Ground {
         }
         let metadata = metadata(&config, &data_dir, &identity)?;
         let book = book(&config, &metadata)?;
-        let token = read_http_token(&config)?;
+        let (access, tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
 
         let listener = TcpListener::bind(config.http_addr).await;
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
@@ -81,10 +86,10 @@ impl Ground {
             None => None,
         };
         let founders = founders(&config, &metadata)?;
-        let settings = transport_settings(&config, &identity, reach, http_addr, founders);
+        let settings = transport_settings(&config, &identity, reach, http_addr, founders, access.clone());
         let transport = Box::pin(Transport::bind(settings, metadata.clone(), book)).await?;
 
-        Ok(Self { config, data_dir, metadata, transport, token, come_in, listener, http_addr, relay })
+        Ok(Self { config, data_dir, metadata, transport, access, tls, come_in, listener, http_addr, relay })
     }
 }
 
@@ -106,15 +111,33 @@ pub fn check_secrets(config: &Config) -> Result<(), NodeError> {
     if let Some(ticket) = &config.join {
         ComeIn::new(ticket.expose(), config)?;
     }
-    match read_http_token(config) {
+    let tls_files = [&config.tls_cert, &config.tls_key, &config.client_ca];
+    if tls_files.into_iter().flatten().all(|path| File::open(path).is_ok()) {
+        load_tls(config)?;
+    }
+    match configured_access(config) {
         Err(NodeError::TokenFile(SecretFileError::Read { .. })) => Ok(()),
         read => read.map(drop),
     }
 }
 
-/// The token that HTTP requests must carry, where one is configured.
-pub(super) fn read_http_token(config: &Config) -> Result<Option<HttpToken>, NodeError> {
-    Ok(config.read_http_token()?.map(|secret| HttpToken::new(secret.expose())).transpose()?)
+/// Reads the tokens and clients that the settings name. It blocks.
+pub(super) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
+    let file = config.read_http_token()?;
+    let tokens =
+        file.iter().flat_map(|file| file.expose().lines()).map(HttpToken::new).collect::<Result<_, _>>()?;
+    Ok(Configured {
+        tokens,
+        clients: config.client_keys.iter().map(|client| Arc::new(client.into())).collect(),
+    })
+}
+
+/// Reads the files for TLS, if the settings name any. It blocks.
+pub(super) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
+    let (Some(certificate), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
+        return Ok(None);
+    };
+    Ok(Some(Tls::load(TlsPaths { certificate, key, client_authorities: config.client_ca.clone() })?))
 }
 
 fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
@@ -186,6 +209,7 @@ fn transport_settings(
     reach: Reach,
     http_addr: SocketAddr,
     founders: Option<Founders>,
+    access: Access,
 ) -> TransportSettings {
     TransportSettings {
         secret_key: identity.secret_key().clone(),
@@ -195,7 +219,7 @@ fn transport_settings(
             NetworkProfile::Lan => LinkTimeouts::lan(),
             NetworkProfile::Wan => LinkTimeouts::wan(),
         },
-        client_keys: config.client_keys.iter().copied().collect(),
+        access,
         http_addr: Some(http_addr),
         founders,
     }

@@ -29,11 +29,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
-use super::ground::read_http_token;
+use super::ground::{configured_access, load_tls};
 use super::parts::Parts;
 use super::supervisor::{Part, PartResult, Supervision};
 use super::systemd::Systemd;
 use super::{Banner, Surroundings, stop_timeout, systemd};
+use crate::access::Access;
 use crate::api::{self, ApiState, PeerError, PeerExchange};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
 use crate::transport;
@@ -88,7 +89,7 @@ pub(super) async fn run(
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
     refuse_other_backend(data_dir.path(), &home, config.hiqlite.mode)?;
-    let token = read_http_token(&config)?;
+    let (access, port_tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
     transport::tls::choose_provider();
     let secret_api = config.read_hiqlite_secret_api()?.expose().to_owned();
     let tls = config.hiqlite.tls;
@@ -143,9 +144,9 @@ pub(super) async fn run(
         render_metrics: Arc::new(move || figures.render()),
         // There is no such endpoint.
         render_iroh_metrics: Arc::new(String::new),
-        token,
+        access,
     };
-    parts.http(listener, api::Api::new(state), drained.clone());
+    parts.http(api::ClientPort::new(listener, port_tls).0, api::Api::new(state), drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {
@@ -413,6 +414,7 @@ fn banner(
     Banner {
         peer: Peer { node_id, info: NodeInfo::default() },
         http_addr,
+        has_tls: config.tls_cert.is_some(),
         data_dir: data_dir.to_owned(),
         status: cluster.status(),
         makes_no_cluster: node_id != NodeId(1) || *mode == HiqliteMode::Remote,

@@ -3,6 +3,7 @@
 //! Nothing opens before the configuration is valid, no port before the data directory is this node's
 //! alone. A part that fails for good ends the node with the reason.
 
+pub mod access;
 pub mod api;
 pub mod arenas;
 mod banner;
@@ -67,6 +68,7 @@ use crate::telemetry::LogControl;
 use crate::transport::Transport;
 use crate::transport::server::Handlers;
 use crate::transport::ticket::NodeTicket;
+use crate::transport::tunnel::Tunnels;
 use aspen_model::limits;
 use aspen_raft::RaftHandle;
 use aspen_raft::actor::RaftActor;
@@ -174,8 +176,18 @@ impl Node {
         around: Surroundings,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
-        let Ground { config, data_dir, metadata, transport, token, come_in, listener, http_addr, relay } =
-            ground;
+        let Ground {
+            config,
+            data_dir,
+            metadata,
+            transport,
+            access,
+            tls,
+            come_in,
+            listener,
+            http_addr,
+            relay,
+        } = ground;
         let Surroundings { figures, logs, settings, source } = around;
         let timings = raft_start::timings(&config);
         let started = raft_start::start(&config, &data_dir, &metadata, &transport, timings).await?;
@@ -238,11 +250,12 @@ impl Node {
         // Of its own: clients get their answers while the other parts, which answer them, still run.
         let http_stop = stop.child_token();
         let parts = Parts { supervision: &supervision, stop: &stop, http_stop: &http_stop };
+        let (port, connections) = api::ClientPort::new(listener, tls.clone());
         let handlers = Handlers {
             raft: started.raft.clone(),
             inbox: started.inbox,
             forward: Arc::new(service.clone()),
-            store: Arc::new(service.clone()),
+            tunnels: Some(Tunnels { service: service.clone(), connections, stopping: http_stop.clone() }),
             freshness: started.freshness,
             reader: started.reader.clone(),
             disk: started.disk,
@@ -267,9 +280,9 @@ impl Node {
             render_iroh_metrics: Arc::new(move || {
                 transports.render_transport() + &iroh.metrics_text().unwrap_or_default()
             }),
-            token,
+            access: access.clone(),
         };
-        parts.http(listener, api::Api::new(state), drained.clone());
+        parts.http(port, api::Api::new(state), drained.clone());
         parts.recovery(service.clone());
         parts.promotion(service.clone());
         if let Some(come_in) = come_in {
@@ -307,6 +320,9 @@ impl Node {
         let book = transport.book().clone();
         parts.reload(Reload {
             source,
+            access,
+            tls,
+            service: service.clone(),
             in_force: settings,
             logs: logs.clone(),
             book,
@@ -347,6 +363,7 @@ impl Node {
         Banner {
             peer: self.transport.own_peer(),
             http_addr: self.http_addr,
+            has_tls: self.config.tls_cert.is_some(),
             data_dir: self.data_dir.path().to_owned(),
             status: self.cluster.status(),
             makes_no_cluster: self.config.bootstrap == Bootstrap::Static || self.joins,

@@ -88,12 +88,12 @@ impl Parts<'_> {
     }
 
     /// Answers clients; `drained` is cancelled when the last answer is out.
-    pub fn http(&self, listener: TcpListener, api: api::Api, drained: CancellationToken) {
+    pub fn http(&self, port: api::ClientPort, api: api::Api, drained: CancellationToken) {
         let (http_stop, stop) = (self.http_stop.clone(), self.stop.clone());
         let serve = async move {
             // Also when the server panics.
             let drained = drained.drop_guard();
-            api::serve(listener, api, http_stop).await;
+            api::serve(port, api, http_stop).await;
             drop(drained);
             // A part that ends before the others would be taken for one that failed.
             stop.cancelled().await;

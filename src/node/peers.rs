@@ -9,6 +9,7 @@ use crate::api::{PeerError, PeerExchange};
 use crate::transport::Transport;
 use crate::transport::join_ticket::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
 use crate::transport::ticket::NodeTicket;
+use crate::transport::tunnel::ClientTicket;
 
 /// Exchanges tickets at runtime.
 pub(super) struct Exchange {
@@ -19,6 +20,11 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn new(transport: Transport, metadata: Metadata) -> Self {
         Self { transport, metadata }
+    }
+
+    fn client_ticket(&self, secret: Option<JoinSecret>) -> Option<String> {
+        let members = self.transport.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
+        Some(ClientTicket { cluster_id: Some(self.metadata.cluster_id()?), members, secret }.to_string())
     }
 }
 
@@ -56,6 +62,15 @@ impl PeerExchange for Exchange {
         let (hash, members) = (secret.hash(), self.transport.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT));
         let ticket = JoinTicket { cluster_id: self.metadata.cluster_id()?, members, secret };
         Some((ticket.to_string(), hash))
+    }
+
+    fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
+        let secret = JoinSecret::random();
+        Some((self.client_ticket(Some(secret.clone()))?, secret.hash()))
+    }
+
+    fn cluster_ticket(&self) -> Option<String> {
+        self.client_ticket(None)
     }
 
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError> {

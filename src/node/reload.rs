@@ -1,4 +1,5 @@
-//! Settings read again while the node runs, as SIGHUP asks for: the log filter, and further peers.
+//! Settings read again while the node runs, as SIGHUP asks for: tokens, clients, certificates, the log filter, and
+//! further peers.
 //!
 //! Everything else takes effect with the next start, and the log says what that is. Settings that are refused
 //! change nothing.
@@ -6,13 +7,20 @@
 use std::sync::{Arc, Mutex};
 
 use aspen_raft::interface::ClusterController;
+use aspen_raft::service::KvService;
 use aspen_raft::service::cluster::RaftCluster;
 use tokio::sync::Notify;
 
+use super::ground::configured_access;
 use super::systemd;
+use crate::access::{Access, Configured};
+use crate::api::Tls;
 use crate::config::Loaded;
 use crate::telemetry::LogControl;
 use crate::transport::peers::{DeclareError, PeerBook};
+
+/// The settings that take effect without a restart.
+const RELOADED: [&str; 4] = ["log_filter", "peers", "client_keys", "http_token_file"];
 
 /// Reads all settings from where they came.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
@@ -33,6 +41,9 @@ pub(super) struct Reload {
     /// Those of the start, or read last.
     pub in_force: Arc<Mutex<Loaded>>,
     pub logs: LogControl,
+    pub access: Access,
+    pub tls: Option<Tls>,
+    pub service: KvService,
     pub book: PeerBook,
     pub cluster: Arc<RaftCluster>,
 }
@@ -44,7 +55,9 @@ impl Reload {
             self.source.asked.notified().await;
             systemd::reloading();
             let load = self.source.load.clone();
-            let loaded = tokio::task::spawn_blocking(move || load()).await;
+            self.tls.iter().for_each(Tls::reload);
+            let read = move || load().and_then(|loaded| Ok((configured_access(&loaded.config)?, loaded)));
+            let loaded = tokio::task::spawn_blocking(read).await;
             match loaded.map_err(anyhow::Error::from).and_then(|loaded| self.put_in_force(loaded?)) {
                 Ok(()) => {}
                 Err(error) => tracing::error!(
@@ -56,7 +69,10 @@ impl Reload {
         }
     }
 
-    fn put_in_force(&self, loaded: Loaded) -> Result<(), anyhow::Error> {
+    fn put_in_force(&self, (access, loaded): (Configured, Loaded)) -> Result<(), anyhow::Error> {
+        for change in self.access.reload(access)? {
+            self.service.audit("settings", "reload", &change);
+        }
         let mut in_force = self.in_force.lock().expect("no code panics while it holds this lock");
         let changed = loaded.differing(&in_force);
         if changed.contains(&"log_filter") {
@@ -77,8 +93,7 @@ impl Reload {
                  cuts a member off at once"
             );
         }
-        let later: Vec<&str> =
-            changed.iter().copied().filter(|key| !["log_filter", "peers"].contains(key)).collect();
+        let later: Vec<&str> = changed.iter().copied().filter(|key| !RELOADED.contains(key)).collect();
         if later.is_empty() {
             tracing::info!("the settings were read again");
         } else {

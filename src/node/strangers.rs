@@ -18,6 +18,8 @@ pub(crate) enum Source {
     Ip(IpAddr),
     /// A relay, which hides where whoever comes through it is.
     Relay,
+    /// An admitted client, wherever it is.
+    Client(aspen_model::PublicKey),
 }
 
 impl Source {

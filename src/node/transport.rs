@@ -1,7 +1,7 @@
 //! The network of a node: one iroh endpoint, known by its key, with QUIC connections by purpose.
 //!
 //! It carries Raft's messages, snapshots, requests that followers forward, and those of clients. It must
-//! never let a stranger's bytes past the handshake, and never let one stream's trouble become another's.
+//! never take more from a stranger than one short message with a ticket, and never let one stream's trouble become another's.
 //!
 //! # Invariants
 //! - A connection is admitted by key and purpose in the handshake, and again by what it says at its
@@ -13,7 +13,6 @@
 
 pub mod agents;
 mod chosen_path;
-pub mod client;
 mod failures;
 mod forward;
 pub mod founding;
@@ -42,10 +41,11 @@ mod snapshot;
 mod tests;
 pub mod ticket;
 pub mod tls;
+pub mod tunnel;
 pub mod vouching;
 mod whereabouts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -75,6 +75,7 @@ use self::link::Links;
 use self::network::Network;
 use self::peers::{PEER_ADDRESSES_MAX_COUNT, PeerBook};
 use self::relay::{Reach, Relay};
+use crate::access::Access;
 use crate::strangers::SeldomLine;
 
 /// Time to set up a connection: handshake and hello.
@@ -153,8 +154,8 @@ pub struct TransportSettings {
     pub mdns: bool,
     /// How long to wait.
     pub timeouts: LinkTimeouts,
-    /// The keys of clients that may read and write.
-    pub client_keys: BTreeSet<PublicKey>,
+    /// The clients that may open a tunnel.
+    pub access: Access,
     /// Where this node's HTTP API listens, told to others as a hint for clients.
     pub http_addr: Option<SocketAddr>,
     /// The nodes that this one is to found a cluster with, if it is to.
@@ -183,6 +184,7 @@ struct Inner {
     metadata: Metadata,
     book: PeerBook,
     allowed_keys: AllowedKeys,
+    access: Access,
     gate: Gate,
     /// What a connection may do before its caller is let in.
     unknown: Arc<ServerConfig>,
@@ -225,7 +227,7 @@ impl Transport {
         tls::choose_provider();
         let lookup = MemoryLookup::new();
         book.publish_to(lookup.clone());
-        let allowed_keys = AllowedKeys::new(book.clone(), settings.client_keys);
+        let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
         let reach = settings.reach;
         let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
         let stranger_log = StrangerLog::default();
@@ -253,6 +255,7 @@ impl Transport {
             metadata,
             book,
             allowed_keys,
+            access: settings.access,
             timeouts: settings.timeouts,
             reach,
             http_addr: settings.http_addr,
@@ -292,6 +295,7 @@ impl Transport {
     /// From now on, members are told from those that lost their disk, and from those that were removed, by what
     /// this state knows of them.
     pub fn trust(&self, reader: StateReader) {
+        self.0.access.follow(reader.clone());
         // A second one would read the same.
         self.0.reader.set(reader).ok();
         if let Err(error) = self.shut_out_former_members() {
@@ -385,10 +389,14 @@ impl Transport {
 
     /// Says goodbye to all peers and closes the endpoint, within a second.
     pub async fn close(&self) {
-        // With dead peers the orderly way takes seconds, and they cannot hear it.
-        if tokio::time::timeout(Duration::from_secs(1), self.0.endpoint.close()).await.is_err() {
-            tracing::debug!("the iroh endpoint was closed without waiting for all peers");
-        }
+        close_endpoint(&self.0.endpoint).await;
+    }
+}
+
+async fn close_endpoint(endpoint: &Endpoint) {
+    // With dead peers the orderly way takes seconds, and they cannot hear it.
+    if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
+        tracing::debug!("the iroh endpoint was closed without waiting for all peers");
     }
 }
 

@@ -11,6 +11,7 @@
 //! - A forwarded request is never forwarded again.
 
 mod attempt;
+pub mod audit;
 mod backup;
 pub mod cluster;
 pub mod disk;
@@ -117,6 +118,7 @@ struct Inner {
     removed: AtomicBool,
     disk_reports: DiskReports,
     backups: Arc<Semaphore>,
+    pending_audits: Arc<Semaphore>,
     replies: ReplyMemory,
     remainders: whole_range::Remainders,
 }
@@ -143,6 +145,7 @@ impl KvService {
                 removed: AtomicBool::new(false),
                 disk_reports: DiskReports::default(),
                 backups: Arc::new(Semaphore::new(BACKUPS_MAX_COUNT)),
+                pending_audits: Arc::new(Semaphore::new(audit::PENDING_MAX_COUNT)),
                 replies: ReplyMemory::default(),
                 remainders: whole_range::Remainders::default(),
             }

@@ -24,6 +24,7 @@ use aspen_model::{
 };
 use bytes::Bytes;
 
+use super::audit;
 use super::encoding::{self, Change, Changed, Live, Previous};
 use super::head::{Head, Revisions};
 use super::lease_clock::LeaseChange;
@@ -31,6 +32,7 @@ use super::read::{self, Budget, Extent};
 use super::tables::{Savepoint, StateError, Table, TableWriter};
 
 mod auth;
+mod clients;
 mod compaction;
 mod comparison;
 mod leases;
@@ -156,8 +158,12 @@ impl<'t> Applier<'t> {
     /// says that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
-        if auth.is_enabled && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
+        let rights_count = auth.is_enabled || request.is_of_client;
+        if rights_count && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
             return Ok(Err(AuthError::Outdated.into()));
+        }
+        if let Some(record) = &request.audit {
+            audit::add(self.tables, record)?;
         }
         match &request.session {
             None => self.run(request),
@@ -190,7 +196,8 @@ impl<'t> Applier<'t> {
             Op::Restore(step) => return self.restore(step),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),
             Op::LeaseRevoke(revoke) => self.revoke_lease(revoke.id).map(reply::Outcome::LeaseRevoke),
-            Op::Auth(change) => self.change_auth(change).map(reply::Outcome::Auth),
+            Op::Auth(change) => self.change_auth(change, request.accepted_at_ms).map(reply::Outcome::Auth),
+            Op::Noop(noop) => Ok(reply::Outcome::Noop(*noop)),
             Op::Admission(admission) => {
                 self.admit(admission, request.accepted_at_ms).map(reply::Outcome::Admission)
             }

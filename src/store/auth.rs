@@ -1,4 +1,4 @@
-//! Users and roles, in [`Table::Auth`]: a row for each of them, and one for the key with which tokens are authenticated.
+//! Users, roles and clients, in [`Table::Auth`]: a row for each of them, and one for the key with which tokens are authenticated.
 //!
 //! # Invariants
 //! Everything here is on disk. A user and a role are etcd's messages, which only grow.
@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use aspen_model::messages::authpb::permission::Type;
 use aspen_model::messages::authpb::{Permission, Role, User};
-use aspen_model::{KeyRange, ROOT};
+use aspen_model::{Client, KeyRange, ROOT};
 use bytes::Bytes;
 use prost::Message;
 
@@ -17,6 +17,7 @@ use super::tables::{StateError, Table, Tables};
 // The first byte of a row's key. They must stay stable.
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
+const CLIENT: u8 = b'c';
 
 /// The key of the row with the key for tokens.
 pub(crate) const TOKEN_KEY: &[u8] = b"k";
@@ -90,28 +91,58 @@ impl AuthView {
     /// # Errors
     /// Where the state is damaged.
     pub fn allows(&self, user: &User, range: &KeyRange, access: Access) -> Result<bool, StateError> {
-        if Self::is_root(user) {
-            return Ok(true);
-        }
-        let mut granted = Vec::new();
-        for name in &user.roles {
-            let role = self.role(name)?.unwrap_or_default();
-            let is_for = |permission: &Permission| match permission.perm_type() {
-                Type::Readwrite => true,
-                Type::Read => access == Access::Read,
-                Type::Write => access == Access::Write,
-            };
-            granted.extend(
-                role.key_permission.iter().filter(|permission| is_for(permission)).map(Permission::range),
-            );
-        }
-        Ok(covers(&granted, range))
+        Ok(covers(&self.granted(&user.roles, access)?, range))
     }
+
+    /// The ranges in which a client may do this.
+    ///
+    /// # Errors
+    /// Where the state is damaged.
+    pub fn granted_to(&self, client: &Client, access: Access) -> Result<Vec<KeyRange>, StateError> {
+        if client.read_only && access == Access::Write {
+            return Ok(Vec::new());
+        }
+        let mut granted = self.granted(&client.roles, access)?;
+        granted.extend(ranges_for(&client.permissions, access));
+        Ok(granted)
+    }
+
+    /// All clients, sorted by name.
+    ///
+    /// # Errors
+    /// Where the state is damaged.
+    pub fn clients(&self) -> Result<Vec<Client>, StateError> {
+        all_clients(&self.0)
+    }
+
+    fn granted(&self, roles: &[String], access: Access) -> Result<Vec<KeyRange>, StateError> {
+        let mut granted = Vec::new();
+        for name in roles {
+            if name == ROOT {
+                return Ok(vec![KeyRange::all()]);
+            }
+            granted.extend(ranges_for(&self.role(name)?.unwrap_or_default().key_permission, access));
+        }
+        Ok(granted)
+    }
+}
+
+fn ranges_for(permissions: &[Permission], access: Access) -> impl Iterator<Item = KeyRange> {
+    let is_for = move |permission: &&Permission| match permission.perm_type() {
+        Type::Readwrite => true,
+        Type::Read => access == Access::Read,
+        Type::Write => access == Access::Write,
+    };
+    permissions.iter().filter(is_for).map(Permission::range)
 }
 
 /// Whether all keys of a range are in one of others. An empty range is a single key here: nobody learns by it which keys
 /// there are.
-fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
+pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
+    // This includes the empty key, which is then refused for what it is.
+    if granted.contains(&KeyRange::all()) {
+        return true;
+    }
     let (mut from, end) = span(range);
     loop {
         // The furthest end of those that begin at or before what is not covered yet.
@@ -157,6 +188,10 @@ pub(crate) fn user_key(name: &str) -> Vec<u8> {
     [&[USER], name.as_bytes()].concat()
 }
 
+pub(crate) fn client_key(name: &str) -> Vec<u8> {
+    [&[CLIENT], name.as_bytes()].concat()
+}
+
 pub(crate) fn role_key(name: &str) -> Vec<u8> {
     [&[ROLE], name.as_bytes()].concat()
 }
@@ -175,11 +210,7 @@ fn load<M: Message + Default>(tables: &Tables, key: &[u8]) -> Result<Option<M>, 
 }
 
 fn decode<M: Message + Default>(key: &[u8], sealed: &[u8]) -> Result<M, StateError> {
-    M::decode(encoding::unseal(Table::Auth, key, sealed)?).map_err(|error| StateError::Malformed {
-        table: Table::Auth,
-        key: Bytes::copy_from_slice(key),
-        reason: error.to_string(),
-    })
+    encoding::unseal_message(Table::Auth, key, sealed)
 }
 
 /// The names of all rows of a kind.
@@ -193,14 +224,23 @@ pub(crate) fn names(tables: &Tables, kind: u8) -> Result<Vec<String>, StateError
 
 /// All users.
 pub(crate) fn all_users(tables: &Tables) -> Result<Vec<User>, StateError> {
-    let users = names(tables, USER)?.into_iter().map(|name| user(tables, &name));
-    Ok(users.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+    all(tables, USER)
+}
+
+pub(crate) fn all_clients(tables: &Tables) -> Result<Vec<Client>, StateError> {
+    all(tables, CLIENT)
+}
+
+fn all<M: Message + Default>(tables: &Tables, kind: u8) -> Result<Vec<M>, StateError> {
+    let rows = tables.rows(Table::Auth, (Bound::Included(&[kind]), Bound::Excluded(&[kind + 1])))?;
+    rows.map(|row| row.and_then(|(key, sealed)| decode(&key, &sealed))).collect()
 }
 
 /// Checks a row.
 pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
     match key.first() {
         Some(&USER) => decode::<User>(key, sealed).map(drop),
+        Some(&CLIENT) => decode::<Client>(key, sealed).map(drop),
         Some(&ROLE) => decode::<Role>(key, sealed).map(drop),
         _ => encoding::unseal(Table::Auth, key, sealed).map(drop),
     }

@@ -149,6 +149,19 @@ pub(crate) fn seal_in<H: Serialize>(
     sealed
 }
 
+/// Checks a sealed value and decodes the protobuf message in it.
+pub(crate) fn unseal_message<M: Message + Default>(
+    table: Table,
+    key: &[u8],
+    sealed: &[u8],
+) -> Result<M, StateError> {
+    M::decode(unseal(table, key, sealed)?).map_err(|error| StateError::Malformed {
+        table,
+        key: Bytes::copy_from_slice(key),
+        reason: error.to_string(),
+    })
+}
+
 /// Checks a sealed value and returns its content: header and raw bytes.
 pub(crate) fn unseal<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
     match sealed.split_first_chunk() {

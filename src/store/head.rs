@@ -179,7 +179,7 @@ pub(crate) fn snapshot_meta(tables: &Tables) -> Result<SnapshotMeta, StateError>
     Ok(SnapshotMeta { last_log_id: load_applied(tables)?, last_membership: load_membership(tables)? })
 }
 
-fn load<T: Default + DeserializeOwned>(tables: &Tables, name: &[u8]) -> Result<T, StateError> {
+pub(crate) fn load<T: Default + DeserializeOwned>(tables: &Tables, name: &[u8]) -> Result<T, StateError> {
     match tables.get(Table::Meta, name)? {
         Some(sealed) => Ok(encoding::unseal_open(Table::Meta, name, &sealed)?.0),
         None => Ok(T::default()),

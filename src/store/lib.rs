@@ -9,6 +9,7 @@ use std::time::Duration;
 
 mod admissions;
 pub mod apply;
+mod audit;
 pub mod auth;
 mod backend_locks;
 pub mod backup;

@@ -13,7 +13,9 @@
 
 use std::path::Path;
 
-use aspen_model::{ClusterId, NodeId, NodeInfo, PublicKey, Request, RestoreId, RestoreStep, Revision};
+use aspen_model::{
+    AuditRecord, ClusterId, NodeId, NodeInfo, PublicKey, Request, RestoreId, RestoreStep, Revision,
+};
 use openraft::EntryPayload;
 
 use super::damage::Damage;
@@ -170,9 +172,12 @@ fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<Stored
 
 /// The request behind the membership. What the others acknowledged and the survivor lacks has revisions, and
 /// clients that have seen them.
-fn move_on() -> Proposal {
+fn move_on(node_id: NodeId) -> Proposal {
     let step = RestoreStep::raise_revision(RestoreId::random());
-    encode_request(&Request::new(step)).expect("the request is small")
+    let detail = format!("forced a new cluster of node {node_id} alone");
+    let record = AuditRecord::begin(node_id, "owner of the data directory", "recover", &detail).done();
+    encode_request(&Request { audit: Some(Box::new(record)), ..Request::new(step) })
+        .expect("the request is small")
 }
 
 fn members(membership: &StoredMembership) -> Vec<LastMember> {
@@ -213,7 +218,7 @@ impl RecoveryPlan {
         let info = own.map_or_else(NodeInfo::default, |member| member.info.clone());
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
-        let log_id = append_sole_member(&dir.join(LOG_DIR), ends, self.node_id, info, move_on())?;
+        let log_id = append_sole_member(&dir.join(LOG_DIR), ends, self.node_id, info, move_on(self.node_id))?;
         metadata.end_recovery()?;
         Ok(Recovered { cluster_id, log_id })
     }

@@ -10,8 +10,8 @@ use std::io;
 use std::sync::Arc;
 
 use aspen_model::{
-    Admitted, BackupOrigin, ClusterVersion, KvError, NodeId, OutstandingTicket, PublicKey, RangeRequest,
-    RangeResponse, Revision, SecretHash,
+    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KvError, NodeId, OutstandingTicket, PublicKey,
+    RangeRequest, RangeResponse, Revision, SecretHash,
 };
 use bytes::Bytes;
 use futures::Stream;
@@ -29,7 +29,7 @@ use super::space::Space;
 use super::state_disk::{DiskState, ShrinkError, Shrunk};
 use super::tables::StateError;
 use super::watch::{self, WatchStream};
-use super::{admissions, apply};
+use super::{admissions, apply, audit};
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -237,6 +237,14 @@ impl StateReader {
     pub fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, StateError> {
         self.state
             .look(|tables| apply::keys_of_lease(tables, id.cast_unsigned(), usize::MAX).map(|(keys, _)| keys))
+    }
+
+    /// The newest records of the audit log, the oldest of them first. It blocks.
+    ///
+    /// # Errors
+    /// Where the state cannot be read.
+    pub fn audit(&self, count: usize) -> Result<Vec<AuditRecord>, StateError> {
+        self.state.look(|tables| audit::newest(tables, count))
     }
 
     /// A stream of watches, which has none yet.

@@ -52,7 +52,7 @@ pub enum Table {
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
-    /// Single facts: name -> fact. Rows live as long as the state.
+    /// Single facts: name -> fact. Rows live as long as the state. The audit log is kept here too.
     Meta = 6,
     /// The keys of a restore that is under way, as they will stand in [`Self::Keys`].
     StagedKeys = 7,
@@ -67,7 +67,7 @@ pub enum Table {
     StagedLeases = 11,
     /// Its keys by lease, as they will stand in [`Self::LeaseKeys`].
     StagedLeaseKeys = 12,
-    /// Users, roles, and the key for tokens.
+    /// Users, roles, clients, and the key for tokens.
     Auth = 13,
 }
 

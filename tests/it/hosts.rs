@@ -3,6 +3,7 @@
 mod distance;
 mod moving;
 mod relay;
+mod tunnel;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};

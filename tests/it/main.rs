@@ -4,6 +4,7 @@
 // on their output what they skipped, and what a node logged before they failed.
 #![allow(clippy::print_stderr, clippy::print_stdout, clippy::unwrap_used)]
 
+mod access;
 mod administration;
 mod agents;
 mod backup;

@@ -2,16 +2,15 @@
 
 use std::net::Ipv4Addr;
 
-use aspen_model::{KeyRange, NodeId, RangeRequest, Role};
-use aspen_node::transport::client::ClientEndpoint;
+use aspen_model::{KeyRange, NodeId, Role};
 use aspen_node::transport::ticket::NodeTicket;
 use bytes::Bytes;
-use iroh::SecretKey;
 use iroh_relay::server::{RelayConfig, Server, ServerConfig};
 
 use crate::support::cluster::client_of;
 use crate::support::eventually;
 use crate::support::node::Node;
+use crate::support::tunnel::{Tunnel, keygen};
 
 async fn own_relay() -> Server {
     let mut config = ServerConfig::default();
@@ -32,10 +31,9 @@ async fn three_nodes_become_a_cluster_over_a_relay_of_their_own_with_the_setting
     let relay = own_relay().await;
     let addr = relay.http_addr().expect("the relay serves HTTP");
     let url = format!("http://{addr}");
-    let client_key = SecretKey::generate();
-    let admitted = client_key.public().to_string();
-    let flags = ["--iroh-relay", &url, "--network-profile", "wan", "--client-key", &admitted];
     let dir = tempfile::tempdir().unwrap();
+    let (key_file, admitted) = keygen(dir.path(), "client.key");
+    let flags = ["--iroh-relay", &url, "--network-profile", "wan", "--client-key", &admitted];
 
     println!("phase: a first node, and two that know its key and its relay");
     let mut nodes = vec![Node::new(1, dir.path(), &flags).with_flags(["--bootstrap", "auto"])];
@@ -70,13 +68,10 @@ async fn three_nodes_become_a_cluster_over_a_relay_of_their_own_with_the_setting
     }
 
     println!("phase: a client that knows no more of a node than its key and its relay");
-    let ticket: NodeTicket = ticket_without_addresses(&nodes[1]).parse().expect("the ticket is valid");
-    let endpoint = ClientEndpoint::open(client_key, [&ticket]).await.expect("an endpoint opens");
-    let reader = endpoint.connect(&ticket, None).await.expect("the node is reached over the relay");
-    assert_eq!(reader.node_id(), NodeId(2));
-    let all = reader.read(RangeRequest::from(KeyRange::prefix("from-"))).await.expect("it is served");
+    let tunnel = Tunnel::open(dir.path(), &[&ticket_without_addresses(&nodes[1]), "--key-file", &key_file]);
+    assert_eq!(tunnel.member(), 2);
+    let all = client_of([tunnel.addr]).range(KeyRange::prefix("from-")).await.expect("it is served");
     assert_eq!(all.range.kvs.len(), 3);
-    endpoint.close().await;
 
     println!("phase: the leader is killed; the others go on, with the patience of a WAN");
     nodes[0].kill();

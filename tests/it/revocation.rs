@@ -1,14 +1,10 @@
 //! Users whose rights change while their requests are under way.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
-use data_encoding::BASE64;
 use serde_json::{Value, json};
 
+use crate::support::bearer::{begin, headers, post, read_until, text};
 use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, connect, request};
-use crate::support::node::Node;
+use crate::support::http::request;
 use crate::support::wait_until;
 
 /// A cluster with authentication on, whose user ann has the role `reader` for all keys that begin with `a`.
@@ -18,48 +14,12 @@ struct Guarded {
     ann: String,
 }
 
-fn text(text: &str) -> Value {
-    BASE64.encode(text.as_bytes()).into()
-}
-
-fn headers(token: &str) -> String {
-    format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\n")
-}
-
-fn post(node: &Node, token: &str, path: &str, body: &Value) -> Answer {
-    request(node.http(), "POST", path, &headers(token), body.to_string().as_bytes())
-}
-
-/// Sends a request, and does not wait for its answer.
-fn begin(node: &Node, token: &str, method: &str, path: &str, body: &Value) -> TcpStream {
-    let addr = node.http();
-    let mut stream = connect(addr);
-    let (body, headers) = (body.to_string(), headers(token));
-    let length = body.len();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: {addr}\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
-    );
-    stream.write_all(request.as_bytes()).expect("the node takes the request");
-    stream
-}
-
-/// Reads until the answer has a text in it.
-fn read_until(stream: &mut TcpStream, text: &str) -> String {
-    let mut answer = Vec::new();
-    while !String::from_utf8_lossy(&answer).contains(text) {
-        let mut piece = [0; 4096];
-        let length = stream.read(&mut piece).expect("the node says something in time");
-        assert_ne!(length, 0, "the answer ended without {text}: {}", String::from_utf8_lossy(&answer));
-        answer.extend(&piece[..length]);
-    }
-    String::from_utf8(answer).expect("an answer is text")
-}
-
 impl Guarded {
     async fn start(count: u64) -> Self {
         let cluster = Cluster::start(count, &[]).await;
-        let call =
-            |method: &str, body: &Value| post(&cluster.nodes[0], "", &format!("/v3/{method}"), body).ok();
+        let call = |method: &str, body: &Value| {
+            post(cluster.nodes[0].http(), "", &format!("/v3/{method}"), body).ok()
+        };
         let all = json!({"permType": "READWRITE", "key": text("a"), "range_end": text("b")});
         for (method, body) in [
             ("auth/user/add", json!({"name": "root", "password": "r"})),
@@ -82,7 +42,7 @@ impl Guarded {
 
     /// Calls a method of etcd at the first node, as an administrator.
     fn administer(&self, method: &str, body: &Value) -> Value {
-        post(&self.cluster.nodes[0], &self.root, &format!("/v3/{method}"), body).ok()
+        post(self.cluster.nodes[0].http(), &self.root, &format!("/v3/{method}"), body).ok()
     }
 
     fn revoke(&self) {
@@ -109,9 +69,9 @@ async fn a_user_reads_nothing_once_his_role_is_revoked_also_from_members_that_la
     for round in 0..30 {
         let node = &guarded.cluster.nodes[1 + round % 2];
         let ask = || match round % 3 {
-            0 => post(node, &guarded.ann, "/read", &json!({"get": {"key": "a"}})).status,
+            0 => post(node.http(), &guarded.ann, "/read", &json!({"get": {"key": "a"}})).status,
             1 => request(node.http(), "GET", "/leases/7", &headers(&guarded.ann), b"").status,
-            _ => post(node, &guarded.ann, "/v3/lease/timetolive", &lease).status,
+            _ => post(node.http(), &guarded.ann, "/v3/lease/timetolive", &lease).status,
         };
         wait_until("ann may read", || ask() == 200);
         guarded.revoke();
@@ -130,7 +90,7 @@ async fn streams_tell_a_user_nothing_that_was_written_after_his_role_was_revoked
     ] {
         guarded.administer("auth/user/grant", &json!({"user": "ann", "role": "reader"}));
         guarded.put("a/1", "before");
-        let mut stream = begin(node, &guarded.ann, method, path, &body);
+        let mut stream = begin(node.http(), &guarded.ann, method, path, &body);
         read_until(&mut stream, "\r\n\r\n");
         guarded.put("a/1", "open");
         read_until(&mut stream, text("open").as_str().unwrap());
@@ -149,7 +109,7 @@ async fn a_lock_passes_on_although_users_were_changed_and_clients_have_gone_whil
         guarded.administer("lease/grant", &json!({"ID": id, "TTL": 600}));
     }
     let lock = |lease: u64| {
-        begin(node, &guarded.ann, "POST", "/v3/lock/lock", &json!({"name": text("a"), "lease": lease}))
+        begin(node.http(), &guarded.ann, "POST", "/v3/lock/lock", &json!({"name": text("a"), "lease": lease}))
     };
     read_until(&mut lock(1), text("a/1").as_str().unwrap());
     let gone = lock(2);

@@ -1,5 +1,6 @@
 //! What tests over real processes have in common.
 
+pub mod bearer;
 pub mod cluster;
 pub mod disk;
 #[cfg(feature = "hiqlite")]
@@ -7,6 +8,7 @@ pub mod hiqlite;
 pub mod hosts;
 pub mod http;
 pub mod node;
+pub mod tunnel;
 pub mod writers;
 
 use std::io::Write;

@@ -16,6 +16,8 @@ fn messages_are_those_that_are_described() {
     let out = tempfile::tempdir().unwrap();
     let mut config = prost_build::Config::new();
     config.field_attribute(".aspen.Request.runs_twice", "#[cfg(feature = \"next-version\")]");
+    // Few requests have a record, and all are moved often.
+    config.boxed(".aspen.Request.audit");
     config.bytes(["."]).enable_type_names().out_dir(out.path()).compile_fds(described.clone()).unwrap();
     // For JSON, which has names where messages have numbers. It needs no comments.
     described.file.iter_mut().for_each(|file| file.source_code_info = None);

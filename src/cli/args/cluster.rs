@@ -38,7 +38,7 @@ pub struct RestoreArgs {
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// Where the etcd listens for clients, without TLS
+    /// Where the etcd listens for clients; https:// uses --ca-cert, --cert and --cert-key
     #[arg(value_name = "http://HOST:PORT")]
     pub old: Address,
     /// End when all keys are copied, and do not follow: leases end unless programs renew them from then on
@@ -162,7 +162,7 @@ fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-fn ttl_s(text: &str) -> Result<u64, String> {
+pub(super) fn ttl_s(text: &str) -> Result<u64, String> {
     let max = limits::JOIN_TICKET_TTL_MAX_S;
     let (number, unit_s) = match text.split_at_checked(text.len().saturating_sub(1)) {
         Some((number, "s")) => (number, 1),

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use aspen_client::Address;
+use aspen_client::tls::Connector;
 use aspen_model::KeyRange;
 use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
@@ -26,7 +28,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The old store.
 pub(super) struct Old {
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     pub(super) url: String,
 }
 
@@ -115,11 +117,8 @@ fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
 }
 
 impl Old {
-    pub(super) fn new(address: &Address) -> Self {
-        Self {
-            client: Client::builder(TokioExecutor::new()).build(HttpConnector::new()),
-            url: address.to_string(),
-        }
+    pub(super) fn new(address: &Address, Connector(connector): Connector) -> Self {
+        Self { client: Client::builder(TokioExecutor::new()).build(connector), url: address.to_string() }
     }
 
     pub(super) fn failed(&self, reason: impl std::fmt::Display) -> CliError {

@@ -12,12 +12,18 @@ pub struct Request {
     /// rights matter: for requests of the cluster itself, and of who holds a node's token.
     #[prost(uint64, optional, tag = "13")]
     pub auth_revision: ::core::option::Option<u64>,
+    /// A client's rights count also while authentication is off, so `auth_revision` is compared in any case.
+    #[prost(bool, tag = "15")]
+    pub is_of_client: bool,
+    /// Added to the audit log when the request is applied.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub audit: ::core::option::Option<::prost::alloc::boxed::Box<AuditRecord>>,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]
     #[cfg(feature = "next-version")]
     pub runs_twice: bool,
-    #[prost(oneof = "request::Op", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "request::Op", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14")]
     pub op: ::core::option::Option<request::Op>,
 }
 /// Nested message and enum types in `Request`.
@@ -44,6 +50,8 @@ pub mod request {
         LeaseRevoke(super::super::etcdserverpb::LeaseRevokeRequest),
         #[prost(message, tag = "12")]
         Auth(super::AuthChange),
+        #[prost(message, tag = "14")]
+        Noop(super::Noop),
     }
 }
 impl ::prost::Name for Request {
@@ -80,15 +88,18 @@ impl ::prost::Name for Session {
         "/aspen.Session".into()
     }
 }
-/// Changes users and roles.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// Changes users, roles and clients.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuthChange {
-    #[prost(oneof = "auth_change::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "auth_change::Change",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub change: ::core::option::Option<auth_change::Change>,
 }
 /// Nested message and enum types in `AuthChange`.
 pub mod auth_change {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "1")]
         Enable(super::AuthEnabling),
@@ -112,6 +123,12 @@ pub mod auth_change {
         GrantPermission(super::super::etcdserverpb::AuthRoleGrantPermissionRequest),
         #[prost(message, tag = "11")]
         RevokePermission(super::super::etcdserverpb::AuthRoleRevokePermissionRequest),
+        #[prost(message, tag = "12")]
+        AddClient(super::Client),
+        #[prost(message, tag = "13")]
+        RevokeClient(super::ClientRevocation),
+        #[prost(message, tag = "14")]
+        RedeemClientTicket(super::ClientRedemption),
     }
 }
 impl ::prost::Name for AuthChange {
@@ -122,6 +139,118 @@ impl ::prost::Name for AuthChange {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/aspen.AuthChange".into()
+    }
+}
+/// A program or machine with a key or a token of its own, and its rights.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Client {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The key with which it runs `aspen connect`. Empty until its ticket is used, and for a client with a token.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub public_key: ::prost::bytes::Bytes,
+    /// SHA-256 of its token.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub token_hash: ::prost::bytes::Bytes,
+    /// SHA-256 of the secret of its ticket. It stays after the ticket was used, so that a second use is recognized.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub ticket_hash: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "5")]
+    pub ticket_expires_at_ms: u64,
+    /// It may do what any of its roles or permissions allows.
+    #[prost(string, repeated, tag = "6")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7")]
+    pub permissions: ::prost::alloc::vec::Vec<super::authpb::Permission>,
+    /// It may change nothing, whatever its roles allow.
+    #[prost(bool, tag = "8")]
+    pub read_only: bool,
+}
+impl ::prost::Name for Client {
+    const NAME: &'static str = "Client";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.Client".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.Client".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientRevocation {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ClientRevocation {
+    const NAME: &'static str = "ClientRevocation";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.ClientRevocation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.ClientRevocation".into()
+    }
+}
+/// Binds the client of a ticket to the first key that shows the ticket.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientRedemption {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub ticket_hash: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub public_key: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for ClientRedemption {
+    const NAME: &'static str = "ClientRedemption";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.ClientRedemption".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.ClientRedemption".into()
+    }
+}
+/// Does nothing. It carries a record for the audit log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Noop {}
+impl ::prost::Name for Noop {
+    const NAME: &'static str = "Noop";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.Noop".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.Noop".into()
+    }
+}
+/// An administrative operation. It is recorded before it begins, and again with its outcome.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditRecord {
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// A random number. Together with the time it identifies the operation.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    /// The member that was asked.
+    #[prost(uint64, tag = "3")]
+    pub node_id: u64,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub action: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub detail: ::prost::alloc::string::String,
+    /// Empty until the operation has ended.
+    #[prost(string, tag = "7")]
+    pub outcome: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AuditRecord {
+    const NAME: &'static str = "AuditRecord";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.AuditRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.AuditRecord".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -441,7 +570,7 @@ pub struct Reply {
     /// The request was applied before, and this is the reply that it had then.
     #[prost(bool, tag = "2")]
     pub replayed: bool,
-    #[prost(oneof = "reply::Outcome", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "reply::Outcome", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14")]
     pub outcome: ::core::option::Option<reply::Outcome>,
 }
 /// Nested message and enum types in `Reply`.
@@ -468,6 +597,8 @@ pub mod reply {
         LeaseRevoke(super::LeaseRevocation),
         #[prost(message, tag = "12")]
         Auth(super::AuthReply),
+        #[prost(message, tag = "14")]
+        Noop(super::Noop),
     }
 }
 impl ::prost::Name for Reply {

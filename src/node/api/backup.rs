@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aspen_model::json::{Encoding, RestoreForm, WriteReplyForm};
+use aspen_model::restore_step::Step;
 use aspen_model::{BackupOrigin, Request, WriteReply};
 use axum::Json;
 use axum::body::Body;
@@ -12,12 +13,16 @@ use axum::http::header;
 use axum::response::IntoResponse;
 
 use super::Shared;
+use super::audit::Audit;
 use super::body::JsonBody;
 use super::error::ApiError;
 
 /// Sends a backup as it is made. Its head is answered once it has begun; how long the rest takes is for
 /// those who take it, within a bound for each piece.
-pub(super) async fn backup(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse, ApiError> {
+pub(super) async fn backup(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+) -> Result<impl IntoResponse, ApiError> {
     let status = shared.api.cluster.status();
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let origin = BackupOrigin {
@@ -25,18 +30,33 @@ pub(super) async fn backup(State(shared): State<Arc<Shared>>) -> Result<impl Int
         node_id: status.node_id,
         created_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
     };
-    let pieces = shared.api.kv.backup(origin).await?;
+    let pieces = audit.run("backup", "", shared.api.kv.backup(origin)).await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(pieces)))
 }
 
 /// Does one step of a restore.
 pub(super) async fn restore(
     State(shared): State<Arc<Shared>>,
+    audit: Audit,
     body: JsonBody<RestoreForm>,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
     let JsonBody { value: form, held } = body;
     let step = form.into_step()?;
-    let WriteReply { reply, .. } = shared.api.kv.write(Request::new(step)).await?;
+    let described = match &step.step {
+        Some(Step::Begin(begin)) => {
+            let replaces = if begin.replace { ", to replace all keys" } else { "" };
+            Some(("restore begin", format!("backup of revision {}{replaces}", begin.revision)))
+        }
+        Some(Step::Commit(totals)) => Some(("restore commit", format!("{} keys", totals.keys))),
+        Some(Step::Abort(_)) => Some(("restore abort", String::new())),
+        Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
+        Some(Step::Chunk(_)) | None => None,
+    };
+    let written = shared.api.kv.write(Request::new(step));
+    let WriteReply { reply, .. } = match described {
+        Some((action, detail)) => audit.run(action, &detail, written).await?,
+        None => written.await?,
+    };
     drop(held);
     Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
 }

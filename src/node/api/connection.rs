@@ -16,11 +16,12 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
-use aspen_model::limits;
+use aspen_model::{PublicKey, limits};
 use tokio_util::sync::CancellationToken;
 
 use super::reply::Untaken;
 use super::socket_owner::SocketOwner;
+use super::tls::ClientCertificate;
 use super::{HTTP_CONNECTIONS_MAX_COUNT, HTTP_PROBES_MAX_COUNT};
 use crate::strangers::{Place, Places, Source};
 
@@ -59,9 +60,23 @@ pub(super) enum ConnectionPlace {
     ForProbe(CancellationToken),
 }
 
+/// How a connection reaches the node.
+#[derive(Debug)]
+pub(super) enum Channel {
+    Plain,
+    /// The certificate is present if the node asks for one.
+    Tls(Option<ClientCertificate>),
+    /// Through an `aspen connect` that has this key and listens at this address.
+    Tunnel {
+        key: PublicKey,
+        listen: SocketAddr,
+    },
+}
+
 /// A connection, as the requests on it see it.
 #[derive(Debug)]
 pub(super) struct Connection {
+    pub(super) channel: Channel,
     pub(super) caller: SocketOwner,
     /// Set until a request was let in, where it comes from another machine.
     stranger: Mutex<Option<Place>>,
@@ -94,6 +109,11 @@ impl ConnectionPlaces {
         }
     }
 
+    /// A place for a connection of an admitted client, if one is left.
+    pub(super) fn admit_client(&self, key: PublicKey) -> Option<Place> {
+        self.all.take(Source::Client(key))
+    }
+
     fn admit_for_probe(&mut self) -> ConnectionPlace {
         if self.probes.len() == HTTP_PROBES_MAX_COUNT
             && let Some(oldest) = self.probes.pop_front()
@@ -108,7 +128,21 @@ impl ConnectionPlaces {
 
 impl Connection {
     pub(super) fn new(caller: SocketOwner, stranger: Option<Place>, is_for_probe: bool) -> Self {
-        Self { caller, stranger: Mutex::new(stranger), is_for_probe, untaken: Untaken::default() }
+        Self {
+            channel: Channel::Plain,
+            caller,
+            stranger: Mutex::new(stranger),
+            is_for_probe,
+            untaken: Untaken::default(),
+        }
+    }
+
+    /// The connection over another channel. A key or a certificate shows that its client is no stranger.
+    pub(super) fn over(self, channel: Channel) -> Self {
+        if matches!(channel, Channel::Tls(Some(_))) {
+            self.release_stranger_place();
+        }
+        Self { channel, ..self }
     }
 
     /// Whether no request was authorized yet, and a stranger may be at the other end.

@@ -238,7 +238,7 @@ fn kv_status(error: &KvError) -> StatusCode {
         | KvError::RangeTooLarge { .. }
         | KvError::HistoryTooLong { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         KvError::BadRestore { .. } => StatusCode::BAD_REQUEST,
-        KvError::NotForClients | KvError::NotOverIroh => StatusCode::FORBIDDEN,
+        KvError::NotForClients => StatusCode::FORBIDDEN,
         KvError::LeaseExists { .. }
         | KvError::TooManyLeases { .. }
         | KvError::SequenceTooOld { .. }
@@ -270,8 +270,13 @@ fn kv_status(error: &KvError) -> StatusCode {
 
 fn auth_status(error: &AuthError) -> StatusCode {
     match error {
-        AuthError::NoUser | AuthError::BadToken | AuthError::BadPassword => StatusCode::UNAUTHORIZED,
-        AuthError::Denied => StatusCode::FORBIDDEN,
+        AuthError::NoUser
+        | AuthError::BadToken
+        | AuthError::BadPassword
+        | AuthError::NotAdmitted
+        | AuthError::TicketUsed { .. }
+        | AuthError::TicketExpired { .. } => StatusCode::UNAUTHORIZED,
+        AuthError::Denied | AuthError::ClientDenied { .. } => StatusCode::FORBIDDEN,
         AuthError::NoName { .. } | AuthError::NoPermission => StatusCode::BAD_REQUEST,
         AuthError::NotFound { .. } => StatusCode::NOT_FOUND,
         AuthError::NotEnabled
@@ -281,6 +286,9 @@ fn auth_status(error: &AuthError) -> StatusCode {
         | AuthError::PermissionNotGranted { .. }
         | AuthError::NoRootUser
         | AuthError::NoRootRole
+        | AuthError::KeyTaken { .. }
+        | AuthError::TooManyClients
+        | AuthError::ClientConfigured { .. }
         | AuthError::RootNeeded => StatusCode::CONFLICT,
     }
 }

@@ -28,11 +28,12 @@ use aspen_model::{KvError, Revision};
 use aspen_raft::service::KvService;
 use tokio::time::Instant;
 
+pub(super) use self::gateway::refused as refused_as_json;
 pub(super) use self::grpc::refused;
-pub(super) use self::method::{Kind, Methods};
+pub(super) use self::method::{Kind, Methods, run};
 pub(super) use self::status::Refusal;
 use super::Shared;
-use super::rights::{Caller, Credentials};
+use super::caller::{Caller, Credentials};
 
 /// The version of etcd whose API this is. Clients choose by it what they ask for.
 pub(super) const ETCD_VERSION: &str = "3.5.21";
@@ -58,9 +59,14 @@ impl Deref for Etcd {
 impl Shared {
     /// The service of this node. A backend without one serves nothing of this API.
     pub(super) fn service(&self) -> Result<&KvService, Refusal> {
+        self.service_for("API of etcd")
+    }
+
+    /// The service of this node, for something that the backend hiqlite lacks.
+    pub(super) fn service_for(&self, operation: &str) -> Result<&KvService, Refusal> {
         self.api.service.as_ref().ok_or_else(|| {
             let backend = "hiqlite".to_owned();
-            KvError::UnsupportedByBackend { backend, operation: "API of etcd".to_owned() }.into()
+            KvError::UnsupportedByBackend { backend, operation: operation.to_owned() }.into()
         })
     }
 }
@@ -69,9 +75,8 @@ impl Etcd {
     /// Identifies the sender of a request. A client that wants a leader waits for one: a node that was just started finds
     /// its leader in a moment, and some clients take a refusal for the end.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let service = self.service()?;
         let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
-        while credentials.needs_leader && !service.has_leader() {
+        while credentials.needs_leader && !self.service()?.has_leader() {
             if Instant::now() >= until {
                 let reason = "this node hears no leader".to_owned();
                 return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());

@@ -8,22 +8,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_client::cluster_header::ClusterHeader;
-use aspen_model::KvError;
+use aspen_model::{AuthError, KvError};
 use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures::FutureExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::caller::{Credentials, Who};
+use super::connection::Channel;
 use super::error::{ApiError, OwnFault};
-use super::etcd::Kind;
+use super::etcd::{self, Kind};
 use super::request_id::{self, RequestId};
-use super::rights::Credentials;
-use super::socket_owner::is_operator;
 use super::{HTTP_CONNECTIONS_MAX_COUNT, LOGINS_MAX_COUNT, Shared, WAITS_MAX_COUNT, body, pages};
+use crate::access::looks_like_client_token;
 
 /// Paths that answer without a token: a probe says only that the node lives, or that it serves.
 const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/version"];
@@ -35,8 +36,8 @@ const UNCOUNTED_PATHS: [&str; 6] = ["/health", "/livez", "/readyz", "/version", 
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
-/// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
-const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+/// Time that a request with an unknown client token waits for this node to catch up. The client may be a moment old.
+const NEW_CLIENT_WAIT_MS: u64 = 1_000;
 
 /// Guards the routes of Aspen's own API.
 pub(super) async fn layer(
@@ -82,6 +83,9 @@ pub(super) async fn enter<F: Future<Output = Response>>(
                 response.headers_mut().insert(ClusterHeader::NAME, cluster_id);
             }
             response
+        }
+        Err(ApiError::Kv(error)) if !is_grpc && route.is_some_and(is_of_etcd) => {
+            etcd::refused_as_json(error.into())
         }
         Err(refused) => refused.into_response_as(is_grpc),
     };
@@ -132,7 +136,7 @@ async fn answer<F: Future<Output = Response>>(
 ) -> Result<Response, ApiError> {
     let is_counted = route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
     // Where there is a token, the request has shown it by now.
-    let is_strangers = shared.api.token.is_none();
+    let is_strangers = !shared.api.access.needs_token();
     if is_counted && is_strangers && sender.connection.is_for_probe {
         return Err(ApiError::ConnectionsFull { max_count: HTTP_CONNECTIONS_MAX_COUNT });
     }
@@ -151,7 +155,14 @@ async fn answer<F: Future<Output = Response>>(
     // A request that takes too long, its body's arrival included, ends.
     let bound = shared.bounds.request_timeout;
     let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
-    let ended = if kind == Kind::Waits { Ok(run.await) } else { tokio::time::timeout(bound, run).await };
+    let ended = if kind == Kind::Waits {
+        tokio::select! {
+            ended = run => Ok(ended),
+            () = shared.revocation(sender) => return Err(AuthError::NotAdmitted.into()),
+        }
+    } else {
+        tokio::time::timeout(bound, run).await
+    };
     match ended {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(panic)) => Err(panicked(&*panic)),
@@ -167,8 +178,8 @@ fn is_open(route: Option<&str>) -> bool {
     route.is_some_and(|route| OPEN_PATHS.contains(&route))
 }
 
-/// Asks for the token, if the node has one. Without it, whoever is on the machine may read and write keys, and the
-/// user who runs the node, or root, may do the rest.
+/// Refuses senders that this node does not admit, and administration by others than administrators. Handlers check the
+/// rights to keys.
 async fn authorize(
     shared: &Shared,
     route: Option<&str>,
@@ -179,26 +190,61 @@ async fn authorize(
     if is_open(route) {
         return Ok(());
     }
-    let is_operation = route.is_some_and(|route| !is_for_everybody(&head.method, route));
-    let Some(token) = &shared.api.token else {
-        // Browsers speak HTTP/2 with encryption alone, so no page can have sent such a request.
-        if head.version != Version::HTTP_2 {
-            pages::refuse(&head.headers)?;
+    let (access, channel) = (&shared.api.access, &credentials.connection.channel);
+    // Without the need for a token, a browser would lend its machine, its certificate or its tunnel to any page.
+    let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
+    if !needs_token {
+        pages::refuse(head, channel)?;
+    }
+    if kind == Kind::LogsIn {
+        return Ok(());
+    }
+    if let Some(token) = credentials.token() {
+        learn_of_client(shared, token).await;
+    }
+    let caller = shared.caller(credentials)?;
+    match (&caller.who, credentials.token()) {
+        (Who::Nobody(_), None) if needs_token => {
+            return Err(ApiError::Unauthorized {
+                problem: "the request bears no token, and this node asks for one",
+            });
         }
-        return if is_operation { ensure_operator(shared, credentials).await } else { Ok(()) };
-    };
-    if credentials.token().is_some_and(|sent| token.matches(sent)) {
+        // Clients of etcd log in again when they get this error.
+        (Who::Nobody(AuthError::BadToken), _) if needs_token && route.is_some_and(is_of_etcd) => {
+            return Err(AuthError::BadToken.into());
+        }
+        (Who::Nobody(_), Some(token)) if needs_token && !looks_like_client_token(token) => {
+            return Err(ApiError::Unauthorized {
+                problem: "the request bears another token than this node's",
+            });
+        }
+        (Who::Nobody(AuthError::NotAdmitted), _) => return Err(AuthError::NotAdmitted.into()),
+        _ => {}
+    }
+    if route.is_none_or(|route| is_for_everybody(&head.method, route)) {
         return Ok(());
     }
-    if kind == Kind::LogsIn || (!is_operation && shared.knows(credentials)) {
-        return Ok(());
+    // The operators of a node without a token keep its own operations also while authentication is on.
+    if !access.needs_token() && caller.clients().next().is_none() && caller.ensure_root().is_err() {
+        return shared.ensure_operator(credentials).await;
     }
-    Err(ApiError::Unauthorized {
-        problem: match credentials.token() {
-            Some(_) => "the request bears another token than this node's",
-            None => "the request bears no token, and this node asks for one",
-        },
-    })
+    shared.ensure_administrator(&caller).await
+}
+
+/// Lets this node catch up if a token may be that of a client which it does not know yet.
+pub(super) async fn learn_of_client(shared: &Shared, token: &[u8]) {
+    if let Some(service) = &shared.api.service
+        && looks_like_client_token(token)
+        && shared.api.access.client_with_token(token).is_none()
+    {
+        tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.catch_up().boxed())
+            .await
+            .ok();
+    }
+}
+
+fn is_of_etcd(route: &str) -> bool {
+    ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
 }
 
 /// Whether a call needs no operator. All others do, so that a new one is not open by mistake.
@@ -206,31 +252,10 @@ fn is_for_everybody(method: &Method, route: &str) -> bool {
     let is_look = *method == Method::GET || *method == Method::HEAD;
     match route {
         "/read" | "/write" | "/watch" | "/leases" | "/leases/{id}" | "/leases/{id}/renew" => true,
-        _ if ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd)) => true,
+        _ if is_of_etcd(route) => true,
         "/cluster" | "/nodes/{id}" | "/peers" => is_look,
         _ => is_look && UNCOUNTED_PATHS.contains(&route),
     }
-}
-
-/// The header by which a proxy shows.
-pub(super) fn proxy(headers: &HeaderMap) -> Option<&'static str> {
-    PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header))
-}
-
-/// Refuses a request whose sender is neither the user who runs the node nor root.
-pub(super) async fn ensure_operator(
-    shared: &Shared,
-    Credentials { proxy, connection, .. }: &Credentials,
-) -> Result<(), ApiError> {
-    if let Some(header) = proxy {
-        return Err(ApiError::OperatorUnknown {
-            reason: format!("a proxy passed it on, as its header '{header}' says"),
-        });
-    }
-    let _turn = shared.caller_lookups.lock().await;
-    let user = connection.caller.user().await;
-    let user = user.map_err(|error| ApiError::OperatorUnknown { reason: error.to_string() })?;
-    if is_operator(user) { Ok(()) } else { Err(ApiError::NotOperator { user }) }
 }
 
 /// Refuses at once when too many requests are in work, rather than let all of them wait.

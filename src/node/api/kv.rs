@@ -11,8 +11,9 @@ use prost::Message;
 use serde::Serialize;
 
 use super::body::JsonBody;
+use super::caller::{Caller, Credentials};
 use super::error::ApiError;
-use super::rights::Credentials;
+use super::etcd::{Etcd, run};
 use super::{Shared, reply};
 
 /// Runs one write.
@@ -23,11 +24,11 @@ pub(super) async fn write(
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, held } = body;
     let encoding = form.encoding;
-    let mut request = form.into_request()?;
-    let caller = shared.caller(&sender)?;
-    shared.ensure_allowed(&caller, &request).await?;
-    request.auth_revision = caller.auth_revision();
-    let WriteReply { reply, share } = shared.api.kv.write(request).await?;
+    let write = |etcd: Etcd, caller: Caller, request| async move {
+        etcd.ensure_allowed(&caller, &request).await?;
+        Ok(etcd.api.kv.write(caller.stamp(request)).await?)
+    };
+    let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
     drop(held);
     Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))
 }

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
+use aspen_store::auth::Access;
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 
 use super::Shared;
 use super::body::JsonBody;
+use super::caller::{Caller, Credentials};
 use super::error::ApiError;
-use super::etcd::Etcd;
+use super::etcd::{Etcd, run};
 use super::named::{Asked, Named};
-use super::rights::{Caller, Credentials};
 
 fn begin(shared: Arc<Shared>, sender: &Credentials) -> Result<(Etcd, Caller), ApiError> {
     let etcd = Etcd(shared);
@@ -33,10 +34,10 @@ pub(super) async fn grant(
     Extension(sender): Extension<Credentials>,
     body: JsonBody<GrantForm>,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &sender)?;
     let GrantForm { ttl_s, lease } = body.value;
     let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
-    let granted = etcd.grant(&caller, request).await?;
+    let grant = |etcd: Etcd, caller, request| async move { etcd.grant(&caller, request).await };
+    let granted = run(&Etcd(shared), &sender, request, grant).await?;
     Ok(Json(LeaseForm { lease: granted.id.cast_unsigned(), ttl_s: granted.ttl.cast_unsigned() }))
 }
 
@@ -45,7 +46,7 @@ pub(super) async fn list(
     Extension(sender): Extension<Credentials>,
 ) -> Result<Json<LeasesForm>, ApiError> {
     let (etcd, caller) = begin(shared, &sender)?;
-    caller.ensure_root()?;
+    etcd.ensure_all_keys(&caller, Access::Read)?;
     let leases = etcd.service()?.leases().await?;
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
 }
@@ -85,7 +86,8 @@ pub(super) async fn renew(
     Extension(sender): Extension<Credentials>,
     id: Named,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let (etcd, _) = begin(shared, &sender)?;
+    let (etcd, caller) = begin(shared, &sender)?;
+    etcd.ensure_writer(&caller)?;
     let id = lease_id(id)?;
     match etcd.service()?.keep_alive(id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
@@ -98,7 +100,8 @@ pub(super) async fn revoke(
     Extension(sender): Extension<Credentials>,
     id: Named,
 ) -> Result<Json<WriteReplyForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &sender)?;
-    let reply = etcd.revoke(&caller, LeaseRevokeRequest { id: lease_id(id)? }).await?;
+    let revoke =
+        |etcd: Etcd, caller, id| async move { etcd.revoke(&caller, LeaseRevokeRequest { id }).await };
+    let reply = run(&Etcd(shared), &sender, lease_id(id)?, revoke).await?;
     Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
 }

@@ -12,6 +12,7 @@ use axum::extract::State;
 use serde_json::Value;
 
 use super::Shared;
+use super::audit::Audit;
 use super::body::JsonBody;
 use super::error::ApiError;
 use super::named::Named;
@@ -46,30 +47,46 @@ pub(super) async fn compact_files(
 /// Has a node stand for election.
 pub(super) async fn elect(
     State(shared): State<Arc<Shared>>,
+    audit: Audit,
     Named(id): Named,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::Elect(election) = reply { Ok(election) } else { Err(reply) };
-    ask(&shared, &id, AgentRequest::Elect, take).await
+    audit.run("node elect", &format!("node {id}"), ask(&shared, &id, AgentRequest::Elect, take)).await
 }
 
 /// Has a node hand the leadership over.
 pub(super) async fn transfer_leader(
     State(shared): State<Arc<Shared>>,
+    audit: Audit,
     Named(id): Named,
     body: JsonBody<TransferLeaderForm>,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::TransferLeader(moved) = reply { Ok(moved) } else { Err(reply) };
-    ask(&shared, &id, AgentRequest::TransferLeader { to: body.value.to }, take).await
+    audit
+        .run(
+            "member transfer-leader",
+            &format!("from node {id}"),
+            ask(&shared, &id, AgentRequest::TransferLeader { to: body.value.to }, take),
+        )
+        .await
 }
 
 /// Has a node log by another filter.
 pub(super) async fn set_log_filter(
     State(shared): State<Arc<Shared>>,
+    audit: Audit,
     Named(id): Named,
     body: JsonBody<LogFilterForm>,
 ) -> Result<Json<LogFilterSet>, ApiError> {
     let take = |reply| if let AgentReply::SetLogFilter(set) = reply { Ok(set) } else { Err(reply) };
-    ask(&shared, &id, AgentRequest::SetLogFilter { filter: body.value.filter }, take).await
+    let detail = format!("node {id}: {}", body.value.filter.as_deref().unwrap_or("as configured"));
+    audit
+        .run(
+            "node log-filter",
+            &detail,
+            ask(&shared, &id, AgentRequest::SetLogFilter { filter: body.value.filter }, take),
+        )
+        .await
 }
 
 /// All that somebody needs who is to find out what is wrong.

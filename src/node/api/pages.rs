@@ -6,8 +6,10 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderName, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, Version, header};
 
+use super::connection::Channel;
 use super::error::ApiError;
 
 /// How a request came about: "none" where the user typed the address, "same-origin" where a page of this node sent
@@ -15,10 +17,17 @@ use super::error::ApiError;
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a page of another site has sent.
-pub(super) fn refuse(headers: &HeaderMap) -> Result<(), ApiError> {
-    let text = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    let host = text(header::HOST);
+pub(super) fn refuse(head: &Parts, channel: &Channel) -> Result<(), ApiError> {
+    let has_tls = matches!(channel, Channel::Tls(_));
+    // Browsers speak HTTP/2 over TLS alone.
+    if head.version == Version::HTTP_2 && !has_tls {
+        return Ok(());
+    }
+    let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
+    // With TLS, the browser has checked that the name is this node's.
     if let Some(host) = &host
+        && !has_tls
         && !is_address(host)
     {
         return Err(ApiError::ForeignHost { host: host.clone().into_owned() });
@@ -26,7 +35,8 @@ pub(super) fn refuse(headers: &HeaderMap) -> Result<(), ApiError> {
     if text(SEC_FETCH_SITE).is_some_and(|site| site != "none" && site != "same-origin") {
         return Err(ApiError::FromPage { header: "sec-fetch-site" });
     }
-    let own_origin = host.map(|host| format!("http://{host}"));
+    let scheme = if has_tls { "https" } else { "http" };
+    let own_origin = host.map(|host| format!("{scheme}://{host}"));
     if text(header::ORIGIN).is_some_and(|origin| own_origin.is_none_or(|own| origin != own)) {
         return Err(ApiError::FromPage { header: "origin" });
     }

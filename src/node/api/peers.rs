@@ -10,6 +10,7 @@ use axum::Json;
 use axum::extract::State;
 
 use super::Shared;
+use super::audit::Audit;
 use super::body::JsonBody;
 use super::error::ApiError;
 
@@ -31,6 +32,16 @@ pub trait PeerExchange: Send + Sync + 'static {
     /// A new ticket for nodes that shall come into the cluster, with the hash of its secret. None while this
     /// node belongs to no cluster.
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
+
+    /// A new ticket that admits the key of one client, with the hash of its secret. None without a cluster over iroh.
+    fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
+        None
+    }
+
+    /// A ticket without a secret, for a client whose key is admitted. None without a cluster over iroh.
+    fn cluster_ticket(&self) -> Option<String> {
+        None
+    }
 
     /// Gets to know nodes, or newer addresses of them, for as long as the data directory lives.
     ///
@@ -90,15 +101,22 @@ pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
 /// Adds peers; all of them, or none if one ticket is bad.
 pub(super) async fn add(
     State(shared): State<Arc<Shared>>,
+    audit: Audit,
     body: JsonBody<AddPeersForm>,
 ) -> Result<Json<PeersForm>, ApiError> {
     let tickets = &body.value.peers;
-    let peers =
+    let peers: Vec<Peer> =
         tickets.iter().map(|ticket| shared.api.peers.parse_ticket(ticket)).collect::<Result<_, _>>()?;
-    shared.api.peers.add_peers(peers).await?;
+    let detail = peers.iter().map(name).collect::<Vec<_>>().join(", ");
+    audit.run("peer add", &detail, shared.api.peers.add_peers(peers)).await?;
     Ok(Json(known(&shared)))
 }
 
 fn known(shared: &Shared) -> PeersForm {
     PeersForm { ticket: shared.api.peers.ticket(), peers: shared.api.peers.known_peers() }
+}
+
+/// Names a node in the audit log.
+pub(super) fn name(peer: &Peer) -> String {
+    format!("node {} with key {}", peer.node_id, peer.info.public_key.short())
 }

@@ -33,7 +33,7 @@ const ESTABLISHED: &str = "01";
 const UNKNOWN_USER: u32 = 65_534;
 
 /// The user who has the other end of a connection open. It is looked up when it is first asked for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SocketOwner {
     pub(super) user: Arc<OnceCell<u32>>,
     pub(super) ends: Option<Ends>,

@@ -6,20 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::{ChangesForm, Encoding, WatchForm};
-use aspen_model::{KeyRange, KvError, Revision};
+use aspen_model::{AuthError, KeyRange, KvError, Revision};
 use aspen_store::watch::{News, WatchStream, Watched};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, Sse};
-use futures::{Stream, StreamExt, stream};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
+use super::caller::{Caller, Credentials};
 use super::error::ApiError;
 use super::etcd::Refusal;
 use super::named::Asked;
-use super::rights::{Caller, Credentials};
 
 /// Pause after which an idle watch says how far it has come, so that its client finds out when the node is gone.
 const WATCH_IDLE_MS: u64 = 5_000;
@@ -36,6 +37,8 @@ struct EventStream {
     encoding: Encoding,
     /// Changes of further revisions.
     ready: VecDeque<(Revision, Vec<aspen_model::Event>)>,
+    /// Ends when the sender's token is revoked.
+    revoked: BoxFuture<'static, ()>,
     has_ended: bool,
     _place: OwnedSemaphorePermit,
 }
@@ -75,9 +78,10 @@ pub(super) async fn watch(
     // The client learns at once that the watch has begun, and where.
     let begun = from.map_or(newest, |from| Revision(from.0 - 1));
     let begun = stream::iter([Ok(Event::default().id(begun.to_string()))]);
-    let stopping = shared.api.stopping.clone();
+    let (stopping, revoked) = (shared.api.stopping.clone(), shared.revocation(&sender).boxed());
     let (encoding, ready) = (form.encoding, VecDeque::new());
-    let events = EventStream { shared, caller, range, changes, encoding, ready, has_ended: false, _place };
+    let events =
+        EventStream { shared, caller, range, changes, encoding, ready, revoked, has_ended: false, _place };
     let events = stream::unfold(events, |mut events| async move { Some((Ok(events.next().await?), events)) });
     // A client that has the last id goes on at another member.
     Ok(Sse::new(begun.chain(events).take_until(stopping.cancelled_owned())))
@@ -125,7 +129,12 @@ impl EventStream {
                 return Ok(event.json_data(form).expect("changes are JSON"));
             }
             let idle = Duration::from_millis(WATCH_IDLE_MS);
-            let Ok(news) = tokio::time::timeout(idle, self.changes.next()).await else {
+            let news = tokio::select! {
+                biased;
+                () = &mut self.revoked => return Err(AuthError::NotAdmitted.into()),
+                news = tokio::time::timeout(idle, self.changes.next()) => news,
+            };
+            let Ok(news) = news else {
                 self.changes.ask_progress();
                 continue;
             };

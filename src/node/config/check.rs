@@ -156,6 +156,9 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     let paths = [
         ("data_dir", Some(&config.data_dir)),
         ("http_token_file", config.http_token_file.as_ref()),
+        ("tls_cert", config.tls_cert.as_ref()),
+        ("tls_key", config.tls_key.as_ref()),
+        ("client_ca", config.client_ca.as_ref()),
         ("secret_key_file", config.secret_key_file.as_ref()),
         ("join_ticket_file", config.join_ticket_file.as_ref()),
     ];
@@ -175,10 +178,22 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
         };
         checked.map_err(|reason| loaded.refused("peers", reason))?;
     }
-    for key in &config.client_keys {
+    check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
+}
+
+fn check_clients(config: &Config) -> Result<(), String> {
+    for setting in &config.client_keys {
+        let key = setting.public_key;
         if iroh::EndpointId::from_bytes(&key.0).is_err() {
-            return Err(loaded.refused("client_keys", format!("no secret key belongs to {key}")));
+            return Err(format!("no secret key belongs to {key}"));
         }
+        if config.client_keys.iter().any(|other| other.public_key == key && other != setting) {
+            return Err(format!("two clients have the key {key}"));
+        }
+        aspen_model::Client::from(setting).validate().map_err(|error| match error {
+            aspen_model::KvError::BadRequest { reason } => reason,
+            other => other.to_string(),
+        })?;
     }
     Ok(())
 }
@@ -253,10 +268,16 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
-    let Config { http_addr, http_token_file, .. } = &loaded.config;
+    let Config { http_addr, http_token_file, tls_cert, tls_key, client_ca, .. } = &loaded.config;
+    match (tls_cert, tls_key, client_ca) {
+        (Some(_), None, _) => return Err(loaded.refused("tls_cert", "tls_key is not set".to_owned())),
+        (None, Some(_), _) => return Err(loaded.refused("tls_key", "tls_cert is not set".to_owned())),
+        (None, None, Some(_)) => return Err(loaded.refused("client_ca", "tls_cert is not set".to_owned())),
+        _ => {}
+    }
     let Some(path) = loaded.config.http_token_path() else {
         // An IPv4 loopback address may be written in its IPv6 form.
-        if !http_addr.ip().to_canonical().is_loopback() {
+        if !http_addr.ip().to_canonical().is_loopback() && client_ca.is_none() {
             return Err(ConfigError::TokenMissing {
                 http_addr: *http_addr,
                 origin: loaded.origin("http_addr"),
@@ -269,7 +290,8 @@ fn check_http(loaded: &Loaded) -> Result<(), ConfigError> {
         None => Origin::Credential(HTTP_TOKEN_CREDENTIAL),
     };
     let token = read_secret(loaded, "http_token_file", origin.clone(), &path)?;
-    if !token.expose().bytes().all(|byte| byte.is_ascii_graphic()) {
+    let mut lines = token.expose().lines();
+    if lines.clone().count() > 2 || !lines.all(|line| line.bytes().all(|byte| byte.is_ascii_graphic())) {
         return Err(ConfigError::TokenNotVisible { path, origin });
     }
     Ok(())

@@ -138,7 +138,7 @@ pub enum ConfigError {
     /// A token that no HTTP header can carry.
     #[error(
         "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. Write one \
-         line of visible ASCII characters without spaces into it",
+         line of visible ASCII characters without spaces into it, or two while the token is replaced",
         path.display()
     )]
     TokenNotVisible {

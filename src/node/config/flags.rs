@@ -81,6 +81,18 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     pub http_token_file: Option<String>,
 
+    /// PEM file with the certificate for HTTP and gRPC; it is read again when it changes [default: no TLS]
+    #[arg(long, value_name = "FILE")]
+    pub tls_cert: Option<String>,
+
+    /// PEM file with the private key of --tls-cert
+    #[arg(long, value_name = "FILE")]
+    pub tls_key: Option<String>,
+
+    /// PEM file with authorities; every client must show a certificate that one of them has signed
+    #[arg(long, value_name = "FILE")]
+    pub client_ca: Option<String>,
+
     /// UDP address for the other nodes [default: 0.0.0.0:4601]
     #[arg(long, value_name = "IP:PORT")]
     pub iroh_addr: Option<String>,
@@ -116,7 +128,7 @@ pub struct Flags {
     #[arg(long, value_name = "TICKET,...", value_delimiter = ',')]
     pub peers: Vec<String>,
 
-    /// Public key of a client that may read and write over iroh; repeatable
+    /// Public key of a client that may read and write all keys through `aspen connect`; repeatable
     #[arg(long, value_name = "KEY")]
     pub client_key: Vec<String>,
 
@@ -216,6 +228,9 @@ impl Flags {
             ("data_dir", &self.data_dir),
             ("http_addr", &self.http_addr),
             ("http_token_file", &self.http_token_file),
+            ("tls_cert", &self.tls_cert),
+            ("tls_key", &self.tls_key),
+            ("client_ca", &self.client_ca),
             ("iroh_addr", &self.iroh_addr),
             ("iroh_relay", &self.iroh_relay),
             ("iroh_paths", &self.iroh_paths),

@@ -73,7 +73,25 @@ pub(super) const KEYS: &[Key] = &[
         "http_token_file",
         Kind::Text,
         Default::Unset,
-        "the path of a file of mode 0600 that holds one line of visible ASCII characters",
+        "the path of a file of mode 0600 that holds one line of visible ASCII characters, or two while the token is replaced",
+    ),
+    Key::new(
+        "tls_cert",
+        Kind::Text,
+        Default::Unset,
+        "the path of a PEM file with a certificate, together with tls_key",
+    ),
+    Key::new(
+        "tls_key",
+        Kind::Text,
+        Default::Unset,
+        "the path of a PEM file with a private key, together with tls_cert",
+    ),
+    Key::new(
+        "client_ca",
+        Kind::Text,
+        Default::Unset,
+        "the path of a PEM file with authorities, together with tls_cert",
     ),
     Key::new(
         "iroh_addr",
@@ -112,7 +130,8 @@ pub(super) const KEYS: &[Key] = &[
         "client_keys",
         Kind::List,
         Default::EmptyList,
-        "public keys of clients, each 64 hex digits as `aspen-node keygen` prints them",
+        "public keys of clients, each 64 hex digits as `aspen-node keygen` prints them; in a file, also \
+         tables of name, public_key, roles, prefixes, ranges and read_only",
     ),
     Key::new("bootstrap", Kind::Text, Default::Text("auto"), "auto, manual or static"),
     Key::new(
@@ -230,8 +249,15 @@ pub(super) const KEYS: &[Key] = &[
 
 /// Names of the environment that begin with `ASPEN_` and are no settings: the file of settings, and
 /// what the command line client reads.
-pub(super) const OTHER_VARIABLES: &[&str] =
-    &["ASPEN_CONFIG", "ASPEN_ADDR", "ASPEN_CLUSTER_ID", "ASPEN_TOKEN_FILE"];
+pub(super) const OTHER_VARIABLES: &[&str] = &[
+    "ASPEN_CONFIG",
+    "ASPEN_ADDR",
+    "ASPEN_CLUSTER_ID",
+    "ASPEN_TOKEN_FILE",
+    "ASPEN_CA_CERT",
+    "ASPEN_CERT",
+    "ASPEN_CERT_KEY",
+];
 
 /// The key of that name.
 pub(super) fn find(name: &str) -> Option<&'static Key> {

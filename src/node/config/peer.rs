@@ -3,13 +3,12 @@
 //! The second form is for those who know a node's key and addresses before it has ever run, and describe
 //! all nodes in one place. It is written in files only.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+
+use super::text_or::TextOr;
 
 /// A peer in the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,25 +40,10 @@ impl From<Table> for Peer {
 
 impl<'de> Deserialize<'de> for PeerSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Either;
-
-        impl<'de> Visitor<'de> for Either {
-            type Value = PeerSetting;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a ticket, or a table of node_id, public_key, addresses and relay_url")
-            }
-
-            fn visit_str<E: serde::de::Error>(self, ticket: &str) -> Result<PeerSetting, E> {
-                Ok(PeerSetting::Ticket(ticket.to_owned()))
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PeerSetting, A::Error> {
-                let table = Table::deserialize(MapAccessDeserializer::new(map))?;
-                Ok(PeerSetting::Node(table.into()))
-            }
-        }
-
-        deserializer.deserialize_any(Either)
+        let expected = "a ticket, or a table of node_id, public_key, addresses and relay_url";
+        Ok(match TextOr::<Table>::deserialize(deserializer, expected)? {
+            TextOr::Text(ticket) => Self::Ticket(ticket),
+            TextOr::Table(table) => Self::Node(table.into()),
+        })
     }
 }

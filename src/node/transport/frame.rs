@@ -10,7 +10,7 @@ use std::time::Duration;
 use aspen_model::limits;
 use iroh::endpoint::{RecvStream, SendStream};
 use irpc::rpc::RemoteService;
-use irpc::util::AsyncReadVarintExt;
+use irpc::util::{AsyncReadVarintExt, WriteVarintExt};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -110,6 +110,20 @@ pub(super) async fn read_rest<T: DeserializeOwned>(
     len: u64,
 ) -> Result<T, StreamError> {
     in_time(decode(recv, len)).await
+}
+
+/// Writes a message behind its length.
+pub(super) async fn write_message(
+    send: &mut SendStream,
+    message: &impl serde::Serialize,
+) -> Result<(), StreamError> {
+    let mut bytes = Vec::new();
+    bytes.write_length_prefixed(message)?;
+    let written =
+        tokio::time::timeout(Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS), send.write_all(&bytes)).await;
+    written
+        .map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?
+        .map_err(|error| StreamError::Send(error.to_string()))
 }
 
 async fn in_time<T>(read: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {

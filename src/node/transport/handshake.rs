@@ -1,7 +1,7 @@
 //! Checks keys after the handshake: connections of keys that nobody declared end there, and those of clients that would
 //! speak as nodes.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use super::peers::PeerBook;
 use super::protocol::{ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN};
 use super::ticket::public_key;
+use crate::access::Access;
 use crate::strangers::STRANGER_LOG_INTERVAL_MS;
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
@@ -24,37 +25,29 @@ pub const REFUSED: u32 = 403;
 /// What it is told.
 pub(super) const STRANGER: &str = "the key is neither a member's nor a declared peer's";
 
-/// What a declared peer is told that would read and write too early.
-const TOO_EARLY: &str =
-    "this node is not in a cluster yet, and does not know whom that has removed: try again later";
-
 /// The keys that may connect, and for what.
 #[derive(Clone, Debug)]
 pub(super) struct AllowedKeys {
     book: PeerBook,
-    client_keys: Arc<BTreeSet<PublicKey>>,
+    access: Access,
 }
 
 impl AllowedKeys {
-    pub(super) fn new(book: PeerBook, client_keys: BTreeSet<PublicKey>) -> Self {
-        Self { book, client_keys: Arc::new(client_keys) }
+    pub(super) fn new(book: PeerBook, access: Access) -> Self {
+        Self { book, access }
     }
 
-    /// Whether a key may use a protocol: a node may use each of them, but only a member that of the
-    /// agents, and that of clients not before this node knows who was removed; a client its own alone.
+    /// Whether a key may use a protocol of nodes. Only a member may use that of the agents.
     pub(super) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
         if alpn == ALPN_AGENT {
             return self.book.is_members(key);
-        }
-        if alpn == ALPN_CLIENT {
-            return self.client_keys.contains(key) || self.book.may_use_the_store(key);
         }
         self.book.admitted(key).is_some()
     }
 
     /// Whether a key may use anything at all.
     pub(super) fn knows(&self, key: &PublicKey) -> bool {
-        self.book.admitted(key).is_some() || self.client_keys.contains(key)
+        self.book.admitted(key).is_some() || self.access.client_with_key(key).is_some()
     }
 }
 
@@ -130,8 +123,8 @@ impl EndpointHooks for HandshakeCheck {
         if connection.side() == Side::Client {
             return AfterHandshakeOutcome::Accept;
         }
-        // Strangers may use this protocol alone, which asks them for a ticket.
-        if connection.alpn() == ALPN_JOIN {
+        // Strangers may use these protocols alone, which ask them for a ticket.
+        if [ALPN_JOIN, ALPN_CLIENT].contains(&connection.alpn()) {
             return AfterHandshakeOutcome::Accept;
         }
         let key = public_key(&connection.remote_id());
@@ -139,16 +132,14 @@ impl EndpointHooks for HandshakeCheck {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.book.admitted(&key).is_some() {
-            // A declared peer before this node's log tells that it is a member, or its state that it is not a
-            // former one: it calls again.
-            let is_client = connection.alpn() == ALPN_CLIENT;
-            return refuse(if is_client { TOO_EARLY } else { reason(connection.alpn()) });
+            // A declared peer calls again once this node's log tells that it is a member.
+            return refuse(reason(connection.alpn()));
         }
         self.allowed_keys.book.have_members_asked();
         metrics::counter!("aspen_transport_rejected_total").increment(1);
         let reason = reason(connection.alpn());
         if let Some(call) = self.log.line_for(key) {
-            if connection.alpn() != ALPN_CLIENT && self.allowed_keys.book.is_alone_and_never_knew(&key) {
+            if self.allowed_keys.book.is_alone_and_never_knew(&key) {
                 tracing::warn!(%key, "a connection was turned away: {reason}; {}", self.what_it_may_mean(call));
             } else {
                 tracing::warn!(%key, "a connection was turned away: {reason}");
@@ -166,11 +157,5 @@ fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
 }
 
 fn reason(alpn: &[u8]) -> &'static str {
-    if alpn == ALPN_CLIENT {
-        "the key is neither a member's nor a declared peer's, and not among client_keys"
-    } else if alpn == ALPN_AGENT {
-        "the key is not a member's"
-    } else {
-        STRANGER
-    }
+    if alpn == ALPN_AGENT { "the key is not a member's" } else { STRANGER }
 }

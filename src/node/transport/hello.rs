@@ -58,7 +58,7 @@ impl Transport {
     ///
     /// iroh sends to a peer's one selected path until the last connection to it is closed. Those of a
     /// process that is gone would keep its old address selected, and swallow requests besides.
-    pub(super) fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
+    fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
         let left_open = self.0.links.is_new_boot(key, boot) && !self.0.links.connections_of(key).is_empty();
         if left_open {
             self.0.links.close_all_of(key, b"another process with this key came");

@@ -14,7 +14,10 @@ use super::peers::PEER_ADDRESSES_MAX_COUNT;
 /// ticket is harder to copy.
 pub const JOIN_TICKET_MEMBERS_MAX_COUNT: usize = 5;
 
-/// A secret that lets nodes in. It is never printed but in its ticket.
+/// Begins the ticket of a client. Must stay stable.
+pub(super) const CLIENT_TICKET_KIND: &str = "aspenclient";
+
+/// A secret that admits nodes, or a client. It is never printed but in its ticket.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinSecret([u8; 32]);
 
@@ -68,12 +71,14 @@ impl Ticket for JoinTicket {
 }
 
 impl JoinTicket {
-    /// A message without the join tickets that it repeats, such as one about a mistyped command line.
+    /// A message without the secret tickets that it repeats, such as one about a mistyped command line.
     pub fn hide_in(message: &str) -> String {
-        let mut parts = message.split(Self::KIND);
-        let start = parts.next().unwrap_or_default().to_owned();
-        let is_of_ticket = |c: char| c.is_ascii_alphanumeric();
-        parts.fold(start, |text, part| text + Self::KIND + "…" + part.trim_start_matches(is_of_ticket))
+        [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
+            let mut parts = message.split(kind);
+            let start = parts.next().unwrap_or_default().to_owned();
+            let is_of_ticket = |c: char| c.is_ascii_alphanumeric();
+            parts.fold(start, |text, part| text + kind + "…" + part.trim_start_matches(is_of_ticket))
+        })
     }
 }
 

@@ -35,7 +35,7 @@ const DIAL_PLACES_MAX_COUNT: usize = 4;
 const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
 
 /// Pause before who was told to dial again does so.
-pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The code that a connection is closed with which is to be opened again.
 const DIAL_AGAIN: u32 = 409;
@@ -96,7 +96,7 @@ impl Links {
     }
 
     /// Notes a connection, of either direction, whose hello was accepted.
-    fn note(&self, connection: &Connection) {
+    pub(super) fn note(&self, connection: &Connection) {
         let mut open = lock(&self.open);
         let handles = open.entry(public_key(&connection.remote_id())).or_default();
         handles.retain(|handle| handle.upgrade().is_some_and(|other| other.close_reason().is_none()));

@@ -17,7 +17,6 @@ use aspen_model::limits;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::transport::client::serve::WIRE_CLIENT_MESSAGE_MAX_BYTES;
 use crate::transport::frame::WIRE_MESSAGE_MAX_BYTES;
 
 /// Requests or answers in one message. The clients of one node seldom have more under way.
@@ -28,9 +27,6 @@ const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =
     assert!(((FORWARD_BATCH_MAX_BYTES + limits::REQUEST_MAX_BYTES) * 2) as u64 <= WIRE_MESSAGE_MAX_BYTES);
-const _: () = assert!(
-    ((FORWARD_BATCH_MAX_BYTES + limits::REQUEST_MAX_BYTES) * 2) as u64 <= WIRE_CLIENT_MESSAGE_MAX_BYTES
-);
 const _: () =
     assert!(((FORWARD_BATCH_MAX_BYTES + limits::RANGE_MAX_BYTES) * 2) as u64 <= WIRE_MESSAGE_MAX_BYTES);
 

@@ -261,13 +261,6 @@ impl PeerBook {
         is_alone && !state.once_members.contains(key)
     }
 
-    /// Whether the owner of a key may read and write: a member, or a declared peer once this node's state tells
-    /// who was removed from the cluster.
-    pub(super) fn may_use_the_store(&self, key: &PublicKey) -> bool {
-        let tells = self.lock().former.is_some();
-        self.is_members(key) || tells && self.admitted(key).is_some()
-    }
-
     /// The members should be asked: somebody unknown has called or is to be called, or a node does not
     /// answer where it was.
     pub(super) fn have_members_asked(&self) {

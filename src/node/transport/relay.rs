@@ -94,16 +94,18 @@ impl Reach {
         match &self.relay {
             Relay::Disabled => RelayMode::Disabled,
             Relay::N0 => RelayMode::Default,
-            Relay::Url(url) => {
-                // The discovery of addresses needs TLS on the relay's side.
-                let discovery = (url.scheme() == "https").then(Default::default);
-                let config = RelayConfig::new(url.clone(), discovery);
-                let config = match &self.pass {
-                    Some(pass) => config.with_auth_token(pass.as_str()),
-                    None => config,
-                };
-                RelayMode::Custom(config.into())
-            }
+            Relay::Url(url) => RelayMode::Custom(config(url.clone(), self.pass.as_ref()).into()),
         }
+    }
+}
+
+/// The settings for one relay.
+pub(super) fn config(url: RelayUrl, pass: Option<&RelayPass>) -> RelayConfig {
+    // The discovery of addresses needs TLS on the relay's side.
+    let discovery = (url.scheme() == "https").then(Default::default);
+    let config = RelayConfig::new(url, discovery);
+    match pass {
+        Some(pass) => config.with_auth_token(pass.as_str()),
+        None => config,
     }
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use aspen_model::{PublicKey, limits};
 use aspen_raft::forward::ForwardHandler;
 use aspen_raft::freshness::Freshness;
-use aspen_raft::interface::KeyValueStore;
 use aspen_raft::{RaftHandle, observe};
 use aspen_store::pressure::Pressure;
 use aspen_store::snapshot::SnapshotInbox;
@@ -28,7 +27,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::agents::AgentHandler;
-use super::client::serve::ClientService;
 use super::frame::{StreamError, read_first, read_request};
 use super::gate::{Entry, Source};
 use super::handshake::REFUSED;
@@ -37,9 +35,9 @@ use super::protocol::{
     RaftRpcMessage, RaftRpcProtocol, Refusal, SnapshotRpcMessage, SnapshotRpcProtocol,
 };
 use super::ticket::public_key;
+use super::tunnel::Tunnels;
 use super::{Transport, WIRE_CONNECT_TIMEOUT_MS, forward, let_loose};
 use crate::strangers::Place;
-use crate::transport::client::serve::{WIRE_CLIENT_STREAMS_MAX_COUNT, WIRE_CLIENTS_MAX_COUNT};
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
 /// stream earlier.
@@ -54,8 +52,8 @@ pub struct Handlers {
     pub inbox: SnapshotInbox,
     /// Requests that others forward to this node.
     pub forward: Arc<dyn ForwardHandler>,
-    /// Requests of clients.
-    pub store: Arc<dyn KeyValueStore>,
+    /// Connections of clients; absent if the node has no client port.
+    pub tunnels: Option<Tunnels>,
     /// Told whenever the leader speaks.
     pub freshness: Arc<Freshness>,
     /// How far this node has applied.
@@ -65,9 +63,6 @@ pub struct Handlers {
     /// This node's agent.
     pub agent: Arc<dyn AgentHandler>,
 }
-
-/// The code that the connection of a client too many is closed with.
-const BUSY: u32 = 503;
 
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +78,6 @@ impl Transport {
     /// # Errors
     /// [`ServeError`] if the endpoint dies.
     pub async fn serve(self, handlers: Handlers, stop: CancellationToken) -> Result<(), ServeError> {
-        let service = Arc::new(ClientService::new(handlers.store.clone()));
         let mut connections = JoinSet::new();
         loop {
             let incoming = tokio::select! {
@@ -96,7 +90,7 @@ impl Transport {
             };
             let source = Source::of(&incoming.remote_addr());
             let Some((incoming, held)) = self.let_enter(incoming, source) else { continue };
-            let (transport, handlers, service) = (self.clone(), handlers.clone(), service.clone());
+            let (transport, handlers) = (self.clone(), handlers.clone());
             connections.spawn(async move {
                 let Some(connection) = transport.shake_hands(incoming, source).await else { return };
                 if connection.alpn() == ALPN_JOIN {
@@ -107,19 +101,40 @@ impl Transport {
                     }
                     return;
                 }
+                if connection.alpn() == ALPN_CLIENT {
+                    return transport.serve_client(&connection, source, held, handlers.tunnels).await;
+                }
                 let Some(connection) = transport.welcome(connection).await else { return };
                 drop(held);
                 transport.0.gate.note_admitted(source);
                 let_loose(&connection);
-                if connection.alpn() == ALPN_CLIENT {
-                    serve_client(&connection, &service).await;
-                } else if connection.alpn() == ALPN_AGENT {
+                if connection.alpn() == ALPN_AGENT {
                     transport.serve_agent_calls(&connection, &handlers.agent).await;
                 } else {
                     transport.serve_connection(&connection, &handlers).await;
                 }
             });
         }
+    }
+
+    /// Serves a client, which keeps its place among the handshakes until it is admitted.
+    async fn serve_client(
+        &self,
+        connection: &Connection,
+        source: Source,
+        held: Place,
+        tunnels: Option<Tunnels>,
+    ) {
+        let Some(tunnels) = tunnels else { return };
+        // A caller with an unknown key counts as a stranger at once, whether or not it goes on to show a ticket.
+        if !self.0.allowed_keys.knows(&public_key(&connection.remote_id())) {
+            self.0.gate.note_stranger(source, Instant::now());
+        }
+        let Some(admitted) = self.admit_client(connection, &tunnels).await else { return };
+        drop(held);
+        self.0.gate.note_admitted(source);
+        let_loose(connection);
+        self.serve_tunnel(connection, admitted, &tunnels).await;
     }
 
     /// Does what the gate says about a connection; returns it if it may have its handshake.
@@ -192,14 +207,7 @@ impl Transport {
     /// Sees a connection through its hello.
     async fn welcome(&self, connection: Connection) -> Option<Connection> {
         let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-        let greeted = async {
-            if connection.alpn() == ALPN_CLIENT {
-                self.answer_client_hello(&connection).await
-            } else {
-                self.answer_hello(&connection).await
-            }
-        };
-        match tokio::time::timeout(limit, greeted).await {
+        match tokio::time::timeout(limit, self.answer_hello(&connection)).await {
             Ok(Ok(true)) => return self.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
                 // The refusal is on its way; the caller closes once it has read it.
@@ -333,34 +341,6 @@ impl Transport {
             }
         };
         sent.map_err(|error| StreamError::Send(error.to_string()))
-    }
-}
-
-async fn serve_client(connection: &Connection, service: &Arc<ClientService>) {
-    let Some(_place) = service.place() else {
-        let reason = format!("{WIRE_CLIENTS_MAX_COUNT} clients are connected, the most that a node takes");
-        connection.close(VarInt::from_u32(BUSY), reason.as_bytes());
-        return;
-    };
-    let mut streams = JoinSet::new();
-    loop {
-        tokio::select! {
-            Some(ended) = streams.join_next(), if !streams.is_empty() => log_panic(ended),
-            accepted = connection.accept_bi() => {
-                let Ok((send, recv)) = accepted else { return };
-                // Dropped, which ends it: left alone it would hold what the client sends on it.
-                if streams.len() == WIRE_CLIENT_STREAMS_MAX_COUNT {
-                    continue;
-                }
-                let service = service.clone();
-                let client = connection.remote_id().fmt_short().to_string();
-                streams.spawn(async move {
-                    if let Err(error) = service.serve(send, recv).await {
-                        tracing::debug!(%client, "a client's stream ended: {error}");
-                    }
-                });
-            }
-        }
     }
 }
 

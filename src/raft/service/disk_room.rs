@@ -136,7 +136,7 @@ impl KvService {
     /// that it keeps.
     async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
         let (adds, lists) = match request.op() {
-            Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) => {
+            Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
                 return Ok((Growth::Frees, 0));
             }
             Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),

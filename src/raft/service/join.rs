@@ -74,7 +74,11 @@ impl KvService {
         let joined = ForwardReply::Joined { node_id };
         match info {
             None => Attempt::Done(Ok(joined)),
-            Some(info) => self.meet_and_add(Peer { node_id, info }, bound).await.map(|_| joined),
+            Some(info) => self.meet_and_add(Peer { node_id, info }, bound).await.map(|_| {
+                let detail = format!("node {node_id} with key {}", joiner.public_key.short());
+                self.audit(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
+                joined
+            }),
         }
     }
 
@@ -184,7 +188,10 @@ pub async fn promote(service: KvService) {
         let change = MembershipChange { promote: [node_id].into(), ..MembershipChange::default() };
         let request = ForwardRequest::ChangeMembership(change);
         match service.serve_here(request, limits::MEMBERSHIP_TIMEOUT_MS).await.into_result(0) {
-            Ok(_) => tracing::info!("node {node_id} has caught up and got its vote"),
+            Ok(_) => {
+                tracing::info!("node {node_id} has caught up and got its vote");
+                service.audit("leader", "member change", &format!("promote {node_id}"));
+            }
             Err(error) => tracing::warn!("node {node_id} has caught up and got no vote yet: {error}"),
         }
     }

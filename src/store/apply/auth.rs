@@ -11,7 +11,7 @@ use crate::encoding;
 use crate::tables::Table;
 
 impl Applier<'_> {
-    pub(super) fn change_auth(&mut self, change: &AuthChange) -> Result<AuthReply, Failure> {
+    pub(super) fn change_auth(&mut self, change: &AuthChange, now_ms: u64) -> Result<AuthReply, Failure> {
         match change.change.as_ref().expect("a request is validated before it is logged") {
             Change::Enable(enabling) => {
                 if self.head.auth.is_enabled {
@@ -70,6 +70,9 @@ impl Applier<'_> {
                 user.roles.remove(place);
                 self.put_user(&user);
             }
+            Change::AddClient(client) => self.add_client(client)?,
+            Change::RevokeClient(revoke) => self.revoke_client(&revoke.name)?,
+            Change::RedeemClientTicket(redemption) => self.redeem_client_ticket(redemption, now_ms)?,
             Change::AddRole(add) => {
                 if auth::role(self.tables, &add.name)?.is_some() {
                     return Err(refused(AuthError::Exists { what: AuthNoun::Role, name: add.name.clone() }));
@@ -80,6 +83,7 @@ impl Applier<'_> {
                 self.ensure_not_root(&delete.role)?;
                 self.role(&delete.role)?;
                 self.tables.remove(Table::Auth, &role_key(&delete.role));
+                self.take_role_from_clients(&delete.role)?;
                 for mut user in auth::all_users(self.tables)? {
                     if let Ok(place) = user.roles.binary_search(&delete.role) {
                         user.roles.remove(place);
@@ -122,7 +126,7 @@ impl Applier<'_> {
         auth::user(self.tables, name)?.ok_or_else(missing)
     }
 
-    fn role(&self, name: &str) -> Result<Role, Failure> {
+    pub(super) fn role(&self, name: &str) -> Result<Role, Failure> {
         let missing = || refused(AuthError::NotFound { what: AuthNoun::Role, name: name.to_owned() });
         auth::role(self.tables, name)?.ok_or_else(missing)
     }
@@ -135,7 +139,7 @@ impl Applier<'_> {
         self.put_auth(&role_key(&String::from_utf8_lossy(&role.name)), &role.encode_to_vec());
     }
 
-    fn put_auth(&mut self, key: &[u8], row: &[u8]) {
+    pub(super) fn put_auth(&mut self, key: &[u8], row: &[u8]) {
         self.tables.put(Table::Auth, key, encoding::seal(Table::Auth, key, &(), row));
     }
 }
@@ -144,6 +148,6 @@ fn sort_key(range: &KeyRange) -> (&[u8], &[u8]) {
     (&range.key, &range.range_end)
 }
 
-fn refused(error: AuthError) -> Failure {
+pub(super) fn refused(error: AuthError) -> Failure {
     Failure::Refused(error.into())
 }

@@ -19,10 +19,10 @@ use serde::Serialize;
 
 use super::{Applier, Failure};
 use crate::admissions::{self, FormerMember, IssuedTicket};
+use crate::head;
 use crate::metadata::PEERS_MAX_COUNT;
 use crate::tables::{StateError, Table};
 use crate::types::StoredMembership;
-use crate::{encoding, head};
 
 /// Join tickets that have not expired. Each is a row in the state of every member.
 pub(super) const JOIN_TICKETS_MAX_COUNT: usize = 1_024;

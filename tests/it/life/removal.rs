@@ -3,8 +3,6 @@
 use std::process::{Command, Output};
 
 use aspen_node::identity::Identity;
-use aspen_node::transport::client::{ClientEndpoint, ConnectError};
-use aspen_node::transport::ticket::NodeTicket;
 use aspen_raft::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use futures::StreamExt;
 use serde_json::{Value, json};
@@ -277,9 +275,9 @@ async fn a_removed_members_key_gets_nothing_from_a_node_that_joined_later_and_st
     for _ in 0..2 {
         new.wait_until_ready();
         wait_for_log(&new, &[&format!("node {old_id}"), "was removed from the cluster: take it out"]);
-        let endpoint = ClientEndpoint::open(key.secret_key().clone(), []).await.expect("an endpoint opens");
-        let refused = endpoint.connect(&NodeTicket(new.peer()), None).await.err();
-        assert!(matches!(refused, Some(ConnectError::Refused { .. })), "{refused:?}");
+        let (endpoint, connection) = new.dial(key.secret_key().clone(), b"aspen/raft/1").await;
+        let refused = connection.closed().await.to_string();
+        assert!(refused.contains("neither a member's nor a declared peer's"), "{refused}");
         endpoint.close().await;
         // The configuration names it at the next start as well.
         assert!(new.terminate().success());

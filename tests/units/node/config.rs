@@ -173,7 +173,7 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     let peers = |peers: String| -> Given { Given::file(format!("peers = [{peers}]").leak()) };
     let loaded = peers(format!("'ticket2', {{ {entry}, addresses = ['10.0.0.3:4601'] }}")).load().unwrap();
     let info = NodeInfo {
-        public_key: PublicKey(*key.as_bytes()),
+        public_key: aspen_model::PublicKey(*key.as_bytes()),
         addresses: vec!["10.0.0.3:4601".parse().unwrap()],
         relay_url: None,
         http_addr: None,
@@ -211,7 +211,9 @@ fn a_peer_that_is_no_ticket_is_named() {
 #[test]
 fn keys_of_clients_come_from_every_layer_and_a_wrong_one_is_named() {
     let keys = [1, 2].map(|number| iroh::SecretKey::from_bytes(&[number; 32]).public().to_string());
-    let admitted = |config: Config| config.client_keys.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let admitted = |config: Config| {
+        config.client_keys.iter().map(|client| client.public_key.to_string()).collect::<Vec<_>>()
+    };
     assert_eq!(admitted(Given::default().config()), Vec::<String>::new());
     assert_eq!(admitted(Given::env("ASPEN_CLIENT_KEYS", &keys.join(", ")).config()), keys);
     let file: &'static str = format!("client_keys = ['{}']", keys[0]).leak();

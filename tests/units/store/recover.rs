@@ -65,8 +65,14 @@ fn recovery_that_was_cut_short_is_completed_under_the_id_that_it_had_drawn() {
         if appended {
             let plan = plan(store.dir()).unwrap();
             let ends = Ends { log: &plan.log, applied: plan.applied };
-            append_sole_member(&store.dir().join(LOG_DIR), ends, NodeId(1), NodeInfo::default(), move_on())
-                .unwrap();
+            append_sole_member(
+                &store.dir().join(LOG_DIR),
+                ends,
+                NodeId(1),
+                NodeInfo::default(),
+                move_on(NodeId(1)),
+            )
+            .unwrap();
         }
         let opened = Metadata::open(store.dir(), None, KEY).unwrap();
         assert_eq!(opened.recovery(), Some(cut), "the node does not start");
@@ -100,8 +106,14 @@ fn log_that_a_snapshot_has_overtaken_begins_behind_the_state() {
     let last = plan.last.unwrap();
     let ahead = LogId { index: last.index + 5, ..last };
     let ends = Ends { log: &plan.log, applied: Some(ahead) };
-    let id = append_sole_member(&store.dir().join(LOG_DIR), ends, NodeId(1), NodeInfo::default(), move_on())
-        .unwrap();
+    let id = append_sole_member(
+        &store.dir().join(LOG_DIR),
+        ends,
+        NodeId(1),
+        NodeInfo::default(),
+        move_on(NodeId(1)),
+    )
+    .unwrap();
     let content = store.content().unwrap();
     assert_eq!((id.index, content.purged), (ahead.index + 1, Some(ahead)));
     assert_eq!(content.log.len(), 2);

@@ -117,6 +117,11 @@ async fn measure(
     }
     bar.finish_and_clear();
     for task in Task::ALL.into_iter().filter(|task| arguments.wants(task)) {
+        let rounds = match task {
+            // One run takes minutes.
+            Task::Leases => usize::from(!arguments.quick || arguments.only.is_some()),
+            Task::Event | Task::List => rounds,
+        };
         for _ in 0..rounds {
             let of_aspen = task.measure(&*aspen.target().await?).await.context("Aspen")?;
             let of_etcd = task.measure(&*etcd.target().await?).await.context("etcd")?;

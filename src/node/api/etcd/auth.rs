@@ -26,7 +26,8 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::{Caller, Etcd, Refusal};
-use crate::api::user_token;
+use crate::access::looks_like_client_token;
+use crate::api::{audit, guard, user_token};
 
 /// Passwords that are hashed at a time. Each takes 19 MiB and a processor for a moment, and strangers may ask for it.
 static HASHINGS: Semaphore = Semaphore::const_new(2);
@@ -38,7 +39,9 @@ impl Etcd {
     /// Changes users or roles, as an administrator.
     async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
         self.ensure_administrator(caller).await?;
-        Ok(self.write(caller, Op::Auth(AuthChange::new(change))).await?.revision)
+        let (action, detail) = audit::describe(&change);
+        let written = self.write(caller, Op::Auth(AuthChange::new(change)));
+        Ok(self.audit(caller).run(action, &detail, written).await?.revision)
     }
 }
 
@@ -69,9 +72,16 @@ pub(super) async fn authenticate(
     _: Caller,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Refusal> {
-    // Programs that can send nothing but a name and a password can bear the node's token as well.
-    if name == ROOT && etcd.api.token.as_ref().is_some_and(|token| token.matches(password.as_bytes())) {
+    // Programs that can send nothing but a name and a password can bear a token as well.
+    let (access, token) = (&etcd.api.access, password.as_bytes());
+    guard::learn_of_client(&etcd, token).await;
+    if name == ROOT && access.is_node_token(token)
+        || access.client_with_token(token).is_some_and(|client| client.name == name)
+    {
         return Ok(AuthenticateResponse { header: etcd.header_now()?, token: password });
+    }
+    if looks_like_client_token(token) {
+        return Err(AuthError::BadPassword.into());
     }
     let reader = etcd.service()?.reader();
     if !reader.auth_mark().is_enabled {

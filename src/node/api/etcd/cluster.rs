@@ -9,29 +9,41 @@ use aspen_model::{ClusterError, MembershipChange, NodeId, Role};
 use tonic::Status;
 
 use super::{Caller, Etcd, Refusal};
+use crate::api::connection::Channel;
 
 impl Etcd {
-    fn members(&self) -> Vec<Member> {
+    fn members(&self, caller: &Caller) -> Vec<Member> {
         let members = self.api.cluster.status().members.into_iter();
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
+        // Programs that discover members must be told an address that works from where they are.
+        let client_url = |addr: Option<std::net::SocketAddr>| match &caller.credentials().connection.channel {
+            Channel::Plain => addr.map(url),
+            Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
+            Channel::Tunnel { listen, .. } => Some(url(*listen)),
+        };
         let members = members.map(|member| Member {
             id: member.node_id.0,
             name: format!("node-{}", member.node_id),
             peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
-            client_ur_ls: member.http_addr.into_iter().map(url).collect(),
+            client_ur_ls: client_url(member.http_addr).into_iter().collect(),
             is_learner: member.role == Role::Learner,
         });
         members.collect()
     }
 
-    async fn change_members(&self, change: MembershipChange) -> Result<Vec<Member>, Refusal> {
-        let changed = self.api.cluster.change_membership(change).await;
-        changed?;
-        Ok(self.members())
+    async fn change_members(
+        &self,
+        caller: &Caller,
+        change: MembershipChange,
+    ) -> Result<Vec<Member>, Refusal> {
+        self.audit(caller)
+            .run("member change", &change.to_string(), self.api.cluster.change_membership(change))
+            .await?;
+        Ok(self.members(caller))
     }
 
-    fn member(&self, id: u64) -> Result<Member, Refusal> {
-        let member = self.members().into_iter().find(|member| member.id == id);
+    fn member(&self, caller: &Caller, id: u64) -> Result<Member, Refusal> {
+        let member = self.members(caller).into_iter().find(|member| member.id == id);
         member.ok_or_else(|| ClusterError::UnknownNode { node_id: NodeId(id) }.into())
     }
 }
@@ -45,7 +57,7 @@ pub(super) async fn list(
     if request.linearizable {
         etcd.catch_up().await?;
     }
-    Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members() })
+    Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
 }
 
 pub(super) async fn add(
@@ -75,9 +87,9 @@ pub(super) async fn remove(
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Refusal> {
     etcd.ensure_administrator(&caller).await?;
-    etcd.member(id)?;
+    etcd.member(&caller, id)?;
     let change = MembershipChange { remove: [NodeId(id)].into(), ..MembershipChange::default() };
-    let members = etcd.change_members(change).await?;
+    let members = etcd.change_members(&caller, change).await?;
     Ok(MemberRemoveResponse { header: etcd.header(0)?, members })
 }
 
@@ -87,10 +99,10 @@ pub(super) async fn promote(
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Refusal> {
     etcd.ensure_administrator(&caller).await?;
-    if !etcd.member(id)?.is_learner {
+    if !etcd.member(&caller, id)?.is_learner {
         return Err(Status::failed_precondition("etcdserver: can only promote a learner member").into());
     }
     let change = MembershipChange { promote: [NodeId(id)].into(), ..MembershipChange::default() };
-    let members = etcd.change_members(change).await?;
+    let members = etcd.change_members(&caller, change).await?;
     Ok(MemberPromoteResponse { header: etcd.header(0)?, members })
 }

@@ -41,7 +41,7 @@ pub(super) async fn unary(
         let write = move || json::encode(&method.response, answer.message()).to_string().into_bytes();
         Ok::<_, Refusal>(reply::json(reply::write_out(reply_bytes, write).await?, share))
     };
-    answered.await.unwrap_or_else(|refusal| refused(&refusal.into()))
+    answered.await.unwrap_or_else(refused)
 }
 
 /// The body holds all requests, and each response is a line.
@@ -62,7 +62,7 @@ pub(super) async fn streaming(
     });
     let responses = match begin(etcd, sender, requests.boxed(), call).await {
         Ok(responses) => responses,
-        Err(refusal) => return refused(&refusal.into()),
+        Err(refusal) => return refused(refusal),
     };
     let method = method.clone();
     let lines = responses.map(move |message| {
@@ -84,7 +84,7 @@ async fn messages(
     let body = RawBody::take(&mut request, etcd, method.max_bytes(limits::HTTP_BODY_MAX_BYTES)).await;
     let RawBody { bytes, held } = body.map_err(IntoResponse::into_response)?;
     let messages = json::decode(&method.request, &bytes);
-    Ok((messages.map_err(|reason| refused(&Status::invalid_argument(reason)))?, held))
+    Ok((messages.map_err(|reason| refused(Status::invalid_argument(reason).into()))?, held))
 }
 
 fn error_form(status: &Status) -> serde_json::Value {
@@ -92,6 +92,7 @@ fn error_form(status: &Status) -> serde_json::Value {
     json!({ "error": text, "message": text, "code": code, "grpc_code": code })
 }
 
-fn refused(status: &Status) -> Response {
+pub(in crate::api) fn refused(refusal: Refusal) -> Response {
+    let status: &Status = &refusal.into();
     (http_code(status.code()), Json(error_form(status))).into_response()
 }

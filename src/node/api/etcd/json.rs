@@ -50,8 +50,6 @@ mod tests {
     use aspen_model::{KeyValue, RangeResponse};
     use serde_json::json;
 
-    use super::*;
-
     fn decode<M: prost::Name + Default>(json: &[u8]) -> Result<Vec<M>, String> {
         Ok(super::decode(&M::full_name(), json)?.into_iter().map(|bytes| M::decode(bytes).unwrap()).collect())
     }

@@ -15,7 +15,7 @@ impl Etcd {
         caller: &Caller,
         op: impl Into<request::Op>,
     ) -> Result<(Reply, ReplyShare), Refusal> {
-        let request = Request { auth_revision: caller.auth_revision(), ..Request::new(op) };
+        let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
         let written = self.service()?.write(request).await;
         let WriteReply { reply, share } = written?;
@@ -121,7 +121,6 @@ pub(super) async fn compact(
     caller: Caller,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Refusal> {
-    caller.ensure_root()?;
     let reply = etcd.write(&caller, request::Op::Compaction(request)).await?;
     Ok(CompactionResponse { header: etcd.header(reply.revision)? })
 }

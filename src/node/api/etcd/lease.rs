@@ -7,6 +7,7 @@ use aspen_model::messages::etcdserverpb::{
 };
 use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply};
+use aspen_store::auth::Access;
 use futures::{StreamExt, TryStreamExt};
 
 use super::kv::outcome;
@@ -80,7 +81,7 @@ pub(super) async fn keep_alive(
     caller: Caller,
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
-    caller.ensure_user()?;
+    etcd.ensure_writer(&caller)?;
     let renewals = requests.map_ok(move |LeaseKeepAliveRequest { id }| {
         let etcd = etcd.clone();
         async move {
@@ -117,7 +118,7 @@ pub(super) async fn leases(
     caller: Caller,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Refusal> {
-    caller.ensure_root()?;
+    etcd.ensure_all_keys(&caller, Access::Read)?;
     let leases = etcd.service()?.leases().await?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })

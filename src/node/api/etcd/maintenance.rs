@@ -12,6 +12,7 @@ use aspen_model::{
     next_key,
 };
 use aspen_raft::interface::KeyValueStore;
+use aspen_store::auth::Access;
 use aspen_store::backup::etcd_padding;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -23,7 +24,7 @@ use super::method::Messages;
 use super::{Caller, ETCD_VERSION, Etcd, Refusal};
 
 pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
-    caller.ensure_root()?;
+    caller.ensure_root_if_user()?;
     let status = etcd.api.cluster.status();
     let bytes = i64::try_from(etcd.service()?.reader().last_file_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {
@@ -70,7 +71,7 @@ pub(super) async fn defragment(
     caller: Caller,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Refusal> {
-    caller.ensure_root()?;
+    caller.ensure_root_if_user()?;
     Ok(DefragmentResponse::default())
 }
 
@@ -85,7 +86,7 @@ pub(super) async fn hash_kv(
     caller: Caller,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Refusal> {
-    caller.ensure_root()?;
+    etcd.ensure_all_keys(&caller, Access::Read)?;
     let service = etcd.service()?;
     let compacted: Revision = service.reader().compacted_revision();
     let at = if revision > 0 { revision.into() } else { service.reader().revision() };
@@ -113,7 +114,7 @@ pub(super) async fn snapshot(
     let status = etcd.api.cluster.status();
     let origin =
         BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
-    let pieces = etcd.service()?.backup(origin).await?;
+    let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.backup(origin)).await?;
     let header = etcd.header_now()?;
     let version = ETCD_VERSION.to_owned();
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
@@ -158,7 +159,8 @@ pub(super) async fn move_leader(
     if status.leader == Some(target) {
         return Ok(MoveLeaderResponse::default());
     }
-    let moved = etcd.api.cluster.transfer_leader(Some(target)).await;
+    let moved = etcd.api.cluster.transfer_leader(Some(target));
+    let moved = etcd.audit(&caller).run("member transfer-leader", &format!("to node {target}"), moved).await;
     moved.map_err(|error| match error {
         ClusterError::UnknownNode { .. } | ClusterError::NotHandedOver { .. } => {
             Refusal::from(Status::failed_precondition("etcdserver: bad leader transferee"))

@@ -12,12 +12,13 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use prost::{Message, Name};
 use tonic::Status;
 
 use super::grpc::Framed;
 use super::{Caller, Credentials, Etcd, Refusal, gateway, grpc};
+use crate::api::streams::until;
 
 /// Longest request of a user who logs in: a name and a password of a kilobyte, also if each character is escaped. It is
 /// small because anyone may send one.
@@ -223,8 +224,7 @@ where
     }
 }
 
-/// Begins a stream, which counts among the open streams until its last response is taken. When the node stops, the stream
-/// ends with an error that sends its client to another member.
+/// Begins a stream, which counts among the open streams until its last response is taken.
 pub(super) async fn begin(
     etcd: Etcd,
     sender: &Credentials,
@@ -233,11 +233,9 @@ pub(super) async fn begin(
 ) -> Result<Messages<Bytes>, Refusal> {
     let place = etcd.stream_place()?;
     let caller = etcd.caller_with_leader(sender).await?;
-    let stopping = etcd.api.stopping.clone();
-    let responses = call(etcd, caller, requests).await?.take_until(stopping.clone().cancelled_owned());
-    let end = async move {
+    let end = etcd.end_of_stream(sender).map(move |error| {
         drop(place);
-        stream::iter(stopping.is_cancelled().then(|| Err(Refusal::stopping())))
-    };
-    Ok(responses.chain(end.flatten_stream()).boxed())
+        error.into()
+    });
+    Ok(until(call(etcd, caller, requests).await?, end).boxed())
 }

@@ -9,11 +9,14 @@ use tonic::{Code, Status};
 const REASON: &str = "aspen-reason";
 
 /// Why a method was not done.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(in crate::api) enum Refusal {
+    #[error(transparent)]
     Kv(KvError),
+    #[error(transparent)]
     Cluster(ClusterError),
     /// What only clients of etcd are told.
+    #[error("{}", .0.message())]
     Status(Status),
 }
 
@@ -112,20 +115,20 @@ fn known(error: &KvError) -> Option<(Code, &'static str)> {
         | KvError::Recovering => (Unavailable, "no leader"),
         KvError::OutcomeUnknown { .. } | KvError::DiskStalled { .. } => (Unavailable, "request timed out"),
         KvError::Stopping { .. } | KvError::Removed { .. } => (Unavailable, "server stopped"),
-        KvError::Auth(error) => return Some(of_auth(error)),
+        KvError::Auth(error) => return of_auth(error),
         _ => return None,
     })
 }
 
-fn of_auth(error: &AuthError) -> (Code, &'static str) {
+fn of_auth(error: &AuthError) -> Option<(Code, &'static str)> {
     use Code::{FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated};
     use aspen_model::AuthNoun::{Role, User};
-    match error {
+    Some(match error {
         AuthError::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
         AuthError::NoUser | AuthError::NoName { what: User } => (InvalidArgument, "user name is empty"),
         AuthError::BadToken => (Unauthenticated, "invalid auth token"),
         AuthError::BadPassword => (InvalidArgument, "authentication failed, invalid user ID or password"),
-        AuthError::Denied => (PermissionDenied, "permission denied"),
+        AuthError::Denied | AuthError::ClientDenied { .. } => (PermissionDenied, "permission denied"),
         AuthError::Outdated => (InvalidArgument, "revision of auth store is old"),
         AuthError::NoName { what: Role } => (InvalidArgument, "role name is empty"),
         AuthError::Exists { what: User, .. } => (FailedPrecondition, "user name already exists"),
@@ -140,13 +143,15 @@ fn of_auth(error: &AuthError) -> (Code, &'static str) {
         AuthError::NoRootUser => (FailedPrecondition, "root user does not exist"),
         AuthError::NoRootRole => (FailedPrecondition, "root user does not have root role"),
         AuthError::RootNeeded => (InvalidArgument, "invalid auth management"),
-    }
+        _ => return None,
+    })
 }
 
 /// The code of an error that etcd does not have.
 fn code_of(error: &KvError) -> Code {
     match error {
         KvError::UnsupportedByBackend { .. } => Code::Unimplemented,
+        KvError::Auth(AuthError::NotAdmitted) => Code::Unauthenticated,
         KvError::Storage { .. } => Code::Internal,
         KvError::ClusterVersion { .. } | KvError::LeaderVersion { .. } => Code::FailedPrecondition,
         KvError::DeletesTooMuch { .. }

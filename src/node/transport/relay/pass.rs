@@ -23,7 +23,7 @@ impl RelayPass {
         Self::new(&ticket.secret.hash(), key)
     }
 
-    fn new(hash: &SecretHash, key: &PublicKey) -> Self {
+    pub(in crate::transport) fn new(hash: &SecretHash, key: &PublicKey) -> Self {
         let digest = Sha256::new().chain_update(DOMAIN).chain_update(hash.0).chain_update(key.0).finalize();
         Self(HEXLOWER.encode(&digest))
     }

@@ -159,6 +159,7 @@ impl RelayAccess {
         let holds_ticket = |shown: &String| {
             let tickets = reader.open_secrets(now_ms());
             tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
+                || RelayPass::is_good(shown, &key, &inner.access.unexpired_tickets())
         };
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way()
     }

@@ -54,9 +54,9 @@ async fn answers_say_which_cluster_they_are_of_errors_too_and_open_probes_do_not
 
 #[tokio::test]
 async fn who_is_not_let_in_learns_of_no_cluster() {
-    let (own, token) = (Some(ClusterId::random()), Some(HttpToken::new(TOKEN).unwrap()));
+    let own = Some(ClusterId::random());
     let cluster = Arc::new(FakeCluster(ClusterStatus { cluster_id: own, ..status(NodeState::Serving) }));
-    let asks = router(ApiState { token, cluster, ..state(FakeStore::default()) });
+    let asks = router(ApiState { access: with_token(), cluster, ..state(FakeStore::default()) });
     assert_eq!(seen(&asks, get("/cluster")).await, (401, None));
     let other = meant_for(&ClusterId::random().to_string(), get("/cluster"));
     assert_eq!(seen(&asks, other).await, (401, None));

@@ -55,7 +55,7 @@ fn server() -> (Runtime, Router) {
         peers: Arc::new(FakePeers::default()),
         render_metrics: Arc::new(String::new),
         render_iroh_metrics: Arc::new(String::new),
-        token: None,
+        access: crate::access::Access::default(),
     };
     let router = super::fakes::over(Api::new(state), connection_of(0));
     (runtime, router)

@@ -88,7 +88,7 @@ async fn request_for_a_lock_must_arrive_in_time_though_its_answer_may_take_long(
 
 #[tokio::test]
 async fn trying_to_log_in_authenticates_no_connection() {
-    let state = ApiState { token: Some(HttpToken::new(TOKEN).unwrap()), ..state(FakeStore::default()) };
+    let state = ApiState { access: with_token(), ..state(FakeStore::default()) };
     let caller = SocketOwner { user: Arc::default(), ends: None };
     let place = Places::new(1, 1).take(Source::Relay);
     let connection = Arc::new(Connection::new(caller, place, false));

@@ -32,8 +32,13 @@ fn state(kv: FakeStore) -> ApiState {
         peers: Arc::new(FakePeers::default()),
         render_metrics: Arc::new(|| "aspen_up 1\n".to_owned()),
         render_iroh_metrics: Arc::new(|| "iroh_up 1\n".to_owned()),
-        token: None,
+        access: Access::default(),
     }
+}
+
+fn with_token() -> Access {
+    let tokens = vec![aspen_client::token::HttpToken::new(TOKEN).unwrap()];
+    Access::new(crate::access::Configured { tokens, clients: Vec::new() })
 }
 
 /// The router, as root meets it.
@@ -312,8 +317,7 @@ async fn proxy_does_not_lend_its_user_to_whom_it_serves() {
 
 #[tokio::test]
 async fn token_is_asked_for_everywhere_but_on_the_two_probes() {
-    let token = Some(HttpToken::new(TOKEN).unwrap());
-    let router = router(ApiState { token, ..state(FakeStore::default()) });
+    let router = router(ApiState { access: with_token(), ..state(FakeStore::default()) });
     for path in ["/health", "/metrics", "/iroh-metrics", "/cluster", "/peers", "/nowhere"] {
         assert_eq!(refusal(&router, get(path)).await, (401, "unauthorized".to_owned()), "{path}");
     }

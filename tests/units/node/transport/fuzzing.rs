@@ -30,10 +30,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::agents::{self, AgentAnswer};
-use super::client::protocol::{
-    ClientAnswer, ClientHello, ClientHelloProtocol, ClientReply, ClientRequest, ClientRpcProtocol,
-    ClientStream, ClientWelcome,
-};
 use super::founding::{FoundingRefusal, FoundingView};
 use super::frame::{StreamError, next_len, read_first, read_first_within, read_rest};
 use super::join::{JoinProtocol, JoinRequest, Welcomed};
@@ -45,8 +41,8 @@ use super::protocol::{
 };
 use super::snapshot::take_in;
 use super::ticket::{NodeTicket, endpoint_addr};
+use super::tunnel::{self, ClientTicket, Report};
 use super::vouching::Members;
-use crate::transport::client::serve::WIRE_CLIENT_MESSAGE_MAX_BYTES;
 use crate::transport::frame::WIRE_MESSAGE_MAX_BYTES;
 use crate::transport::join::JOIN_REQUEST_MAX_BYTES;
 
@@ -98,14 +94,12 @@ fn further<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// The first exchange of a connection, of nodes and of clients.
+/// The first exchange of a connection between nodes.
 pub(crate) fn wire_hello(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
         0 => first::<HelloProtocol>(&mut recv).is_some(),
         1 => decoded::<Result<Welcome, Refusal>>(recv).is_some(),
-        2 => first::<ClientHelloProtocol>(&mut recv).is_some(),
-        3 => decoded::<Result<ClientWelcome, Refusal>>(recv).is_some(),
         _ => false,
     }
 }
@@ -167,23 +161,14 @@ fn forwarded(request: &ForwardRequest) {
     }
 }
 
-/// A stream of `aspen/client/1`, whose requests are answered, or answers on one.
+/// The hello of `aspen/client/1`, which anybody may send, a report on its stream, or a request, which is answered.
 pub(crate) fn wire_client(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
-        0 => {
-            let Some(ClientRpcProtocol::Serve(_)) = first(&mut recv) else { return false };
-            let take = |Numbered(asked): Numbered<ClientRequest>| {
-                for (_, request) in asked {
-                    match request {
-                        ClientRequest::Write(command) => drop(requests::write(command)),
-                        ClientRequest::Read(request) => drop(requests::read(&request)),
-                    }
-                }
-            };
-            further(&mut recv, WIRE_CLIENT_MESSAGE_MAX_BYTES, take)
-        }
-        1 => decoded::<Numbered<ClientAnswer>>(recv).is_some(),
+        0 => at_once(read_first_within::<tunnel::Hello>(&mut recv, tunnel::HELLO_MAX_BYTES)).is_ok(),
+        1 => decoded::<Report>(recv).is_some(),
+        2 => decoded::<Request>(recv).map(requests::write).is_some(),
+        3 => decoded::<RangeRequest>(recv).as_ref().map(requests::read).is_some(),
         _ => false,
     }
 }
@@ -265,6 +250,7 @@ pub(crate) fn ticket(input: &[u8]) -> bool {
         // The same without the letters around the bytes, which keep a fuzzer from them.
         b'N' => is_text_of::<NodeTicket>(&as_text::<NodeTicket>(rest)).is_some_and(usable),
         b'J' => is_text_of::<JoinTicket>(&as_text::<JoinTicket>(rest)).is_some(),
+        b'C' => is_text_of::<ClientTicket>(&as_text::<ClientTicket>(rest)).is_some(),
         b'i' => is_text_of::<TicketId>(&text).is_some(),
         b'd' => is_text_of::<NodeId>(&text).is_some(),
         b'k' => is_text_of::<PublicKey>(&text).is_some(),
@@ -355,14 +341,10 @@ pub(crate) fn hello_seeds() -> Seeds {
     let process = Process { incarnation: u64::MAX, ..Process::default() };
     let welcome = Welcome { node_id: NodeId(2), cluster_id: None, info: some_info(), process };
     let refusal = Refusal::OtherIncarnation { node_id: NodeId(3) };
-    let client = ClientHello { cluster_id: None, boot: 7 };
-    let let_in = ClientWelcome { node_id: NodeId(2), cluster_id: Some(a_cluster()) };
     vec![
         ("node", seed(0, &[message(&HelloProtocol::Hello(hello))])),
         ("welcome", answer(1, &Ok::<_, Refusal>(welcome))),
         ("refusal", answer(1, &Err::<Welcome, _>(refusal))),
-        ("client", seed(2, &[message(&ClientHelloProtocol::Hello(client))])),
-        ("client-welcome", answer(3, &Ok::<_, Refusal>(let_in))),
     ]
 }
 
@@ -419,17 +401,15 @@ pub(crate) fn raft_seeds() -> Seeds {
 }
 
 pub(crate) fn client_seeds() -> Seeds {
-    let asked = Numbered(vec![
-        (1, ClientRequest::Write(put("a", "1"))),
-        (2, ClientRequest::Read(RangeRequest::from(KeyRange::prefix("app/")))),
-        (3, ClientRequest::Write(Request::delete(KeyRange::span("b", Some("a".into()))))),
-    ]);
-    let reply = Reply { revision: 7, ..Reply::default() };
-    let answers: Numbered<ClientAnswer> =
-        Numbered(vec![(1, Ok(ClientReply::Written(reply.into()))), (2, Err(KvError::NotInitialized))]);
+    let listen = "[::1]:2379".parse().expect("it is an address");
+    let hello = tunnel::Hello { cluster_id: Some(a_cluster()), secret: Some(some_secret()), listen };
+    let members = vec![Peer { node_id: NodeId(1), info: some_info() }];
+    let report = Report { has_leader: true, cluster: Some((a_cluster(), members)) };
     vec![
-        ("requests", seed(0, &[message(&ClientRpcProtocol::Serve(ClientStream)), message(&asked)])),
-        ("answers", answer(1, &answers)),
+        ("hello", seed(0, &[message(&hello)])),
+        ("report", answer(1, &report)),
+        ("write", answer(2, &put("a", "1"))),
+        ("read", answer(3, &RangeRequest::from(KeyRange::prefix("app/")))),
     ]
 }
 
@@ -474,6 +454,7 @@ pub(crate) fn snapshot_seeds() -> Seeds {
 pub(crate) fn ticket_seeds() -> Seeds {
     let peer = Peer { node_id: NodeId(2), info: some_info() };
     let node = NodeTicket(peer.clone());
+    let client = ClientTicket { cluster_id: None, members: vec![peer.clone()], secret: Some(some_secret()) };
     let join = JoinTicket { cluster_id: a_cluster(), members: vec![peer], secret: some_secret() };
     let text = |kind: u8, text: &str| [&[kind][..], text.as_bytes()].concat();
     let raw = |kind: u8, bytes: Vec<u8>| [vec![kind], bytes].concat();
@@ -482,6 +463,7 @@ pub(crate) fn ticket_seeds() -> Seeds {
         ("node-bytes", raw(b'N', node.encode_bytes())),
         ("join", text(b'j', &join.to_string())),
         ("join-bytes", raw(b'J', join.encode_bytes())),
+        ("client-bytes", raw(b'C', client.encode_bytes())),
         ("ticket-id", text(b'i', "abababababababab")),
         ("node-id", text(b'd', "17")),
         ("public-key", text(b'k', &some_info().public_key.to_string())),

@@ -104,17 +104,6 @@ fn a_former_member_that_this_node_never_knew_is_shut_out_once_the_state_tells_of
 }
 
 #[test]
-fn a_declared_peer_reads_and_writes_only_once_it_is_known_who_was_removed() {
-    let book = book();
-    book.declare(peer(2, 2, 1)).unwrap();
-    book.set_members(members(1, [peer(3, 3, 1)]));
-    let may = |key: u8| book.may_use_the_store(&PublicKey([key; 32]));
-    assert_eq!([2, 3, 4].map(may), [false, true, false]);
-    book.set_former_members(&[]);
-    assert_eq!([2, 3, 4].map(may), [true, true, false]);
-}
-
-#[test]
 fn of_too_many_who_were_members_those_are_forgotten_who_were_it_longest_ago() {
     let book = book();
     let key = |number: usize| {

@@ -1,6 +1,5 @@
 //! Three nodes in one process, one of which has a disk that hangs.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -55,7 +54,7 @@ impl Member {
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts: LinkTimeouts::lan(),
-            client_keys: BTreeSet::new(),
+            access: crate::access::Access::default(),
             http_addr: None,
             founders: None,
         };
@@ -82,12 +81,12 @@ impl Member {
             voters,
             disk: pressure.clone(),
         });
-        let (forward, store) = (Arc::new(service.clone()), Arc::new(service.clone()));
+        let forward = Arc::new(service.clone());
         let handlers = Handlers {
             raft: raft.clone(),
             inbox,
             forward,
-            store,
+            tunnels: None,
             freshness,
             reader,
             disk: pressure.clone(),

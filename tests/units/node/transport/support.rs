@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_model::request::Op;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, Election, Founders,
-    Founding, JoinCall, JoinRefusal, KeyValue, KvError, NodeId, NodeInfo, Peer, PutRequest, RangeRequest,
-    RangeResponse, ReadReply, Reply, Request, Revision, WriteReply,
+    AgentError, AgentReply, AgentRequest, Client, ClusterError, ClusterId, Election, Founders, Founding,
+    JoinCall, JoinRefusal, KvError, NodeId, NodeInfo, Peer,
 };
-use aspen_raft::backup::BackupStream;
 use aspen_raft::construct::{RaftSettings, RaftTimings, Started, start};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_raft::freshness::Freshness;
-use aspen_raft::interface::KeyValueStore;
 use aspen_raft::observe::Metrics;
 use aspen_raft::{RaftHandle, observe};
 use aspen_store::log_mem::MemoryLog;
@@ -37,6 +33,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, Prometheu
 use openraft::async_runtime::WatchReceiver;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::access::{Access, Configured};
 use crate::transport::agents::{ANSWER_MAX_BYTES, AgentAnswer, AgentHandler};
 use crate::transport::peers::PeerBook;
 use crate::transport::protocol::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
@@ -52,17 +49,10 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 /// What the stub of the service answers to a question for the read index.
 pub(super) const READ_INDEX: u64 = 7;
 
-/// A key that the stub of the service never answers a request for.
-pub(super) const UNANSWERED: &str = "never";
-
-/// A key that it panics on.
-pub(super) const FATAL: &str = "fatal";
-
 /// Stands in for the service: answers, refuses, keeps silent or panics, as it is asked to.
 #[derive(Default)]
 pub(super) struct Service {
     asked: AtomicU64,
-    values: Mutex<BTreeMap<Bytes, Bytes>>,
 }
 
 impl Service {
@@ -112,20 +102,6 @@ impl ForwardHandler for Service {
     }
 }
 
-impl Service {
-    /// Counts a request for a key, and does what the key says.
-    async fn meet(&self, key: &Bytes) -> Result<Revision, KvError> {
-        let revision = Revision(self.asked.fetch_add(1, Ordering::SeqCst) + 1);
-        if *key == key_of(UNANSWERED) {
-            std::future::pending().await
-        } else if *key == key_of(FATAL) {
-            panic!("the store was told to panic");
-        } else {
-            Ok(revision)
-        }
-    }
-}
-
 /// An agent that wins elections, never finishes a snapshot, and says that it is another node.
 #[async_trait]
 impl AgentHandler for Service {
@@ -143,47 +119,6 @@ impl AgentHandler for Service {
             _ => std::future::pending().await,
         }
     }
-}
-
-/// Takes puts of one key and reads of one key, and numbers the requests.
-#[async_trait]
-impl KeyValueStore for Service {
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
-        request.validate()?;
-        let Op::Put(PutRequest { key, value, .. }) = request.op() else {
-            return Err(KvError::NotInitialized);
-        };
-        let revision = self.meet(key).await?;
-        self.values.lock().unwrap().insert(key.clone(), value.clone());
-        Ok(Reply { revision: revision.into(), ..Reply::default() }.into())
-    }
-
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
-        request.validate()?;
-        if !request.range().is_key() {
-            return Err(KvError::Recovering);
-        }
-        let key = request.key;
-        let revision = self.meet(&key).await?;
-        let found = self.values.lock().unwrap().get(&key).cloned().map(|value| KeyValue {
-            key,
-            value,
-            create_revision: revision.into(),
-            mod_revision: revision.into(),
-            version: 1,
-            lease: 0,
-        });
-        let range = RangeResponse { kvs: found.into_iter().collect(), ..RangeResponse::default() };
-        Ok(ReadReply { revision, range, staleness: None, share: Default::default() })
-    }
-
-    async fn backup(&self, _: BackupOrigin) -> Result<BackupStream, KvError> {
-        Err(KvError::NotInitialized)
-    }
-}
-
-pub(super) fn key_of(text: &str) -> Bytes {
-    Bytes::from(text.to_owned())
 }
 
 /// The key of the one client that every node here admits.
@@ -206,10 +141,6 @@ impl Identity {
     /// The admitted client, as far as it has an identity.
     pub(super) fn of_client() -> Self {
         Self { node_id: NodeId(0), secret_key: client_secret() }
-    }
-
-    pub(super) fn secret_key(&self) -> SecretKey {
-        self.secret_key.clone()
     }
 
     /// The node as others know it, at an address.
@@ -240,12 +171,14 @@ impl TestNode {
     pub(super) async fn start_as(identity: Identity, timeouts: LinkTimeouts) -> Self {
         let key = public_key(&identity.secret_key.public());
         let metadata = Metadata::in_memory(identity.node_id, key);
+        let client =
+            Client { public_key: client_secret().public().as_bytes().to_vec().into(), ..Client::default() };
         let settings = TransportSettings {
             secret_key: identity.secret_key.clone(),
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts,
-            client_keys: [public_key(&client_secret().public())].into(),
+            access: Access::new(Configured { clients: vec![Arc::new(client)], tokens: Vec::new() }),
             http_addr: None,
             founders: None,
         };
@@ -263,7 +196,7 @@ impl TestNode {
             raft: raft.clone(),
             inbox,
             forward: service.clone(),
-            store: service.clone(),
+            tunnels: None,
             freshness: freshness.clone(),
             reader: reader.clone(),
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),

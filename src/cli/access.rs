@@ -1,0 +1,106 @@
+//! `aspen client` and `aspen audit`.
+
+use aspen_client::KvClient;
+use aspen_model::clock::now_ms;
+use aspen_model::json::{AuditRecordForm, ClientForm, NewClient, NewClientForm, RightsForm};
+
+use super::args::{AddClientArgs, ClientCommand};
+use super::error::{CliError, Exit};
+use super::output::{Terminal, readable, time_of};
+
+pub(super) async fn client(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    command: ClientCommand,
+) -> Result<Exit, CliError> {
+    match command {
+        ClientCommand::Add(args) => add(client, terminal, json, args).await?,
+        ClientCommand::List => list(client, terminal, json).await?,
+        ClientCommand::Revoke { name } => {
+            client.revoke_client(&name).await?;
+            if json {
+                terminal.json(&serde_json::json!({ "revoked": name }))?;
+            } else {
+                terminal.line(&format!("client {name} is revoked"))?;
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn add(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: AddClientArgs,
+) -> Result<(), CliError> {
+    let AddClientArgs { name, prefix, range, role, read_only, token, public_key, ttl } = args;
+    let rights =
+        RightsForm { roles: role, prefixes: prefix, ranges: range.as_chunks().0.to_vec(), read_only };
+    let added = client.add_client(&NewClientForm { name, rights, public_key, token, ttl_s: ttl }).await?;
+    if json {
+        return terminal.json(&added);
+    }
+    let (secret, hint) = match &added {
+        NewClient::Ticket(ticket) if public_key.is_some() => {
+            (ticket, "on the client's machine, run `aspen connect --key-file FILE` with this ticket")
+        }
+        NewClient::Ticket(ticket) => {
+            (ticket, "on the client's machine, run `aspen connect` with this ticket")
+        }
+        NewClient::Token(token) => {
+            (token, "keep this token in a file for --token-file; it is not shown again")
+        }
+    };
+    if terminal.is_interactive {
+        terminal.note(hint);
+    }
+    terminal.line(secret)
+}
+
+async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<(), CliError> {
+    let all = client.clients().await?;
+    if json {
+        return terminal.json(&all);
+    }
+    if all.clients.is_empty() && all.configured.is_empty() {
+        terminal.note("there is no client; `aspen client add NAME` admits one");
+        return Ok(());
+    }
+    let row = |client: &ClientForm, origin: &str| {
+        let credential = match (client.public_key, client.ticket_expires_at_ms) {
+            (Some(key), _) => format!("key {}{origin}", key.short()),
+            (None, Some(at_ms)) if at_ms <= now_ms() => "expired ticket".to_owned(),
+            (None, Some(at_ms)) => format!("unused ticket, until {}", time_of(at_ms)),
+            (None, None) => "token".to_owned(),
+        };
+        vec![client.name.clone(), readable(client.rights.to_string().as_bytes()), credential]
+    };
+    let configured = all.configured.iter().map(|client| row(client, ", in this node's settings"));
+    terminal.table(
+        &["NAME", "RIGHTS", "ADMITTED BY"],
+        all.clients.iter().map(|client| row(client, "")).chain(configured),
+    )
+}
+
+pub(super) async fn audit(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    limit: usize,
+) -> Result<Exit, CliError> {
+    let log = client.audit(limit).await?;
+    if json {
+        return terminal.json(&log).map(|()| Exit::Done);
+    }
+    if !log.is_current {
+        terminal.note("the node has no quorum, so the newest records may be missing");
+    }
+    let row = |AuditRecordForm { at_ms, node_id, user, action, detail, outcome }| {
+        vec![time_of(at_ms), node_id.to_string(), user, action, detail, outcome]
+    };
+    terminal
+        .table(&["TIME", "NODE", "USER", "ACTION", "DETAIL", "OUTCOME"], log.records.into_iter().map(row))?;
+    Ok(Exit::Done)
+}

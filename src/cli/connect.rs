@@ -1,0 +1,194 @@
+//! `aspen connect`: opens the cluster's client port on this machine.
+//!
+//! Each ticket has a directory with the client's key and the last known members, so that the same command works after
+//! the ticket has expired and after all of its members were replaced.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aspen_model::{PublicKey, TicketId};
+use aspen_node::identity::{Identity, IdentityError};
+use aspen_node::transport::tunnel::{ClientTicket, ParseClientTicketError, Tunnel, TunnelError, TunnelEvent};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::args::ConnectArgs;
+use super::error::{CliError, Exit};
+use super::output::Terminal;
+
+/// Time for the first connection by default. Later ones are tried for ever.
+const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The file with the last known members, as a ticket without a secret.
+const MEMBERS_FILE: &str = "members";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    #[error(transparent)]
+    Ticket(#[from] ParseClientTicketError),
+    #[error("{} cannot be read: {source}", path.display())]
+    TicketFile { path: PathBuf, source: io::Error },
+    #[error("the ticket admits no new key, and no key is given")]
+    NoKey,
+    #[error(transparent)]
+    Key(#[from] IdentityError),
+    #[error("there is no home directory in which the client's key could be kept")]
+    NoHome,
+    #[error("{} cannot be used: {source}", path.display())]
+    State { path: PathBuf, source: io::Error },
+    #[error("another `aspen connect` runs with the key in {}", path.display())]
+    Running { path: PathBuf },
+    #[error("{addr} cannot be opened: {source}")]
+    Listen { addr: SocketAddr, source: io::Error },
+    #[error("{source}; this client's key is {key}")]
+    Tunnel { source: TunnelError, key: PublicKey },
+}
+
+impl ConnectError {
+    pub(super) fn exit(&self) -> Exit {
+        match self {
+            Self::Tunnel { source: TunnelError::Refused(_), .. } => Exit::Refused,
+            Self::Tunnel { .. } => Exit::Unavailable,
+            _ => Exit::Usage,
+        }
+    }
+
+    pub(super) fn code_and_action(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ticket(_) | Self::TicketFile { .. } => {
+                ("bad_ticket", "use the ticket that `aspen client add NAME` prints on a member")
+            }
+            Self::NoKey | Self::Key(_) => (
+                "bad_key",
+                "name an admitted key with --key-file, or get a ticket from `aspen client add NAME`",
+            ),
+            Self::NoHome | Self::State { .. } => {
+                ("bad_state_dir", "name a directory that can be written with --state-dir")
+            }
+            Self::Running { .. } => ("already_running", "use the port of that one, or stop it first"),
+            Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
+            Self::Tunnel { source: TunnelError::Refused(_), .. } => (
+                "not_admitted",
+                "get a new ticket from `aspen client add NAME` on a member; each machine needs its own",
+            ),
+            Self::Tunnel { .. } => (
+                "unreachable",
+                "check that the nodes run, and that they have a relay (--iroh-relay) or a UDP port that this machine reaches. A cluster's own relay does not answer a revoked key or an expired ticket",
+            ),
+        }
+    }
+}
+
+pub(super) async fn run(
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    timeout: Option<Duration>,
+    args: ConnectArgs,
+) -> Result<Exit, CliError> {
+    let mut ticket = read_ticket(&args)?;
+    let dir = state_dir(&args, &ticket)?;
+    let (identity, _lock) = lock_key(&args, &dir)?;
+    recall_members(&dir, &mut ticket);
+    aspen_node::open_files::raise_limit();
+    let not_opened = |source| ConnectError::Listen { addr: args.listen, source };
+    let listener = TcpListener::bind(args.listen).await.map_err(not_opened)?;
+    let url = format!("http://{}", listener.local_addr().map_err(not_opened)?);
+    let failed = |source| ConnectError::Tunnel { source, key: identity.public_key() };
+    let mut tunnel = Tunnel::open(identity.secret_key().clone(), ticket, listener).await.map_err(failed)?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut tell = |event| match event {
+        TunnelEvent::Connected(node_id) => {
+            let printed = if json {
+                terminal.json(&serde_json::json!({ "url": url, "node_id": node_id }))
+            } else {
+                terminal.line(&format!("{url} leads to the cluster, through node {node_id}"))
+            };
+            // The tunnel goes on without a reader of its output.
+            printed.and_then(|()| terminal.flush()).ok();
+            sd_notify::notify(&[sd_notify::NotifyState::Ready]).ok();
+        }
+        TunnelEvent::Lost(node_id, reason) => {
+            terminal.note(&format!("node {node_id}: {reason}; looking for another member"));
+        }
+        TunnelEvent::Unreachable(reasons) => {
+            terminal.note(&format!("no member can be reached ({reasons}); still trying"));
+        }
+        TunnelEvent::Members(members) => {
+            if let Err(error) = save_members(&dir, &members) {
+                terminal.note(&format!("the members cannot be saved in {}: {error}", dir.display()));
+            }
+        }
+    };
+    let ended = tokio::select! {
+        error = tunnel.run(timeout.unwrap_or(FIRST_CONNECTION_TIMEOUT), &mut tell) => Err(failed(error).into()),
+        _ = terminate.recv() => Ok(Exit::Done),
+        _ = interrupt.recv() => Ok(Exit::Done),
+    };
+    tunnel.close().await;
+    ended
+}
+
+fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
+    let text = match &args.ticket_file {
+        Some(path) => fs::read_to_string(path)
+            .map_err(|source| ConnectError::TicketFile { path: path.clone(), source })?,
+        None => args.ticket.clone().expect("clap asks for a ticket or its file"),
+    };
+    Ok(text.parse()?)
+}
+
+/// Makes the directory of a ticket.
+fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, ConnectError> {
+    let name = match (&ticket.secret, &args.key_file) {
+        (Some(secret), _) => TicketId::of(&secret.hash()).to_string(),
+        (None, Some(_)) => ticket.members[0].info.public_key.short(),
+        (None, None) => return Err(ConnectError::NoKey),
+    };
+    let root = args.state_dir.clone().or_else(|| Some(aspen_client::state_home()?.join("connect")));
+    let path = root.ok_or(ConnectError::NoHome)?.join(name);
+    match DirBuilder::new().recursive(true).mode(0o700).create(&path) {
+        Ok(()) => Ok(path),
+        Err(source) => Err(ConnectError::State { path, source }),
+    }
+}
+
+/// Reads or makes the key, and locks its file. Two processes with one key would end each other's connections.
+fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectError> {
+    let credentials =
+        std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from).filter(|_| args.key_file.is_some());
+    let identity = Identity::resolve(dir, args.key_file.as_deref(), credentials.as_deref())?;
+    let path = identity.path().to_owned();
+    let file = File::open(&path).map_err(|source| ConnectError::State { path: path.clone(), source })?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(ConnectError::Running { path }),
+        // Some file systems have no locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok((identity, file)),
+    }
+}
+
+/// Adds the members of the last run, and their addresses, to those of the ticket.
+fn recall_members(dir: &Path, ticket: &mut ClientTicket) {
+    let saved =
+        fs::read_to_string(dir.join(MEMBERS_FILE)).ok().and_then(|text| text.parse::<ClientTicket>().ok());
+    let Some(ClientTicket { mut members, .. }) = saved else { return };
+    for given in ticket.members.drain(..) {
+        match members.iter_mut().find(|known| known.info.public_key == given.info.public_key) {
+            Some(known) => {
+                known.info.addresses.extend(given.info.addresses);
+                known.info.relay_url = known.info.relay_url.take().or(given.info.relay_url);
+            }
+            None => members.push(given),
+        }
+    }
+    ticket.members = members;
+}
+
+fn save_members(dir: &Path, members: &ClientTicket) -> io::Result<()> {
+    let unfinished = dir.join(MEMBERS_FILE).with_extension("new");
+    fs::write(&unfinished, members.to_string())?;
+    fs::rename(unfinished, dir.join(MEMBERS_FILE))
+}

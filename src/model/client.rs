@@ -1,0 +1,62 @@
+//! Clients: programs and machines that have a key or a token of their own.
+
+use super::requests::bad;
+use super::{AuthError, Client, KvError, ROOT};
+
+/// Clients of one cluster. Every member keeps all of them in memory.
+pub const CLIENTS_MAX_COUNT: usize = 1_024;
+
+const NAME_MAX_BYTES: usize = 64;
+
+/// Roles and key ranges of one client. A role can hold more ranges.
+const GRANTS_MAX_COUNT: usize = 16;
+
+impl Client {
+    /// Whether it may administer the cluster.
+    pub fn is_administrator(&self) -> bool {
+        !self.read_only && self.roles.iter().any(|role| role == ROOT)
+    }
+
+    /// Checks that its ticket can still be used.
+    ///
+    /// # Errors
+    /// [`AuthError::TicketUsed`] and [`AuthError::TicketExpired`].
+    pub fn ensure_open_ticket(&self, now_ms: u64) -> Result<(), AuthError> {
+        if !self.public_key.is_empty() {
+            return Err(AuthError::TicketUsed { name: self.name.clone() });
+        }
+        if now_ms >= self.ticket_expires_at_ms {
+            return Err(AuthError::TicketExpired { name: self.name.clone() });
+        }
+        Ok(())
+    }
+
+    /// Checks a new client.
+    ///
+    /// # Errors
+    /// [`KvError::BadRequest`], and those of a key range.
+    pub fn validate(&self) -> Result<(), KvError> {
+        let is_name = self.name.len() <= NAME_MAX_BYTES
+            && self.name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+        if !is_name {
+            return Err(bad(format!(
+                "a client's name has up to {NAME_MAX_BYTES} letters, digits and '-_.@', and begins with a letter or a digit"
+            )));
+        }
+        let mut lengths = [self.public_key.len(), self.token_hash.len(), self.ticket_hash.len()];
+        lengths.sort_unstable();
+        if lengths != [0, 0, 32] {
+            return Err(bad("a client has either a key, a token or a ticket".to_owned()));
+        }
+        if self.roles.len() + self.permissions.len() > GRANTS_MAX_COUNT {
+            return Err(bad(format!(
+                "a client has at most {GRANTS_MAX_COUNT} roles and key ranges; put more into a role"
+            )));
+        }
+        if self.permissions.iter().any(|permission| permission.range().is_empty()) {
+            return Err(bad("a key range of the client does not end after its first key".to_owned()));
+        }
+        self.permissions.iter().try_for_each(|permission| permission.range().validate())
+    }
+}

@@ -1,0 +1,57 @@
+//! A client, as the settings name it: by its key alone, or in a file by a table with its name and rights.
+
+use aspen_model::json::RightsForm;
+use aspen_model::{Client, PublicKey};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+use super::text_or::TextOr;
+
+/// A client in the settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientSetting {
+    /// The key with which it runs `aspen connect`.
+    pub public_key: PublicKey,
+    name: String,
+    rights: RightsForm,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Table {
+    name: String,
+    public_key: PublicKey,
+    #[serde(default)]
+    roles: Vec<String>,
+    #[serde(default)]
+    prefixes: Vec<String>,
+    #[serde(default)]
+    ranges: Vec<[String; 2]>,
+    #[serde(default)]
+    read_only: bool,
+}
+
+impl From<&ClientSetting> for Client {
+    fn from(ClientSetting { public_key, name, rights }: &ClientSetting) -> Self {
+        Self { public_key: public_key.0.to_vec().into(), ..rights.clone().for_client(name.clone()) }
+    }
+}
+
+impl<'de> Deserialize<'de> for ClientSetting {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(
+            match TextOr::deserialize(
+                deserializer,
+                "a public key, or a table of name, public_key and rights",
+            )? {
+                TextOr::Text(key) => {
+                    let public_key: PublicKey = key.parse().map_err(D::Error::custom)?;
+                    Self { public_key, name: public_key.short(), rights: RightsForm::default() }
+                }
+                TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
+                    Self { public_key, name, rights: RightsForm { roles, prefixes, ranges, read_only } }
+                }
+            },
+        )
+    }
+}

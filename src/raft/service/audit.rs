@@ -1,0 +1,113 @@
+//! Writes and reads the audit log.
+//!
+//! An operation is recorded before it begins and again with its outcome, so that it shows even if this node dies or leaves
+//! the cluster meanwhile. An operation is never refused for want of its record: operators must be able to act on a cluster
+//! in trouble. The node's own log has every record.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{AuditRecord, KvError, Noop, Request};
+use aspen_store::runtime;
+use tokio::time::Instant;
+
+use super::{KvService, deadline};
+
+/// Time that an operation waits for one of its records.
+const RECORD_WAIT_MS: u64 = 1_000;
+
+/// Time for which an outcome is written in the background. An election takes less.
+const RECORD_TIMEOUT_MS: u64 = 30_000;
+
+/// Outcomes that are written in the background at a time.
+pub(super) const PENDING_MAX_COUNT: usize = 256;
+
+/// Writes a record to this node's own log. The journal gets the fields `ASPEN_AUDIT_USER` and so on.
+pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
+    let outcome = if outcome.is_empty() { "begun" } else { outcome };
+    tracing::info!(
+        target: "aspen::audit",
+        audit_user = user,
+        audit_action = action,
+        audit_detail = detail,
+        audit_outcome = outcome,
+        "{action} by {user}: {outcome}"
+    );
+}
+
+impl KvService {
+    /// Runs an operation and records it.
+    ///
+    /// # Errors
+    /// Those of the operation.
+    pub async fn audited<T, E: Display>(
+        &self,
+        user: &str,
+        action: &str,
+        detail: &str,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let record = AuditRecord::begin(self.node_id(), user, action, detail);
+        log(&record);
+        self.try_record(&record).await;
+        let result = operation.await;
+        let record = match &result {
+            Ok(_) => record.done(),
+            Err(error) => record.failed(error),
+        };
+        log(&record);
+        if !self.try_record(&record).await {
+            self.record_later(record);
+        }
+        result
+    }
+
+    /// Records something that has happened, without waiting.
+    pub fn audit(&self, user: &str, action: &str, detail: &str) {
+        let record = AuditRecord::begin(self.node_id(), user, action, detail).done();
+        log(&record);
+        self.record_later(record);
+    }
+
+    /// The newest records in this node's state, the oldest of them first.
+    ///
+    /// # Errors
+    /// If the disk fails or hangs.
+    pub async fn audit_log(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
+        let reader = self.reader().clone();
+        let read = self.unless_disk_hangs(deadline(), runtime::blocking(move || reader.audit(count))).await;
+        let read = read.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?;
+        read.and_then(|records| Ok(records?)).map_err(|error| KvError::Storage { reason: error.to_string() })
+    }
+
+    async fn try_record(&self, record: &AuditRecord) -> bool {
+        self.has_leader() && self.record(record.clone(), RECORD_WAIT_MS).await.is_ok()
+    }
+
+    fn record_later(&self, record: AuditRecord) {
+        let (service, place) = (self.clone(), self.0.pending_audits.clone().try_acquire_owned());
+        tokio::spawn(async move {
+            let action = record.action.clone();
+            let recorded = match &place {
+                Ok(_) => service.record(record, RECORD_TIMEOUT_MS).await,
+                Err(_) => Err(KvError::Overloaded { in_work: PENDING_MAX_COUNT }),
+            };
+            if let Err(error) = recorded {
+                tracing::warn!(
+                    "the outcome of '{action}' is in this log, but `aspen audit` may lack it: {error}"
+                );
+            }
+        });
+    }
+
+    fn record(
+        &self,
+        record: AuditRecord,
+        within_ms: u64,
+    ) -> futures::future::BoxFuture<'_, Result<(), KvError>> {
+        let request = Request { audit: Some(Box::new(record)), ..Request::new(Op::Noop(Noop {})) };
+        let until = Instant::now() + Duration::from_millis(within_ms);
+        Box::pin(async move { self.run(request, until).await.map(drop) })
+    }
+}

@@ -1,0 +1,72 @@
+//! Adds and revokes clients, and binds their tickets to keys.
+
+use aspen_model::{AuthError, AuthNoun, CLIENTS_MAX_COUNT, Client, ClientRedemption, ROOT};
+use prost::Message;
+
+use super::auth::refused;
+use super::{Applier, Failure};
+use crate::auth::{all_clients, client_key};
+use crate::tables::Table;
+
+impl Applier<'_> {
+    pub(super) fn add_client(&mut self, client: &Client) -> Result<(), Failure> {
+        let clients = all_clients(self.tables)?;
+        if clients.iter().any(|known| known.name == client.name) {
+            return Err(refused(AuthError::Exists { what: AuthNoun::Client, name: client.name.clone() }));
+        }
+        if clients.len() >= CLIENTS_MAX_COUNT {
+            return Err(refused(AuthError::TooManyClients));
+        }
+        ensure_key_is_free(&clients, &client.public_key)?;
+        for role in client.roles.iter().filter(|role| *role != ROOT) {
+            self.role(role)?;
+        }
+        self.put_client(client);
+        Ok(())
+    }
+
+    pub(super) fn revoke_client(&mut self, name: &str) -> Result<(), Failure> {
+        if self.tables.get(Table::Auth, &client_key(name))?.is_none() {
+            return Err(refused(AuthError::NotFound { what: AuthNoun::Client, name: name.to_owned() }));
+        }
+        self.tables.remove(Table::Auth, &client_key(name));
+        Ok(())
+    }
+
+    /// The same key may redeem a ticket again: it asks several members at once.
+    pub(super) fn redeem_client_ticket(
+        &mut self,
+        redemption: &ClientRedemption,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        let clients = all_clients(self.tables)?;
+        let client = clients.iter().find(|client| client.ticket_hash == redemption.ticket_hash);
+        let client = client.ok_or_else(|| refused(AuthError::NotAdmitted))?;
+        if client.public_key != redemption.public_key {
+            client.ensure_open_ticket(now_ms).map_err(refused)?;
+            ensure_key_is_free(&clients, &redemption.public_key)?;
+            self.put_client(&Client { public_key: redemption.public_key.clone(), ..client.clone() });
+        }
+        Ok(())
+    }
+
+    /// Takes a deleted role from all clients, so that a later role of the same name grants them nothing.
+    pub(super) fn take_role_from_clients(&mut self, role: &String) -> Result<(), Failure> {
+        for mut client in all_clients(self.tables)?.into_iter().filter(|client| client.roles.contains(role)) {
+            client.roles.retain(|granted| granted != role);
+            self.put_client(&client);
+        }
+        Ok(())
+    }
+
+    fn put_client(&mut self, client: &Client) {
+        self.put_auth(&client_key(&client.name), &client.encode_to_vec());
+    }
+}
+
+fn ensure_key_is_free(clients: &[Client], key: &[u8]) -> Result<(), Failure> {
+    match clients.iter().find(|client| !key.is_empty() && client.public_key == key) {
+        Some(owner) => Err(refused(AuthError::KeyTaken { name: owner.name.clone() })),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,66 @@
+//! The audit log.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::support::bearer::post;
+use crate::support::cluster::Cluster;
+use crate::support::eventually;
+use crate::support::node::Node;
+
+async fn lines(node: &Node) -> String {
+    let records = node.client().audit(100).await.unwrap().records.into_iter();
+    records.map(|it| format!("{}|{}|{}|{}\n", it.user, it.action, it.detail, it.outcome)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_member_tells_who_did_what_also_without_a_quorum_and_after_a_recovery() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let (node, backup) = (&cluster.nodes[1], cluster.dir().join("backup").display().to_string());
+    let (token, ticket) = (node.aspen("client add ann --role root --token"), node.aspen("ticket new"));
+    let by_ann = |path, body| post(node.http(), &token, path, &body).status;
+    assert_eq!(by_ann("/v3/auth/user/add", json!({"name": "bob\nroot", "password": "hunter2"})), 200);
+    assert_eq!(by_ann("/v3/auth/role/delete", json!({"role": "none"})), 400);
+    node.aspen(&format!("backup {backup}"));
+    node.aspen(&format!("restore {backup} --replace"));
+    assert_eq!(by_ann("/change-membership", json!({"remove": [3], "force": true})), 200);
+
+    let uid = rustix::process::geteuid().as_raw();
+    for expected in [
+        &format!("uid {uid}|member add-learner|node 2 with key "),
+        &format!("uid {uid}|client add|ann with a token: role root|done"),
+        &format!("uid {uid}|ticket new|"),
+        &format!("uid {uid}|backup||done"),
+        &format!("uid {uid}|restore commit|0 keys|done"),
+        "client ann|user add|bob?root|done",
+        "client ann|role delete|none|error: there is no role 'none'",
+        "client ann|member change|remove 3, forced|done",
+    ] {
+        eventually(expected, async || lines(&cluster.nodes[0]).await.contains(expected)).await;
+    }
+    let (before, log) = (lines(&cluster.nodes[0]).await, node.log());
+    assert!(log.contains(r#"audit_user="client ann" audit_action="member change""#), "{log}");
+    assert!(
+        [&token, &ticket, "hunter2"].iter().all(|secret| !log.contains(secret) && !before.contains(secret))
+    );
+
+    println!("phase: the quorum is lost");
+    cluster.nodes[1].kill();
+    let survivor = &mut cluster.nodes[0];
+    assert!(!survivor.client().audit(1).await.unwrap().is_current);
+    survivor.terminate();
+    let mut recover = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    assert!(
+        recover
+            .args(["recover", "--yes", "--data-dir"])
+            .arg(&survivor.dir)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    survivor.start_serving();
+    let recovery = "owner of the data directory|recover|forced a new cluster of node 1 alone|done\n";
+    assert_eq!(lines(survivor).await, before + recovery);
+}

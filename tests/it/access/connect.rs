@@ -1,0 +1,127 @@
+//! `aspen connect`: tickets, failover and revocation.
+
+use aspen_model::clock::now_ms;
+use iroh::SecretKey;
+use iroh::endpoint::ConnectionError;
+use serde_json::json;
+
+use super::{assert_closed, get, put, watch, write_secret};
+use crate::support::bearer::post;
+use crate::support::cluster::{Cluster, client_of};
+use crate::support::http::request;
+use crate::support::tunnel::{Tunnel, keygen};
+use crate::support::writers::{Load, check};
+use crate::support::{PATIENCE, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_leaves_a_member_that_dies_hangs_or_stops_and_no_write_is_lost() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let tunnel = Tunnel::open(cluster.dir(), &[&cluster.nodes[0].aspen("client add app")]);
+    let load = Load::start(&client_of([tunnel.addr]));
+    for signal in ["KILL", "STOP", "TERM"] {
+        println!("phase: the member in use gets SIG{signal}");
+        load.progress(50).await;
+        let used = tunnel.member();
+        let node = cluster.nodes.iter_mut().find(|node| node.id == used).unwrap();
+        node.signal(signal);
+        wait_until("the tunnel has another member", || tunnel.member() != used);
+        load.progress(50).await;
+        node.kill();
+        node.start_serving();
+    }
+    check(&load.stop().await, &client_of([tunnel.addr]), "read through the tunnel").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ticket_admits_one_machine_which_finds_members_that_joined_later() {
+    let mut cluster = Cluster::start(1, &[]).await;
+    let (laptop, thief) = (cluster.dir().join("laptop"), cluster.dir().join("thief"));
+    let ticket = cluster.nodes[0].aspen("client add laptop");
+    cluster.join(2).await;
+    let tunnel = Tunnel::open(&laptop, &[&ticket]);
+    Tunnel::spawn(&thief, &[&ticket]).assert_ends(4, "was used already");
+    Tunnel::spawn(&laptop, &[&ticket]).assert_ends(2, "another `aspen connect` runs");
+    Tunnel::spawn(&thief, &[&ticket[..40]]).assert_ends(2, "not understood");
+    assert_eq!(put(tunnel.addr, "", "a"), 200);
+
+    println!("phase: a ticket expires");
+    let (late, made_ms) = (cluster.nodes[0].aspen("client add late --ttl 1s"), now_ms());
+    wait_until("its time is over", || now_ms() > made_ms + 1_000);
+    Tunnel::spawn(&thief, &[&late]).assert_ends(4, "expired");
+
+    println!("phase: the process is killed and started again");
+    drop(tunnel);
+    drop(Tunnel::open(&laptop, &[&ticket]));
+
+    println!("phase: the only member of the ticket is replaced");
+    cluster.nodes[0].aspen("member promote 2");
+    cluster.nodes[1].aspen("member remove 1");
+    cluster.nodes[0].kill();
+    let tunnel = Tunnel::open(&laptop, &[&ticket]);
+    assert_eq!((tunnel.member(), get(tunnel.addr, "", "a")), (2, 200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_key_loses_its_watch_and_stays_out() {
+    let cluster = Cluster::start(3, &[]).await;
+    let ticket = cluster.nodes[1].aspen("client add app");
+    let tunnel = Tunnel::open(cluster.dir(), &[&ticket]);
+    let open = watch(tunnel.addr, "", "a");
+    cluster.nodes[2].aspen("client revoke app");
+    assert_closed(open);
+    tunnel.assert_ends(4, "was revoked");
+    Tunnel::spawn(cluster.dir(), &[&ticket]).assert_ends(4, "was revoked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_names_itself_as_each_member_and_serves_no_page_of_another_site() {
+    let cluster = Cluster::start(1, &[]).await;
+    let tunnel = Tunnel::open(cluster.dir(), &[&cluster.nodes[0].aspen("client add admin --role root")]);
+    let members = post(tunnel.addr, "", "/v3/cluster/member/list", &json!({})).ok();
+    assert_eq!(members["members"][0]["clientURLs"], json!([format!("http://{}", tunnel.addr)]));
+    let tickets = |headers| request(tunnel.addr, "GET", "/tickets", headers, b"").status;
+    assert_eq!([tickets(""), tickets("sec-fetch-site: cross-site\r\nauthorization: x\r\n")], [200, 403]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_in_the_settings_come_and_go_with_sighup() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((key_file, key), config) = (keygen(dir.path(), "ci.key"), dir.path().join("aspen.toml"));
+    write_secret(&config, "");
+    let cluster = Cluster::start(1, &["--config", config.to_str().unwrap()]).await;
+    let node = &cluster.nodes[0];
+    let arguments = [&node.endpoint(), "--key-file", &key_file];
+    Tunnel::spawn(dir.path(), &arguments).assert_ends(4, &key);
+
+    write_secret(
+        &config,
+        &format!("client_keys = [{{ name = 'ci', public_key = '{key}', prefixes = ['ci/'] }}]"),
+    );
+    node.signal("HUP");
+    wait_until("the node has read it", || node.aspen("audit").contains("added client ci"));
+    let tunnel = Tunnel::open(dir.path(), &arguments);
+    assert_eq!(["ci/a", "other"].map(|key| put(tunnel.addr, "", key)), [200, 403]);
+    assert_eq!(node.client().revoke_client("ci").await.unwrap_err().code(), "client_configured");
+
+    let open = watch(tunnel.addr, "", "ci/a");
+    write_secret(&config, "");
+    node.signal("HUP");
+    assert_closed(open);
+    tunnel.assert_ends(4, "was revoked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stranger_without_a_whole_hello_is_closed_and_none_of_its_streams_is_served() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    for hello in [&[100, 1, 2][..], &[0xff; 9], &[2, 0xff, 0xff]] {
+        let (_stranger, connection) = node.dial(SecretKey::generate(), b"aspen/client/1").await;
+        let (mut first, mut second) =
+            (connection.open_bi().await.unwrap(), connection.open_bi().await.unwrap());
+        second.0.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();
+        first.0.write_all(hello).await.unwrap();
+        let answer = tokio::time::timeout(PATIENCE, second.1.read(&mut [0; 64])).await.unwrap();
+        assert!(answer.is_err(), "{answer:?}");
+        assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
+    }
+}

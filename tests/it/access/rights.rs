@@ -1,0 +1,134 @@
+//! The rights of clients, and tokens that are replaced or revoked.
+
+use std::time::Instant;
+
+use serde_json::json;
+
+use super::{REVOKED_WITHIN, get, put, watch, write_secret};
+use crate::support::bearer::{begin, post, read_until, text};
+use crate::support::cluster::Cluster;
+use crate::support::http::request;
+use crate::support::node::Node;
+use crate::support::tunnel::Tunnel;
+use crate::support::wait_until;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_tokens_may_do_what_their_rights_allow_with_authentication_off_and_on() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let permission = json!({"permType": "READWRITE", "key": text("a"), "range_end": text("b")});
+    node.post("/v3/auth/role/add", &json!({"name": "a"})).ok();
+    node.post("/v3/auth/role/grant", &json!({"name": "a", "perm": permission})).ok();
+    node.post("/v3/auth/user/add", &json!({"name": "root", "password": "r"})).ok();
+    node.post("/v3/auth/user/grant", &json!({"user": "root", "role": "root"})).ok();
+    let expected = [
+        ("all", "get-a put-a get-z put-z txn-z lease compact"),
+        ("reader --read-only", "get-a get-z"),
+        ("prefix --prefix a", "get-a put-a lease"),
+        ("range --range y zz --read-only", "get-z"),
+        ("role --role a", "get-a put-a lease"),
+        ("auditor --role root --read-only", "get-a get-z"),
+        ("admin --role root", "get-a put-a get-z put-z txn-z lease compact ticket role"),
+    ];
+    let clients = expected.map(|(client, _)| {
+        let tunnel = Tunnel::open(cluster.dir(), &[&node.aspen(&format!("client add key-{client}"))]);
+        (tunnel, node.aspen(&format!("client add token-{client} --token")))
+    });
+    let attempts = [
+        ("get-a", "/read", json!({"get": {"key": "a"}})),
+        ("put-a", "/v3/kv/put", json!({"key": text("a")})),
+        ("get-z", "/v3/kv/range", json!({"key": text("z")})),
+        ("put-z", "/write", json!({"put": {"key": "z", "value": ""}})),
+        ("txn-z", "/v3/kv/txn", json!({"failure": [{"request_delete_range": {"key": text("z")}}]})),
+        ("lease", "/leases", json!({"ttl_s": 60})),
+        ("compact", "/v3/kv/compaction", json!({"revision": 1})),
+        ("ticket", "/tickets", json!({"ttl_s": 60, "uses": 1})),
+        ("role", "/v3/auth/role/grant", json!({"name": "a", "perm": permission})),
+    ];
+    let allowed = |addr, token: &str| {
+        let is_allowed = |(_, path, body): &&(&str, &str, _)| match post(addr, token, path, body) {
+            answer if answer.status == 200 || answer.body.contains("has been compacted") => true,
+            answer if answer.status == 403 => false,
+            answer => panic!("{path}: {answer:?}"),
+        };
+        attempts.iter().filter(is_allowed).map(|(name, ..)| *name).collect::<Vec<_>>().join(" ")
+    };
+    let admin = &clients[6].1;
+    for switch in ["disable", "enable"] {
+        post(node.http(), admin, &format!("/v3/auth/{switch}"), &json!({})).ok();
+        for ((client, rights), (tunnel, token)) in expected.iter().zip(&clients) {
+            assert_eq!(allowed(node.http(), token), *rights, "{switch}: token of {client}");
+            assert_eq!(allowed(tunnel.addr, ""), *rights, "{switch}: key of {client}");
+            assert_eq!(allowed(tunnel.addr, admin), *rights, "{switch}: no token widens the key of {client}");
+        }
+    }
+
+    println!("phase: a role that is deleted and made anew grants its former clients nothing");
+    post(node.http(), admin, "/v3/auth/role/delete", &json!({"role": "a"})).ok();
+    post(node.http(), admin, "/v3/auth/role/add", &json!({"name": "a"})).ok();
+    post(node.http(), admin, "/v3/auth/role/grant", &json!({"name": "a", "perm": permission})).ok();
+    assert_eq!(allowed(node.http(), &clients[4].1), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_token_loses_its_watches_and_its_place_in_a_queue_on_another_member() {
+    let cluster = Cluster::start(3, &[]).await;
+    let (node, other) = (&cluster.nodes[0], cluster.nodes[2].http());
+    let token = node.aspen("client add app --token");
+    let events = watch(other, &token, "a");
+    let mut gateway =
+        begin(other, &token, "POST", "/v3/watch", &json!({"create_request": {"key": text("a")}}));
+    read_until(&mut gateway, "created");
+    for id in [1, 2] {
+        node.post("/v3/lease/grant", &json!({"ID": id, "TTL": 600})).ok();
+    }
+    node.post("/v3/lock/lock", &json!({"name": text("l"), "lease": 1})).ok();
+    let waiting = begin(other, &token, "POST", "/v3/lock/lock", &json!({"name": text("l"), "lease": 2}));
+    wait_until("it is in the queue", || node.value("l/2").is_some());
+
+    node.aspen("client revoke app");
+    let revoked = Instant::now();
+    node.put("a", "secret");
+    for (mut stream, end) in [(events, "not_admitted"), (gateway, "0\r\n\r\n"), (waiting, "was revoked")] {
+        let rest = read_until(&mut stream, end);
+        assert!(!rest.contains("mod_revision"), "{rest}");
+    }
+    assert!(revoked.elapsed() < REVOKED_WITHIN);
+    assert_eq!(get(other, &token, "a"), 401);
+    wait_until("it has left the queue", || node.value("l/2").is_none());
+}
+
+#[test]
+fn two_tokens_are_valid_while_one_replaces_the_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, [old, new, wrong]) =
+        (dir.path().join("token"), ["o", "n", "w"].map(|letter| letter.repeat(20)));
+    write_secret(&file, &old);
+    let mut node = Node::new(1, dir.path(), &["--http-token-file", file.to_str().unwrap()]);
+    node.start_serving();
+    let statuses = || [&old, &new, &wrong, ""].map(|token| put(node.http(), token, "a"));
+    let reload = |tokens: &str| {
+        write_secret(&file, tokens);
+        node.signal("HUP");
+    };
+    let mut of_old = watch(node.http(), &old, "w");
+    reload(&format!("{new}\n{old}\n"));
+    wait_until("both are valid", || statuses() == [200, 200, 401, 401]);
+    let mut of_new = watch(node.http(), &new, "w");
+    let both_wrong = format!("token: {wrong}\r\nauthorization: Bearer {new}{old}\r\n");
+    assert_eq!(request(node.http(), "GET", "/cluster", &both_wrong, b"").status, 401);
+
+    println!("phase: a file without a usable token changes nothing");
+    for (count, tokens) in (1..).zip(["", "short\nshort", &format!("{old}\n{new}\n{wrong}")]) {
+        reload(tokens);
+        wait_until("it is refused", || node.log().matches("were not read again").count() == count);
+        assert_eq!(statuses(), [200, 200, 401, 401]);
+    }
+
+    reload(&new);
+    read_until(&mut of_old, "not_admitted");
+    assert_eq!(statuses(), [401, 200, 401, 401]);
+    put(node.http(), &new, "w");
+    read_until(&mut of_new, "mod_revision");
+    assert!(!node.log().contains(&old) && !node.log().contains(&new));
+}

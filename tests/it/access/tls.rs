@@ -1,0 +1,158 @@
+//! TLS on the client port.
+
+use std::path::Path;
+
+use aspen_client::KvClient;
+use aspen_client::tls::{Connector, TlsFiles};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::client::conn::http1::{self, SendRequest};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+
+use super::write_secret;
+use crate::support::node::Node;
+use crate::support::{eventually, wait_until};
+
+const VALID: i32 = 2100;
+const EXPIRED: i32 = 2001;
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+fn named(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+impl Authority {
+    /// Writes its certificate to the file `name`.
+    fn new(dir: &Path, name: &str) -> Self {
+        let mut params = named(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        write_secret(&dir.join(name), &issuer.pem());
+        Self(issuer)
+    }
+
+    /// Writes the files `name` and `name.key`.
+    fn issue(&self, dir: &Path, name: &str, until_year: i32) {
+        let (mut params, key) = (named(name), KeyPair::generate().unwrap());
+        params.not_after = date_time_ymd(until_year, 1, 1);
+        write_secret(&dir.join(name), &params.signed_by(&key, &self.0).unwrap().pem());
+        write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
+    }
+}
+
+fn start(dir: &Path, flags: &[&str]) -> Node {
+    let files =
+        [format!("--tls-cert={}/server", dir.display()), format!("--tls-key={}/server.key", dir.display())];
+    let mut node = Node::new(1, dir, flags).with_flags(files);
+    node.start();
+    wait_until("the node leads", || node.log().contains("leads in term"));
+    node
+}
+
+fn files(dir: &Path, authority: &str, client: Option<&str>) -> TlsFiles {
+    let identity = client.map(|name| (dir.join(name), dir.join(format!("{name}.key"))));
+    TlsFiles { authorities: Some(dir.join(authority)), identity }
+}
+
+/// Puts a key over a new connection.
+async fn put(node: &Node, files: TlsFiles) -> Result<(), String> {
+    let client = KvClient::builder().address(format!("https://{}", node.http()).parse().unwrap());
+    client
+        .tls(files)
+        .impatient()
+        .build()
+        .unwrap()
+        .put("a", "1")
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// One connection, which is never opened again.
+struct Kept(SendRequest<Full<Bytes>>);
+
+impl Kept {
+    async fn open(node: &Node, files: TlsFiles) -> Self {
+        let address = format!("https://{}", node.http()).parse().unwrap();
+        let stream = Connector::new(&files, &[]).unwrap().open(&address).await.unwrap();
+        let (sender, connection) = http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        Self(sender)
+    }
+
+    async fn post(&mut self, method: &str, body: &'static str) -> Option<u16> {
+        self.0.ready().await.ok()?;
+        let request = hyper::Request::post(format!("/v3/{method}")).body(Full::from(body)).unwrap();
+        Some(self.0.send_request(request).await.ok()?.status().as_u16())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_certificate_takes_effect_and_garbage_or_an_expired_one_does_not() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let (old, new) = (Authority::new(dir, "old"), Authority::new(dir, "new"));
+    old.issue(dir, "server", EXPIRED);
+    let node = start(dir, &[]);
+    let logs = |text: &str| wait_until(text, || node.log().contains(text));
+    logs("Clients refuse it; replace the file");
+    assert!(put(&node, files(dir, "old", None)).await.unwrap_err().contains("expired"));
+    old.issue(dir, "server", VALID);
+    eventually("it is renewed", async || put(&node, files(dir, "old", None)).await.is_ok()).await;
+    assert_eq!(node.get("/health").json()["error"]["code"], "tls_required");
+
+    let mut kept = Kept::open(&node, files(dir, "old", None)).await;
+    write_secret(&dir.join("server"), "garbage");
+    logs("holds no certificate in PEM format. The previous certificate stays in use");
+    put(&node, files(dir, "old", None)).await.unwrap();
+    assert_eq!(kept.post("maintenance/status", "").await, Some(200));
+    new.issue(dir, "server", EXPIRED);
+    logs("2001 +00:00. The previous certificate stays in use");
+    put(&node, files(dir, "old", None)).await.unwrap();
+    assert_eq!(kept.post("maintenance/status", "").await, Some(200));
+
+    new.issue(dir, "server", VALID);
+    eventually("it is replaced", async || put(&node, files(dir, "new", None)).await.is_ok()).await;
+    assert_eq!(kept.post("maintenance/status", "").await, Some(200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_needs_a_valid_certificate_whose_name_is_its_user() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let (servers, clients) = (Authority::new(dir, "servers"), Authority::new(dir, "clients"));
+    servers.issue(dir, "server", VALID);
+    for (name, until_year) in [("root", VALID), ("ann", VALID), ("late", EXPIRED)] {
+        clients.issue(dir, name, until_year);
+    }
+    let node = start(dir, &["--client-ca", dir.join("clients").to_str().unwrap()]);
+    let of = |name| files(dir, "servers", name);
+    put(&node, of(Some("ann"))).await.unwrap();
+    for (name, reason) in
+        [(None, "CertificateRequired"), (Some("late"), "CertificateExpired"), (Some("server"), "UnknownCA")]
+    {
+        let error = put(&node, of(name)).await.unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+
+    println!("phase: authentication is on");
+    let mut root = Kept::open(&node, of(Some("root"))).await;
+    for (method, body) in [
+        ("auth/user/add", r#"{"name": "root", "options": {"no_password": true}}"#),
+        ("auth/user/grant", r#"{"user": "root", "role": "root"}"#),
+        ("auth/enable", ""),
+        ("auth/user/list", ""),
+    ] {
+        assert_eq!(root.post(method, body).await, Some(200), "{method}");
+    }
+    assert!(put(&node, of(Some("ann"))).await.unwrap_err().contains("no role"));
+
+    println!("phase: the authority of clients is replaced, which ends their connections");
+    Authority::new(dir, "clients");
+    let root = tokio::sync::Mutex::new(root);
+    eventually("the connection ends", async || root.lock().await.post("auth/user/list", "").await.is_none())
+        .await;
+}
