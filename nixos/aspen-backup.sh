@@ -12,10 +12,10 @@ rm -f aspen-*.backup.partial
 # Another cluster's backups, such as those of a node that lost its data directory, must not replace these.
 export XDG_STATE_HOME="$PWD/.state"
 
-token="${CREDENTIALS_DIRECTORY:-/nonexistent}/http-token"
-if [ -e "$token" ]; then
-  export ASPEN_TOKEN_FILE="$token"
-fi
+credentials="${CREDENTIALS_DIRECTORY:-/nonexistent}"
+[ ! -e "$credentials/http-token" ] || export ASPEN_TOKEN_FILE="$credentials/http-token"
+[ ! -e "$credentials/ca-cert" ] || export ASPEN_CA_CERT="$credentials/ca-cert"
+[ ! -e "$credentials/client-cert" ] || export ASPEN_CERT="$credentials/client-cert"
 aspen backup "aspen-$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ).backup"
 
 # The names sort by time.

@@ -59,7 +59,7 @@ in
     '';
   }
   {
-    assertion = !listensBeyondLoopback || cfg.httpTokenFile != null;
+    assertion = !listensBeyondLoopback || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
     message = ''
       services.aspen.settings.http_addr = "${cfg.settings.http_addr}" can be reached from other machines, and
       services.aspen.httpTokenFile is not set: everyone there could read and write. Set httpTokenFile, or

@@ -55,6 +55,8 @@ in
     withoutHiqlite = own.aspen-node.override { features = [ ]; };
   };
 
+  monitoring = pkgs.callPackage ./monitoring/check.nix { module = self.nixosModules.aspen; };
+
   # The units, by the systemd of this nixpkgs. systemd-analyze needs a /run, which the sandbox does not have.
   units =
     pkgs.runCommand "aspen-units"
@@ -68,8 +70,9 @@ in
       ''
         export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
         analyze() { bwrap --dev-bind / / --tmpfs /run systemd-analyze "$@"; }
-        analyze verify --man=no --recursive-errors=no aspen.service aspen-backup.service aspen-backup.timer
+        analyze verify --man=no --recursive-errors=no aspen{,-connect}.service aspen-backup.service aspen-backup.timer
         analyze security --offline=true --threshold=15 aspen.service
+        analyze security --offline=true --threshold=15 aspen-connect.service
         touch $out
       '';
 }

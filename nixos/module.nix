@@ -85,6 +85,13 @@ let
     };
 in
 {
+  imports = [
+    ./clients.nix
+    ./connect.nix
+    ./monitoring.nix
+    ./tls.nix
+  ];
+
   options.services.aspen = {
     enable = lib.mkEnableOption "a node of Aspen, a replicated key-value store";
 
@@ -126,7 +133,7 @@ in
       example = "/run/secrets/aspen-http-token";
       description = ''
         File with the bearer token that requests to the HTTP API must carry. Needed if
-        `settings.http_addr` is no loopback address.
+        `settings.http_addr` is no loopback address, unless {option}`tls.clientCaFile` is set.
       '';
     };
 
@@ -241,7 +248,7 @@ in
       description = ''
         Content of {file}`/etc/aspen/aspen.toml`: any key of
         [aspen.example.toml](../aspen.example.toml). The options of {option}`services.aspen` set
-        `node_id`, `peers`, `iroh_relay` and `bootstrap`; secrets have options of their own. Those that are
+        `node_id`, `peers`, `client_keys`, `iroh_relay` and `bootstrap`; secrets and TLS have options of their own. Those that are
         described here mean something to the module as well.
       '';
       type = types.submodule {
@@ -357,20 +364,25 @@ in
 
     systemd.services.aspen = {
       wantedBy = [ "multi-user.target" ];
-      restartTriggers = [ configFile ];
+      # A running node takes new clients from its file.
+      restartTriggers = [ (builtins.toJSON (removeAttrs settings [ "client_keys" ])) ];
+      reloadTriggers = [ configFile ];
       serviceConfig.LoadCredential = lib.mapAttrsToList (name: path: "${name}:${path}") credentials;
     };
 
     systemd.services.aspen-backup = lib.mkIf cfg.backup.enable {
       path = [ cfg.package ];
       environment = {
-        ASPEN_ADDR = address.ownUrl cfg.settings.http_addr;
+        ASPEN_ADDR = lib.defaultTo (address.ownUrl cfg.settings.http_addr) cfg.backup.url;
         BACKUP_DIRECTORY = backupDirectory;
         BACKUP_KEEP = toString cfg.backup.keep;
       };
       unitConfig.RequiresMountsFor = ''"${backupDirectory}"'';
       serviceConfig = {
-        LoadCredential = lib.optional (cfg.httpTokenFile != null) "http-token:${cfg.httpTokenFile}";
+        LoadCredential =
+          lib.optional (cfg.httpTokenFile != null) "http-token:${cfg.httpTokenFile}"
+          ++ lib.optional (cfg.backup.caFile != null) "ca-cert:${cfg.backup.caFile}"
+          ++ lib.optional (cfg.backup.clientCertFile != null) "client-cert:${cfg.backup.clientCertFile}";
         ReadWritePaths = ''"${backupDirectory}"'';
       };
     };

@@ -1,4 +1,4 @@
-# Both programs, completions, pages of the manual, and the units.
+# Both programs, completions, pages of the manual, the units, the dashboard and the alerts.
 {
   lib,
   stdenv,
@@ -46,16 +46,20 @@ rustPlatform.buildRustPackage (finalAttrs: {
   checkFlags = [ "--skip=documents::" ];
 
   postInstall = ''
-    for unit in aspen.service aspen-backup.service aspen-backup.timer; do
+    for unit in aspen.service aspen-connect.service aspen-backup.service aspen-backup.timer; do
       install -D --mode=444 ${units}/$unit $out/lib/systemd/system/$unit
     done
     install -D --mode=555 ${./aspen-backup.sh} $out/libexec/aspen-backup
     substituteInPlace $out/lib/systemd/system/aspen.service \
       --replace-fail /usr/bin/aspen-node $out/bin/aspen-node \
       --replace-fail /bin/kill ${lib.getExe' util-linux "kill"}
+    substituteInPlace $out/lib/systemd/system/aspen-connect.service \
+      --replace-fail /usr/bin/aspen $out/bin/aspen
     substituteInPlace $out/lib/systemd/system/aspen-backup.service \
       --replace-fail /usr/libexec/aspen-backup $out/libexec/aspen-backup
     install -D --mode=444 ${../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
+    install -D --mode=444 ${./monitoring/dashboard.json} $out/share/aspen/monitoring/dashboard.json
+    install -D --mode=444 ${./monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
   ''
   + lib.optionalString (stdenv.buildPlatform.canExecute stdenv.hostPlatform) ''
     target/${stdenv.hostPlatform.rust.cargoShortTarget}/release/examples/manual manual

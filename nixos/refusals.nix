@@ -16,13 +16,15 @@ let
         module
         {
           options.assertions = lib.mkOption { type = lib.types.listOf lib.types.raw; };
-          options.systemd = lib.mkOption { type = lib.types.anything; };
+          # Lists of several modules are joined, as NixOS does.
+          options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
           config = {
             _module.check = false;
             _module.args = { inherit pkgs; };
-            services.aspen = aspen // {
+            services.aspen = {
               enable = true;
-            };
+            }
+            // aspen;
           };
         }
       ];
@@ -81,6 +83,31 @@ let
       control_backend = "hiqlite";
       hiqlite.mode = "remote";
       hiqlite.nodes = [ "192.0.2.1:4603" ];
+    };
+  };
+
+  withClient = good // {
+    clients.ci = {
+      publicKey = key "CC";
+      prefixes = [ "builds/" ];
+      readOnly = true;
+    };
+  };
+  withTls = lib.recursiveUpdate (
+    good
+    // {
+      tls = {
+        certFile = "/run/tls/cert.pem";
+        keyFile = "/run/tls/key.pem";
+        group = "acme";
+      };
+    }
+  );
+  withConnect = lib.recursiveUpdate {
+    enable = false;
+    connect = {
+      enable = true;
+      ticketFile = "/run/secrets/ticket";
     };
   };
 
@@ -144,6 +171,77 @@ let
       given = lib.recursiveUpdate hiqlite { settings.hiqlite.secret_api_file = stored; };
       says = rootsFile "hiqlite.secret_api_file";
     };
+    "a client with a node's key" = {
+      given = good // {
+        clients.ci.publicKey = key "AA";
+      };
+      says = ''
+        services.aspen.clients.ci has the key of a node or of another client. Make one for it with `aspen-node
+        keygen`.
+      '';
+    };
+    "a certificate without its key" = {
+      given = withTls { tls.keyFile = null; };
+      says = ''
+        services.aspen.tls is incomplete: set both certFile and keyFile.
+      '';
+    };
+    "a TLS key without a group" = {
+      given = withTls { tls.group = null; };
+      says = ''
+        services.aspen.tls.group is not set: the node runs as a user of its own, which cannot read tls.keyFile. Name
+        a group that can, such as "acme".
+      '';
+    };
+    "a TLS key among the settings" = {
+      given = lib.recursiveUpdate good { settings.tls_key = stored; };
+      says = ''
+        services.aspen.settings has tls_key. Use services.aspen.tls, which also lets the node read the files.
+      '';
+    };
+    "backups over TLS without a name" = {
+      given = withTls { backup.enable = true; };
+      says = ''
+        services.aspen.backup.url is not set, and the node takes TLS only. Set it to https://NAME:PORT, with a name
+        that is in the node's certificate.
+      '';
+    };
+    "backups without a client certificate" = {
+      given = withTls {
+        tls.clientCaFile = "/run/tls/ca.pem";
+        backup = {
+          enable = true;
+          url = "https://berlin:4600";
+        };
+      };
+      says = ''
+        services.aspen.tls.clientCaFile is set, so a backup needs a certificate to connect and the node's token to
+        be allowed. Set both services.aspen.backup.clientCertFile and services.aspen.httpTokenFile.
+      '';
+    };
+    "a tunnel without a ticket" = {
+      given = withConnect { connect.ticketFile = null; };
+      says = ''
+        services.aspen.connect.ticketFile is not set: the client finds its cluster by a ticket. Set it to a file
+        with the output of `aspen client add NAME`.
+      '';
+    };
+    "a tunnel for other machines" = {
+      given = withConnect { connect.listen = "0.0.0.0:2379"; };
+      says = ''
+        services.aspen.connect.listen = "0.0.0.0:2379" would give other machines the client's rights. Set it to a
+        loopback address.
+      '';
+    };
+    "a tunnel on the node's port" = {
+      given = withConnect {
+        enable = true;
+        nodeId = 1;
+      };
+      says = ''
+        services.aspen.connect.listen = "127.0.0.1:4600" is taken by this machine's node. Choose another port.
+      '';
+    };
     "a data directory" = {
       given = lib.recursiveUpdate good { settings.data_dir = "/srv/aspen"; };
       says = ''
@@ -189,6 +287,24 @@ let
     };
     "a key in the store" = {
       secretKeyFile = stored;
+    };
+    "a TLS key in the store" = {
+      tls.keyFile = stored;
+    };
+    "a backup's key in the store" = {
+      backup.clientCertFile = stored;
+    };
+    "a client's key in the store" = {
+      connect.keyFile = stored;
+    };
+    "a client's ticket in the store" = {
+      connect.ticketFile = stored;
+    };
+    "a range without an end" = {
+      clients.ci = {
+        publicKey = key "cc";
+        ranges = [ [ "a" ] ];
+      };
     };
     "a token in the store" = {
       httpTokenFile = stored;
@@ -259,6 +375,13 @@ let
       }
     )).systemd.services.aspen-backup;
 
+  changes =
+    triggers: aspen:
+    let
+      of = given: toString (evaluate given).systemd.services.aspen.${triggers};
+    in
+    of aspen != of good;
+
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests (
     lib.mapAttrs' (
@@ -275,6 +398,25 @@ let
       "test: a good node of Hiqlite" = expect (sentences hiqlite) [ ];
       "test: a good node of Hiqlite's types" = expect (hasRightTypes hiqlite) true;
       "test: a good client of Hiqlite" = expect (sentences hiqliteClient) [ ];
+      "test: a tunnel without a node" = expect (sentences (withConnect { })) [ ];
+      "test: client certificates in place of a token" = expect (sentences (withTls {
+        httpTokenFile = null;
+        tls.clientCaFile = "/run/tls/ca.pem";
+      })) [ ];
+      "test: a client's settings" = expect (evaluate withClient).services.aspen.settings.client_keys [
+        {
+          name = "ci";
+          public_key = key "cc";
+          prefixes = [ "builds/" ];
+          ranges = [ ];
+          roles = [ ];
+          read_only = true;
+        }
+      ];
+      "test: a new client reloads the node" = expect (changes "reloadTriggers" withClient) true;
+      "test: a new client does not restart the node" =
+        expect (changes "restartTriggers" withClient) false;
+      "test: other settings restart the node" = expect (changes "restartTriggers" (withTls { })) true;
       "test: good schedules" = expect (lib.filter (
         schedule: !hasRightTypes { backup.schedule = schedule; }
       ) schedules) [ ];

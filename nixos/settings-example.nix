@@ -18,11 +18,26 @@ let
     lib.filterAttrs isNamed (options.peers.type.getSubOptions [ ])
   );
 
+  clientExamples = lib.mapAttrs (_: exampleOf) (
+    lib.filterAttrs isNamed (options.clients.type.getSubOptions [ ])
+  );
+
   all = examples // {
     node_id = options.nodeId.example;
     iroh_relay = options.relay.example;
     # An example may listen where a token is needed, and there is none.
     inherit (settings) http_addr;
+    tls_cert = options.tls.certFile.example;
+    tls_key = options.tls.keyFile.example;
+    client_ca = options.tls.clientCaFile.example;
+    client_keys = [
+      {
+        name = "ci";
+        public_key = clientExamples.publicKey;
+        inherit (clientExamples) roles prefixes ranges;
+        read_only = clientExamples.readOnly;
+      }
+    ];
     peers = [
       {
         node_id = peerExamples.nodeId;

@@ -75,10 +75,10 @@ python_scenarios() {
   local scenario code=0
   for scenario in "${scenarios[@]}"; do
     cat nixos/tests/common.py "$scenario" >"$WORK/$(basename "$scenario")"
-    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node \
+    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop \
       "$@" "$WORK/$(basename "$scenario")" || code=1
   done
-  for scenario in tests/hosts/*.py; do
+  for scenario in tests/hosts/*.py tests/nat/*.py; do
     "$@" "$scenario" || code=1
   done
   return "$code"
@@ -91,7 +91,7 @@ scenarios_are_tests() {
   diff <(printf '%s\n' "${scenarios[@]}" | sed 's#.*/##; s#\.py$##' | grep -vE "$NIXOS_ONLY" | sort) \
     <(scripts/test-hosts.sh --list | sort) || { echo "tests/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
-    grep -qE "^  $(basename "$scenario" .py) = " nixos/tests/default.nix ||
+    grep -qE "^  $(basename "$scenario" .py) =( |$)" nixos/tests/default.nix ||
       { echo "nixos/tests/default.nix has no test for $scenario"; return 1; }
   done
 }
@@ -125,7 +125,7 @@ verify_units() {
 }
 score_unit() {
   units
-  systemd-analyze security --offline=true --threshold="$EXPOSURE_MAX" "$WORK/units/aspen.service"
+  systemd-analyze security --offline=true --threshold="$EXPOSURE_MAX" "$WORK/units/$1"
 }
 
 # The one input of the flake is the one that is locked.
@@ -198,7 +198,8 @@ fi
 # The node's unit names /bin/kill, which minimal installations lack.
 if find_program systemd-analyze systemd && find_program /bin/kill procps; then
   check "units are valid" verify_units
-  check "the node's unit is closed" score_unit
+  check "the node's unit is closed" score_unit aspen.service
+  check "the unit of aspen connect is closed" score_unit aspen-connect.service
 else
   skip "units are valid, the node's unit is closed" "systemd-analyze or /bin/kill cannot be installed (Debian: systemd, procps)"
 fi

@@ -34,7 +34,10 @@ declare -A ABOUT=(
   [aspen-hiqlite-smoke]='three nodes on the backend Hiqlite'
   [without-hiqlite]='a build without the feature hiqlite, 3 min unless the tests have made it'
   [documents]='commands of the guides'
+  [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
+  [console]='every page of the web console in Chromium'
   [etcd-clients]='test suites of four etcd clients, 5 min'
+  [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
   [rustdoc]='documentation of the crates for their users'
   [rustdoc-private]='the same for those who change them'
 )
@@ -207,7 +210,18 @@ for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
   step "$name" in_tested_build "scripts/$name.sh"
 done
 step documents scripts/check-docs.sh
+step monitoring scripts/check-monitoring.sh
+if is_selected console && ! no_browser="$(scripts/test-console.sh --check 2>&1)"; then
+  skip console "${no_browser##*$'\n'}"
+else
+  step console scripts/test-console.sh
+fi
 step etcd-clients scripts/etcd-clients.sh
+if is_selected nat && ! no_nat="$(scripts/test-nat.sh --check 2>&1)"; then
+  skip nat "$no_nat"
+else
+  step nat scripts/test-nat.sh
+fi
 
 # The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
 hosts_scenarios="$(scripts/test-hosts.sh --list)"

@@ -36,3 +36,49 @@ with subtest("a restarted node comes back to its cluster"):
         machine.succeed("systemctl restart aspen")
         wait_until_serving(machine)
     assert get(node1, "from/three") == "three"
+
+
+def give_ticket(ticket):
+    laptop.succeed(f"umask 077; mkdir -p /run/credstore; echo {ticket.strip()} > /run/credstore/aspen-connect.ticket")
+
+
+def wait_until_given_up(exit_code):
+    """A unit that systemd is going to restart is activating, not failed."""
+    wait(laptop, "systemctl is-failed aspen-connect")
+    shown = laptop.succeed("systemctl show --property=ExecMainStatus,NRestarts aspen-connect").split()
+    assert sorted(shown) == [f"ExecMainStatus={exit_code}", "NRestarts=0"], shown
+
+
+with subtest("aspen-connect is not restarted with a malformed ticket"):
+    give_ticket("garbage")
+    laptop.fail("timeout 60 systemctl start aspen-connect")
+    wait_until_given_up(2)
+
+with subtest("aspen-connect opens the client port on a machine without a node"):
+    give_ticket(node1.succeed("aspen --timeout 60 client add laptop"))
+    laptop.succeed("systemctl start aspen-connect")
+    put(laptop, "from/laptop", "tunnel")
+    assert get(node2, "from/laptop") == "tunnel"
+    laptop.succeed("systemd-analyze security --threshold=15 aspen-connect.service")
+
+with subtest("it keeps its key across a restart, when the ticket is used up"):
+    laptop.succeed("systemctl restart aspen-connect")
+    assert get(laptop, "from/one") == "one"
+
+with subtest("it is not restarted after a revocation"):
+    node1.succeed("aspen --timeout 60 client revoke laptop")
+    wait_until_given_up(4)
+
+with subtest("the journal has the audit records, with their fields"):
+    audit = "journalctl --unit=aspen --output=json TARGET=aspen::audit ASPEN_AUDIT_OUTCOME=done"
+    revocation = f"{audit} 'ASPEN_AUDIT_ACTION=client revoke'"
+    wait(node1, f"{revocation} | grep laptop")
+    record = json.loads(node1.succeed(revocation))
+    assert (record["ASPEN_AUDIT_USER"], record["ASPEN_AUDIT_DETAIL"]) == ("uid 0", "laptop"), record
+
+with subtest("a declared key connects with a node's ticket, and has the declared rights"):
+    give_ticket(node1.succeed("aspen ticket"))
+    laptop.succeed("install --mode=600 /etc/monitor.key /run/credstore/aspen-connect.client-key")
+    laptop.succeed("systemctl start aspen-connect")
+    assert get(laptop, "from/one") == "one"
+    laptop.succeed("aspen put from/monitor refused && exit 1; test $? = 4")

@@ -74,10 +74,29 @@ let
     };
 in
 lib.mapAttrs scenario {
-  cluster = members;
   partition = members;
   crash = members;
   upgrade = members;
+
+  cluster =
+    lib.genAttrs fleet (mkMember {
+      clients.monitor = {
+        publicKey = keys.monitor.public;
+        readOnly = true;
+      };
+    })
+    // {
+      laptop = {
+        imports = [ module ];
+        environment.etc."monitor.key".text = keys.monitor.secret;
+        services.aspen.connect = {
+          enable = true;
+          ticketFile = "/run/credstore/aspen-connect.ticket";
+        };
+        # The scenario starts it once there is a ticket.
+        systemd.services.aspen-connect.wantedBy = lib.mkForce [ ];
+      };
+    };
 
   lifecycle = members // {
     joiner.imports = [

@@ -26,6 +26,9 @@ const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// The file with the last known members, as a ticket without a secret.
 const MEMBERS_FILE: &str = "members";
 
+/// The systemd credential that is used in place of `--key-file`.
+const KEY_CREDENTIAL: &str = "client-key";
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
     #[error(transparent)]
@@ -87,8 +90,10 @@ pub(super) async fn run(
     terminal: &mut Terminal<'_>,
     json: bool,
     timeout: Option<Duration>,
-    args: ConnectArgs,
+    mut args: ConnectArgs,
 ) -> Result<Exit, CliError> {
+    let credential = credentials_dir().map(|dir| dir.join(KEY_CREDENTIAL)).filter(|path| path.exists());
+    args.key_file = args.key_file.or(credential);
     let mut ticket = read_ticket(&args)?;
     let dir = state_dir(&args, &ticket)?;
     let (identity, _lock) = lock_key(&args, &dir)?;
@@ -132,6 +137,10 @@ pub(super) async fn run(
     ended
 }
 
+fn credentials_dir() -> Option<PathBuf> {
+    std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from)
+}
+
 fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
     let text = match &args.ticket_file {
         Some(path) => fs::read_to_string(path)
@@ -158,8 +167,7 @@ fn state_dir(args: &ConnectArgs, ticket: &ClientTicket) -> Result<PathBuf, Conne
 
 /// Reads or makes the key, and locks its file. Two processes with one key would end each other's connections.
 fn lock_key(args: &ConnectArgs, dir: &Path) -> Result<(Identity, File), ConnectError> {
-    let credentials =
-        std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from).filter(|_| args.key_file.is_some());
+    let credentials = credentials_dir().filter(|_| args.key_file.is_some());
     let identity = Identity::resolve(dir, args.key_file.as_deref(), credentials.as_deref())?;
     let path = identity.path().to_owned();
     let file = File::open(&path).map_err(|source| ConnectError::State { path: path.clone(), source })?;

@@ -59,10 +59,12 @@ class Host:
 
 
 def toml(settings: dict[str, object]) -> str:
-    """Settings as a file: strings, numbers and lists of strings are written as in JSON, peers as tables."""
-    lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items() if key != "peers"]
-    for peer in settings.get("peers", []):
-        lines += ["", "[[peers]]", *(f"{key} = {json.dumps(value)}" for key, value in peer.items())]
+    """Settings as a file: strings, numbers and lists of strings are written as in JSON, peers and clients as tables."""
+    tables = ("peers", "client_keys")
+    lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items() if key not in tables]
+    for name in tables:
+        for table in settings.get(name, []):
+            lines += ["", f"[[{name}]]", *(f"{key} = {json.dumps(value)}" for key, value in table.items())]
     return "\n".join(lines) + "\n"
 
 
@@ -87,6 +89,13 @@ def secret_key(name: str) -> dict[str, str]:
 
 def members() -> dict[str, Host]:
     return {name: member(number, peers()) for number, name in enumerate(FLEET, 1)}
+
+
+def cluster() -> dict[str, Host]:
+    clients = [{"name": "monitor", "public_key": KEYS["monitor"]["public"], "read_only": True}]
+    hosts = {name: member(number, peers(), client_keys=clients) for number, name in enumerate(FLEET, 1)}
+    key = {"/etc/monitor.key": KEYS["monitor"]["secret"]}
+    return hosts | {"laptop": Host(4, {}, starts=False, open_ports="", files=key)}
 
 
 def lifecycle() -> dict[str, Host]:
@@ -136,7 +145,7 @@ def trouble() -> dict[str, Host]:
 
 
 SCENARIOS: dict[str, Callable[[], dict[str, Host]]] = {
-    "cluster": members,
+    "cluster": cluster,
     "partition": members,
     "crash": members,
     "lifecycle": lifecycle,

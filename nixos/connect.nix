@@ -1,0 +1,77 @@
+# services.aspen.connect: the client port of a cluster on a machine that need not run a node.
+{ config, lib, ... }:
+let
+  inherit (lib) mkOption types;
+
+  inherit (config.services) aspen;
+  cfg = aspen.connect;
+  address = import ./address.nix { inherit lib; };
+in
+{
+  options.services.aspen.connect = {
+    enable = lib.mkEnableOption "`aspen connect`, which opens a cluster's client port on this machine and needs no node here";
+
+    ticketFile = mkOption {
+      type = types.nullOr types.externalPath;
+      default = null;
+      example = "/run/secrets/aspen-client-ticket";
+      description = ''
+        File with the ticket of `aspen client add`. With an admitted {option}`keyFile` it may hold the ticket of
+        any node (`aspen ticket`) instead. The file is needed on every start, and only root has to read it.
+      '';
+    };
+
+    keyFile = mkOption {
+      type = types.nullOr types.externalPath;
+      default = null;
+      example = "/run/secrets/aspen-client-key";
+      description = ''
+        File with the client's secret key, as `aspen-node keygen` writes it. Only root has to read it. Without
+        one the client makes a key in {file}`/var/lib/aspen-connect`.
+      '';
+    };
+
+    listen = mkOption {
+      inherit (address) type;
+      default = "127.0.0.1:4600";
+      example = "127.0.0.1:2379";
+      description = "Loopback address to open. Every user of the machine has the client's rights there.";
+    };
+  };
+
+  config = lib.mkIf cfg.enable {
+    assertions = [
+      {
+        assertion = cfg.ticketFile != null;
+        message = ''
+          services.aspen.connect.ticketFile is not set: the client finds its cluster by a ticket. Set it to a
+          file with the output of `aspen client add NAME`.
+        '';
+      }
+      {
+        assertion = address.isLoopback cfg.listen;
+        message = ''
+          services.aspen.connect.listen = "${cfg.listen}" would give other machines the client's rights. Set it
+          to a loopback address.
+        '';
+      }
+      {
+        assertion = aspen.enable -> address.ownUrl cfg.listen != address.ownUrl aspen.settings.http_addr;
+        message = ''
+          services.aspen.connect.listen = "${cfg.listen}" is taken by this machine's node. Choose another port.
+        '';
+      }
+    ];
+
+    environment.systemPackages = [ aspen.package ];
+    systemd.packages = [ aspen.package ];
+
+    systemd.services.aspen-connect = {
+      wantedBy = [ "multi-user.target" ];
+      environment.CONNECT_LISTEN = cfg.listen;
+      serviceConfig.LoadCredential =
+        lib.optional (cfg.ticketFile != null) "ticket:${cfg.ticketFile}"
+        ++ lib.optional (cfg.keyFile != null) "client-key:${cfg.keyFile}";
+    };
+  };
+}
