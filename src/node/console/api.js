@@ -1,0 +1,85 @@
+// Calls the node that served the page. The token travels in a header, never in a URL or a cookie.
+
+/** A node answers every request within 35 s. */
+const REQUEST_TIMEOUT_MS = 40_000;
+
+/** Browsers open six connections to a host, and the rest of the page needs some of them. */
+const PARALLEL_MAX_COUNT = 3;
+
+const TOKEN_ITEM = "aspen-token";
+
+export const token = {
+  get: () => sessionStorage.getItem(TOKEN_ITEM) ?? localStorage.getItem(TOKEN_ITEM),
+  keep: (storage, secret) => storage.setItem(TOKEN_ITEM, secret),
+  forget: () => [sessionStorage, localStorage].forEach((storage) => storage.removeItem(TOKEN_ITEM)),
+};
+
+/** An error of Aspen's API or of etcd's gateway. The status is 0 if no answer came. */
+export class ApiError extends Error {
+  constructor(status, body) {
+    const { code, message = `the node answered with status ${status}`, action } = body.error?.code ? body.error : body;
+    super(message.replace("etcdserver: ", ""));
+    // etcd reports a missing token as an invalid argument.
+    Object.assign(this, { code, action, status: this.message === "user name is empty" ? 401 : status });
+  }
+}
+
+/** Parses JSON. Integers that a Number may not hold exactly, such as lease ids, become strings. */
+export const parse = (text) =>
+  JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]+/g, (it) => (/^\d{16,}$/.test(it) ? `"${it}"` : it)));
+
+/** Writes JSON in which a BigInt is a number. */
+const stringify = (body) =>
+  JSON.stringify(body, (_, value) => (typeof value === "bigint" ? { bigint: `${value}` } : value))
+    .replace(/\{"bigint":"(\d+)"\}/g, "$1");
+
+/** Returns a successful response. The window gets an `unauthorized` event if the person has to sign in. */
+export async function request(path, options = {}) {
+  const { method, body, secret = token.get(), signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS) } = options;
+  const headers = new Headers(body && { "content-type": "application/json" });
+  if (secret) headers.set("authorization", `Bearer ${secret}`);
+  const sent = fetch(`.${path}`, { method, headers, signal, body: body && stringify(body), cache: "no-store" });
+  const response = await sent.catch(() => {
+    const action = "check that it runs, or open the console of another member";
+    throw new ApiError(0, { message: "the node does not answer", action });
+  });
+  if (response.ok) return response;
+  const error = new ApiError(response.status, await response.json().catch(() => ({})));
+  if (error.status === 401 && secret === token.get()) dispatchEvent(new CustomEvent("unauthorized", { detail: error }));
+  throw error;
+}
+
+const call = async (path, options) => parse(await (await request(path, options)).text());
+
+export const get = call;
+export const post = (path, body = {}) => call(path, { method: "POST", body });
+export const remove = (path) => call(path, { method: "DELETE" });
+
+/** Maps items with an asynchronous function, a few at a time. */
+export async function mapLimited(items, load) {
+  const results = [];
+  const queue = items.entries();
+  const work = async () => {
+    for (const [index, item] of queue) results[index] = await load(item);
+  };
+  await Promise.all(Array.from({ length: PARALLEL_MAX_COUNT }, work));
+  return results;
+}
+
+/** Yields the chunks of a long response, and fails if none comes for `silenceMs`. */
+export async function* chunks(path, silenceMs, signal) {
+  const ended = new AbortController();
+  const startTimer = () => setTimeout(() => ended.abort(), silenceMs);
+  let timer = startTimer();
+  try {
+    const reader = (await request(path, { signal: AbortSignal.any([signal, ended.signal]) })).body.getReader();
+    for (let chunk; !(chunk = await reader.read()).done; ) {
+      clearTimeout(timer);
+      timer = startTimer();
+      yield chunk.value;
+    }
+  } finally {
+    clearTimeout(timer);
+    ended.abort();
+  }
+}

@@ -1,0 +1,56 @@
+// Downloads a backup. A link cannot send the token, so the page receives the file and saves it once it is whole.
+
+import { ApiError, chunks } from "./api.js";
+import { h, update } from "./dom.js";
+import { size } from "./format.js";
+import { card, cardTitle, code, copyable, heading, muted, notice, primaryButton, problem, row } from "./widgets.js";
+
+/** A node begins to answer within 35 s. */
+const SILENCE_MS = 40_000;
+
+const BROKEN = { message: "the download broke off, and no file was saved", action: "try again, or use `aspen backup`" };
+
+export function backupPage({ signal }) {
+  const [status, commands] = [h("div"), h("div", { class: "padded stack" }, nextSteps("FILE"))];
+
+  async function download({ target }) {
+    target.disabled = true;
+    update(status, muted("Starting…"));
+    try {
+      const file = await receive(signal, (bytes) => update(status, muted(`Received ${size(bytes)}. Stay on this page.`)));
+      const name = `backup-${new Date().toISOString().replace(/:|\.\d+/g, "")}.aspen`;
+      const href = URL.createObjectURL(file);
+      signal.addEventListener("abort", () => URL.revokeObjectURL(href));
+      h("a", { href, download: name }).click();
+      update(status, notice("good", "The backup is complete.", code(name), ` has ${size(file.size)}.`));
+      update(commands, nextSteps(name));
+    } catch (error) {
+      update(status, problem(error instanceof ApiError ? error : BROKEN));
+    }
+    target.disabled = false;
+  }
+
+  return [
+    heading("Backup", "Save all keys as of one revision, while the cluster keeps serving."),
+    card(h("div", { class: "padded stack" },
+      h("p", {}, "The file is not encrypted. It holds neither the history of keys, nor clients, nor the audit log."),
+      row(primaryButton("Download backup", download)), status)),
+    card(cardTitle("Check and restore"), commands),
+  ];
+}
+
+async function receive(signal, onProgress) {
+  const parts = [];
+  let bytes = 0;
+  for await (const chunk of chunks("/backup", SILENCE_MS, signal)) {
+    // The browser may move a Blob to the disk, but not an array.
+    parts.push(new Blob([chunk]));
+    onProgress((bytes += chunk.length));
+  }
+  return new Blob(parts, { type: "application/octet-stream" });
+}
+
+const nextSteps = (name) => [
+  h("p", {}, "Check every byte of the file:"), copyable(`aspen backup --check ${name}`),
+  h("p", {}, "Restore it into an empty cluster:"), copyable(`aspen restore ${name}`),
+];

@@ -1,0 +1,59 @@
+// Keys and values are byte strings: one character from 0 to 255 for each byte, as `atob` returns them.
+// They sort like keys in the store. People read and type them as text with the escapes \xNN and \\.
+
+/** Bytes of a value that a list shows. */
+const PREVIEW_MAX_BYTES = 200;
+
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const CHARACTER = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -~]|\\/g;
+
+const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
+
+function decode(bytes) {
+  try {
+    return decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
+  } catch {
+    return null;
+  }
+}
+
+export const fromText = (text) =>
+  Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+
+/** Returns null for bytes that a text area would change or hide, which includes carriage returns. */
+export const toText = (bytes) => (/[\0-\x08\x0b-\x1f\x7f]/.test(bytes) ? null : decode(bytes));
+
+export const toHex = (bytes) => Array.from(bytes, hex).join(" ");
+
+export function fromHex(text) {
+  const digits = text.replace(/\s/g, "");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) {
+    throw new Error("The value is not hexadecimal. Write two digits for each byte, such as 00 ff.");
+  }
+  return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
+}
+
+/** Escapes invalid UTF-8, and invisible characters with which one key could pass for another. */
+export const escaped = (bytes) =>
+  bytes.replace(CHARACTER, (character) => {
+    if (character === "\\") return "\\\\";
+    const text = decode(character);
+    const isVisible = text !== null && !/[\p{C}\p{Z}]/u.test(text);
+    return isVisible ? text : Array.from(character, (byte) => `\\x${hex(byte)}`).join("");
+  });
+
+export const unescaped = (text) =>
+  fromText(text).replace(/\\(?:\\|x([0-9a-fA-F]{2}))/g, (_, digits) => (digits ? fromHex(digits) : "\\"));
+
+/** The beginning of a value, on one line. */
+export function preview(bytes) {
+  const isLong = bytes.length > PREVIEW_MAX_BYTES;
+  const head = isLong ? bytes.slice(0, PREVIEW_MAX_BYTES).replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, "") : bytes;
+  return (toText(head)?.replace(/\s+/g, " ") ?? escaped(head)) + (isLong ? "…" : "");
+}
+
+/** The first key after all keys with this prefix, or null if there is none. */
+export function prefixEnd(prefix) {
+  const stem = prefix.replace(/\xff+$/, "");
+  return stem ? stem.slice(0, -1) + String.fromCharCode(stem.charCodeAt(stem.length - 1) + 1) : null;
+}

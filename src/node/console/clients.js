@@ -1,0 +1,65 @@
+// The programs and machines that are admitted by a token or a key.
+
+import { get, post, remove } from "./api.js";
+import { ask, confirm, inform } from "./dialogs.js";
+import { h } from "./dom.js";
+import { dateTime } from "./format.js";
+import { polled } from "./poll.js";
+import {
+  badge, card, checkbox, choice, code, copyable, field, heading, muted, primaryButton, row, rowButton, table, toast,
+} from "./widgets.js";
+
+export function clientsPage({ signal }) {
+  const { view, refresh } = polled(signal, async () => {
+    const { clients, configured } = await get("/clients");
+    const rows = [
+      ...clients.map((it) => [...cells(it), rowButton("Revoke", it.name, () => revoke(it.name, refresh), "danger")]),
+      ...configured.map((it) => [...cells(it), muted("in the node's settings")]),
+    ];
+    return card(table(["Client", "Rights", "Admitted by", ""], rows, "There are no clients."));
+  });
+  const about = "Give each program or machine its own credentials and rights.";
+  return [heading("Clients", about, primaryButton("New client", () => create(refresh))), view];
+}
+
+function cells(client) {
+  const { roles, prefixes, ranges, read_only } = client.rights;
+  const rights = [
+    ...roles.map((role) => `role ${role}`),
+    ...prefixes.map((prefix) => (prefix ? `prefix ${prefix}` : "all keys")),
+    ...ranges.map(([start, end]) => `from ${start} until ${end}`),
+  ];
+  const chips = rights.map((text) => h("span", { class: "chip" }, text));
+  return [h("strong", {}, client.name), row(chips, read_only && badge("read-only")), credential(client)];
+}
+
+function credential({ public_key, ticket_expires_at_ms: expiry }) {
+  if (public_key) return ["key ", h("code", { title: public_key }, `${public_key.slice(0, 16)}…`)];
+  return expiry ? ["unused ticket ", muted(`valid until ${dateTime(expiry)}`)] : "token";
+}
+
+function create(refresh) {
+  const fields = [
+    field("Name", "name"),
+    choice("Admitted by", "by", [["ticket", "a ticket for aspen connect"], ["token", "a token"]]),
+    field("Prefix", "prefix", { required: false, hint: "A client without a prefix and a role may use all keys." }),
+    field("Role", "role", { required: false, hint: "The role root may administer the cluster." }),
+    checkbox("Read-only", { name: "readOnly" }),
+  ];
+  ask("New client", fields, "Create", async ({ name, by, prefix, role, readOnly }) => {
+    const rights = { prefixes: prefix ? [prefix] : [], roles: role ? [role] : [], read_only: Boolean(readOnly) };
+    const { token, ticket } = await post("/clients", { name, rights, token: by === "token" });
+    const advice = token ? "Give this token to the program." : "Run this on the client's machine within an hour.";
+    inform(`Client ${name} is admitted`, h("p", {}, `${advice} It is a secret, and is shown only once.`),
+      copyable(token ?? `aspen connect ${ticket}`));
+    refresh();
+  });
+}
+
+function revoke(name, refresh) {
+  confirm("Revoke this client?", [code(name), " loses its access, and its connections end."], "Revoke", async () => {
+    await remove(`/clients/${encodeURIComponent(name)}`);
+    toast("Client revoked");
+    await refresh();
+  });
+}

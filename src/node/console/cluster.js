@@ -1,0 +1,72 @@
+// The first page: the members, their connections, and the activity of the whole cluster.
+
+import { activityPlots } from "./activity.js";
+import { diagram, pathLabel } from "./diagram.js";
+import { h, update } from "./dom.js";
+import { count, dateTime, duration, plural, size, words } from "./format.js";
+import { badge, card, cardTitle, code, empty, heading, muted, table } from "./widgets.js";
+
+export function clusterPage({ signal, onCluster }) {
+  const [id, health, figures] = [h("span", {}, "Loading…"), h("span"), h("dl", { class: "figures" })];
+  const [picture, list] = [h("section", { class: "card topology" }, empty("Loading…")), card()];
+  const activity = activityPlots(signal);
+  onCluster((cluster) => {
+    const members = cluster.members.map((member) => ({
+      ...member,
+      ...cluster.nodes?.find((node) => node.node_id === member.node_id),
+    }));
+    update(id, code(cluster.cluster_id ?? cluster.detail));
+    update(health, healthBadge(cluster, members));
+    update(figures, summary(cluster, members).map(([name, value]) =>
+      h("div", { class: "card" }, h("dt", {}, name), h("dd", {}, value))));
+    update(picture, cardTitle("Topology"), members.length ? diagram(members) : empty("There are no members yet."));
+    update(list, cardTitle("Members"), table(
+      ["Node", "State", "Lag", "Data", "Disk", "Connections", "Version"],
+      members.map(memberRow),
+      "This node belongs to no cluster. `aspen init` founds one.",
+    ));
+    activity.refresh(members);
+  });
+  return [heading("Cluster", id, health), figures, h("div", { class: "overview" }, picture, activity.view), list];
+}
+
+function healthBadge(cluster, members) {
+  if (cluster.state !== "serving") return badge("Not serving", "bad");
+  const isUnwell = ({ reachable, report }) =>
+    report ? report.state !== "serving" || report.disk.state !== "well" : reachable === false;
+  const unwell = members.filter(isUnwell).length;
+  return unwell ? badge(`${plural(unwell, "member needs", "members need")} attention`, "warn") : badge("Healthy", "good");
+}
+
+function summary({ leader, revision, term }, members) {
+  const voters = members.filter(({ role }) => role !== "learner");
+  const isKnown = voters.some((voter) => "reachable" in voter);
+  return [
+    ["Leader", leader === null ? "None" : `Node ${leader}`],
+    ["Voters reachable", isKnown ? `${voters.filter(({ reachable }) => reachable).length} of ${voters.length}` : "–"],
+    ["Revision", count(revision)],
+    ["Term", count(term)],
+  ];
+}
+
+const below = (text) => h("div", { class: "small" }, muted(text));
+
+function memberRow({ node_id, role, http_addr, reachable, report, reason, unreachable_since_ms }) {
+  const name = [h("strong", {}, `Node ${node_id}`), below(http_addr)];
+  if (!report) {
+    const since = unreachable_since_ms && below(`since ${dateTime(unreachable_since_ms)}`);
+    const state = reachable === false ? [badge("unreachable", "bad"), since] : badge(role);
+    return [name, state, "–", "–", "–", below(reason), "–"];
+  }
+  const { state, lag_entries, state_bytes, disk, peers, version, uptime_s } = report;
+  return [
+    name,
+    state === "serving" ? badge(role, role === "leader" ? "good" : "") : badge(words(state), "bad"),
+    lag_entries === null ? "–" : plural(lag_entries, "entry", "entries"),
+    state_bytes === null ? "–" : size(state_bytes),
+    [disk.free_bytes === null ? "in memory" : `${size(disk.free_bytes)} free `, disk.state !== "well" && badge(disk.state, "warn")],
+    peers.map((peer) =>
+      h("div", { class: "small", title: peer.path ?? peer.last_error }, muted(`to ${peer.node_id} `), pathLabel(peer))),
+    [version, below(`up ${duration(uptime_s)}`)],
+  ];
+}

@@ -1,0 +1,88 @@
+// One key: its value, which follows the store until the person edits it, and its history.
+//
+// Every write compares the revision that the person has seen, so it never replaces somebody else's change unnoticed.
+
+import { escaped, toHex, toText } from "./bytes.js";
+import { confirm, form } from "./dialogs.js";
+import { h, update } from "./dom.js";
+import { count, size } from "./format.js";
+import { keyHistory } from "./key-history.js";
+import { deleteIfUnchanged, follow, putIfUnchanged, readKey } from "./store.js";
+import { valueEditor } from "./value-editor.js";
+import { button, cardTitle, code, leaseLink, muted, notice, problem, row, toast } from "./widgets.js";
+
+export function keyDetail(key, signal, onClose) {
+  // `base` is the version that the text in the editor started from. Both are undefined for an absent key.
+  let base, current;
+  let knownRevision = 0;
+  const editor = valueEditor();
+  const versions = keyHistory(editor.set);
+  const [facts, conflict] = [h("div", {}, muted("Loading…")), h("div")];
+  const deleteButton = button("Delete", () => askToDelete(current), { class: "danger", disabled: true });
+
+  function receive(kv, revision) {
+    if (revision < knownRevision) return;
+    [current, knownRevision] = [kv, revision];
+    deleteButton.disabled = !kv;
+    update(facts, kv ? factList(kv) : notice("warn", "This key does not exist.", "Saving creates it."));
+    if (kv) versions.add(kv);
+    if (kv && editor.holds(kv.value)) keepMine();
+    else if (editor.holds(base?.value ?? "")) takeTheirs();
+    else update(conflict, kv?.mod_revision !== base?.mod_revision && conflictNotice(kv, takeTheirs, keepMine));
+  }
+
+  function keepMine() {
+    base = current;
+    update(conflict);
+  }
+
+  function takeTheirs() {
+    editor.set(current?.value ?? "");
+    keepMine();
+  }
+
+  async function load() {
+    const { kvs, revision } = await readKey(key);
+    receive(kvs[0], revision);
+    return revision;
+  }
+
+  async function save() {
+    const isSaved = await putIfUnchanged(key, base, editor.get());
+    toast(isSaved ? "Saved" : "Not saved, because the key has changed");
+    await load();
+  }
+
+  follow({ key }, signal, {
+    load,
+    onChanges: (changes) => changes.forEach(({ kv, revision }) => receive(kv, revision)),
+    onInterrupted: (error) => error.status > 0 && update(facts, problem(error)),
+  });
+  const buttons = [deleteButton, h("button", { class: "primary", title: "Ctrl+Enter" }, "Save")];
+  return h("section", { class: "card detail", tabindex: -1, "aria-label": "Selected key" },
+    cardTitle(code(escaped(key)), button("Close", onClose, { class: "quiet" })),
+    h("div", { class: "padded" }, form([facts, editor.view, conflict], buttons, save)),
+    versions.view);
+}
+
+function factList({ version, mod_revision, create_revision, value, lease }) {
+  const fact = (name, content) => h("div", {}, h("dt", {}, name), h("dd", {}, content));
+  return h("dl", { class: "facts" },
+    fact("Version", count(version)),
+    fact("Changed", `rev. ${count(mod_revision)}`),
+    fact("Created", `rev. ${count(create_revision)}`),
+    fact("Size", size(value.length)),
+    lease !== 0n && fact("Lease", leaseLink(lease)));
+}
+
+const conflictNotice = (kv, takeTheirs, keepMine) =>
+  notice("warn", `This key was ${kv ? "changed" : "deleted"} while you were editing.`,
+    kv && ["Its value is now:", h("pre", {}, toText(kv.value) ?? toHex(kv.value))],
+    row(button("Discard my edit", takeTheirs), button("Keep my edit", keepMine)));
+
+function askToDelete(kv) {
+  confirm("Delete this key?", [code(escaped(kv.key)), " is deleted for all clients."], "Delete", async () => {
+    if (!(await deleteIfUnchanged(kv))) throw new Error("The key has changed, so it was not deleted. Look at it again.");
+    toast("Deleted");
+  });
+}

@@ -1,0 +1,85 @@
+// Locks and elections. Both are queues of keys `NAME/LEASE`, of which the oldest holds the lock or leads.
+// The store does not tell them apart: a queue counts as an election if its keys have values.
+
+import { mapLimited, remove } from "./api.js";
+import { escaped, preview, unescaped } from "./bytes.js";
+import { confirm } from "./dialogs.js";
+import { count, leaseId } from "./format.js";
+import { leaseIds, readLeases } from "./leases.js";
+import { polled } from "./poll.js";
+import { readPrefix } from "./store.js";
+import {
+  badge, card, cardTitle, code, empty, heading, leaseLink, muted, notice, pager, prose, row, rowButton, searchBox, table, toast,
+} from "./widgets.js";
+
+/** Up to this many leases are asked for their keys. With more of them, reading the keys takes fewer requests. */
+const LEASES_MAX_COUNT = 100;
+const QUEUES_MAX_COUNT = 30;
+const SHOWN_PLACES_MAX_COUNT = 10;
+
+const isQueued = ({ key, lease }) => lease !== 0n && key.endsWith(`/${leaseId(lease)}`);
+const queueName = ({ key }) => key.slice(0, key.lastIndexOf("/"));
+
+/** Returns keys with their leases. `more` says that the search stopped early. */
+async function candidates(prefix) {
+  const ids = prefix ? null : await leaseIds();
+  if (!ids || ids.length > LEASES_MAX_COUNT) return readPrefix(prefix, { keys_only: true });
+  return { kvs: (await readLeases(ids)).flatMap(({ id, keys }) => keys.map((key) => ({ key, lease: id }))), more: false };
+}
+
+async function readQueue(name) {
+  const { kvs, more } = await readPrefix(`${name}/`, {});
+  const places = kvs.filter((kv) => isQueued(kv) && queueName(kv) === name);
+  return { name, more, places: places.sort((left, right) => left.create_revision - right.create_revision) };
+}
+
+export function locksPage({ signal }) {
+  let prefix = "";
+  const { view, refresh } = polled(signal, async () => {
+    const { kvs, more } = await candidates(prefix);
+    const names = [...new Set(kvs.filter(isQueued).map(queueName))].sort();
+    const queues = await mapLimited(names.slice(0, QUEUES_MAX_COUNT), readQueue);
+    const isPartial = more || names.length > QUEUES_MAX_COUNT || queues.some((queue) => queue.more);
+    return [
+      isPartial && notice("warn", "This list may be incomplete.", "Enter a longer prefix to search fewer keys."),
+      queues.filter(({ places }) => places.length).map((queue) => queueCard(queue, refresh)),
+      !names.length && card(empty(prose("No lock or election was found. `aspen lock` and `aspen elect` start one."))),
+    ];
+  });
+  const search = searchBox("Prefix", "", (text) => {
+    prefix = unescaped(text);
+    refresh();
+  });
+  return [heading("Locks and elections", "See who holds a lock or leads, and who is next."), row(search), view];
+}
+
+function queueCard({ name, places }, refresh) {
+  const isElection = places.some(({ value }) => value);
+  const rows = places.slice(0, SHOWN_PLACES_MAX_COUNT).map(({ lease, value, create_revision }, index) => [
+    index ? badge(`waiting #${index}`) : badge(isElection ? "leader" : "holder", "good"),
+    leaseLink(lease),
+    value ? code(preview(value)) : muted("–"),
+    `rev. ${count(create_revision)}`,
+    rowButton("Evict", leaseId(lease), () => evict(name, lease, refresh), "danger"),
+  ]);
+  const section = card(
+    cardTitle(code(escaped(name)), badge(isElection ? "Election" : "Lock")),
+    table(["Place", "Lease", "Value", "Queued at", ""], rows),
+    places.length > rows.length && pager(`${count(places.length - rows.length)} more are waiting`),
+  );
+  section.classList.add("queue");
+  return section;
+}
+
+/** Revokes the lease and not only the key, because programs notice the loss when they renew their lease. */
+function evict(name, lease, refresh) {
+  const consequence = [
+    "Lease ", code(leaseId(lease)), " is revoked with all of its keys, and loses its place in ", code(escaped(name)),
+    ". Its program may keep working until it notices.",
+  ];
+  confirm("Evict this participant?", consequence, "Evict", async () => {
+    await remove(`/leases/${lease}`);
+    toast("Lease revoked");
+    await refresh();
+  });
+}

@@ -1,0 +1,125 @@
+// The frame around the pages: navigation, the node's state, and signing in and out.
+//
+// A page is a function that returns its elements. It gets the `parameters` of the address, a `signal` that aborts
+// when the person leaves, and `onCluster`, which subscribes to the replies of GET /cluster.
+
+import { get, token } from "./api.js";
+import { auditPage } from "./audit.js";
+import { backupPage } from "./backup.js";
+import { clientsPage } from "./clients.js";
+import { clusterPage } from "./cluster.js";
+import { h, svg, update } from "./dom.js";
+import { sentence, words } from "./format.js";
+import { keysPage } from "./keys.js";
+import { leasesPage } from "./leases.js";
+import { locksPage } from "./locks.js";
+import { poll } from "./poll.js";
+import { signInPage } from "./sign-in.js";
+import { ticketsPage } from "./tickets.js";
+import { usersPage } from "./users.js";
+import { badge, button, notice, problem } from "./widgets.js";
+
+/** GET /cluster takes a second at most, also if members hang. */
+const CLUSTER_TIMEOUT_MS = 10_000;
+
+/** The name in the address, the title, the page, and the path of the icon. */
+const PAGES = [
+  ["cluster", "Cluster", clusterPage, "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM10 9l-4 6M14 9l4 6M8 18h8"],
+  ["keys", "Keys", keysPage, "M3 16a5 5 0 1 0 10 0 5 5 0 1 0-10 0M12 12l8-8M17 7l3 3"],
+  ["leases", "Leases", leasesPage, "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 7v5l3 2"],
+  ["locks", "Locks and elections", locksPage, "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4"],
+  ["users", "Users and roles", usersPage, "M8 7a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c0-8 16-8 16 0"],
+  ["clients", "Clients", clientsPage, "M4 5h16v11H4zM2 20h20"],
+  ["tickets", "Join tickets", ticketsPage, "M3 6h18v4a2 2 0 0 0 0 4v4H3v-4a2 2 0 0 0 0-4zM14 10v4"],
+  ["backup", "Backup", backupPage, "M12 3v12M7 10l5 5 5-5M4 17v4h16v-4"],
+  ["audit", "Audit log", auditPage, "M5 3h14v18H5zM9 8h6M9 12h6M9 16h3"],
+];
+
+const [main, nav, node, account, trouble, skip] =
+  ["main", "nav", "#node", "#account", "#trouble", "#skip"].map((selector) => document.querySelector(selector));
+
+let visit = new AbortController();
+
+function leave() {
+  visit.abort();
+  document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
+}
+
+function showPage() {
+  leave();
+  visit = new AbortController();
+  const [wanted, query] = location.hash.slice(1).split(/\?(.*)/);
+  const [current, title, page] = PAGES.find(([name]) => name === wanted) ?? PAGES[0];
+  document.title = `${title} · Aspen`;
+  update(nav, PAGES.map(([name, label, , d]) =>
+    h("a", { href: `#${name}`, "aria-current": name === current && "page" },
+      svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d })), label)));
+  const link = nav.querySelector("[aria-current]");
+  nav.scrollLeft = link.offsetLeft - (nav.clientWidth - link.clientWidth) / 2;
+  const [verb, action] = token.get() ? ["Sign out", signOut] : ["Sign in", () => showSignIn()];
+  update(account, button(verb, action, { class: "quiet" }));
+
+  const { signal } = visit;
+  const listeners = [showState];
+  const onCluster = (listener) => listeners.push(listener);
+  main.replaceChildren(...page({ signal, onCluster, parameters: new URLSearchParams(query) }));
+  poll(signal, () => get("/cluster", { signal: AbortSignal.timeout(CLUSTER_TIMEOUT_MS) }).then(
+    (cluster) => signal.aborted || listeners.forEach((listener) => listener(cluster)),
+    (error) => signal.aborted || showOffline(error),
+  ));
+}
+
+function showState({ node_id, state, detail }) {
+  const isServing = state === "serving";
+  main.classList.remove("outdated");
+  update(node, badge(`Node ${node_id} · ${words(state)}`, isServing ? "good" : "bad"));
+  const advice = state === "no_leader" && " Writes need a majority of the voters. Keys shown here may be out of date.";
+  update(trouble, !isServing && notice("bad", sentence(words(state)), sentence(detail), advice));
+}
+
+function showOffline(error) {
+  main.classList.add("outdated");
+  update(node, badge("Offline", "bad"));
+  update(trouble, problem(error));
+}
+
+function showSignIn(refusal) {
+  leave();
+  [node, account, trouble].forEach((element) => update(element));
+  document.title = "Sign in · Aspen";
+  main.classList.remove("outdated");
+  main.replaceChildren(signInPage(refusal, showPage));
+  main.querySelector("input").focus();
+}
+
+function signOut() {
+  token.forget();
+  showPage();
+}
+
+addEventListener("unauthorized", ({ detail }) => {
+  if (visit.signal.aborted) return;
+  showSignIn(token.get() && detail);
+  token.forget();
+});
+
+addEventListener("hashchange", () => {
+  showPage();
+  main.focus({ preventScroll: true });
+  scrollTo(0, 0);
+});
+
+addEventListener("keydown", (event) => {
+  const search = main.querySelector("[type=search]");
+  if (event.key !== "/" || !search || event.target.closest("input, textarea, select, dialog")) return;
+  event.preventDefault();
+  search.focus();
+  search.select();
+});
+
+nav.onclick = ({ target }) => {
+  // A link to the current address causes no hashchange, but it should still lead away from the sign-in form.
+  if (target.closest("a")?.hash === location.hash) showPage();
+};
+skip.onclick = () => main.focus();
+showPage();

@@ -1,0 +1,82 @@
+// Reads, writes and watches keys, as byte strings.
+
+import { ApiError, chunks, parse, post } from "./api.js";
+import { prefixEnd } from "./bytes.js";
+import { pause } from "./poll.js";
+
+/** An idle watch sends its progress every 5 s. */
+const WATCH_SILENCE_MS = 15_000;
+const WATCH_RETRY_MS = 1_000;
+
+const encoding = "base64";
+
+const decoded = (kv) => ({ ...kv, key: atob(kv.key), value: atob(kv.value), lease: BigInt(kv.lease) });
+
+/** Falls back to the node's own copy if there is no quorum. The reply then has `staleness`. */
+async function read(query) {
+  const reply = await post("/read", { encoding, ...query }).catch((error) => {
+    if (error.code !== "no_quorum") throw error;
+    return post("/read", { encoding, ...query, consistency: "stale" });
+  });
+  return { ...reply, kvs: reply.kvs.map(decoded) };
+}
+
+export const readKey = (key, revision) => read({ get: { key: btoa(key) }, revision });
+
+/** Reads the keys with a prefix from `start` on. The other options are `limit` and `keys_only`. */
+export function readPrefix(prefix, { start = prefix, ...options }) {
+  const end = prefixEnd(prefix);
+  return read({ range: { start: btoa(start), ...(end && { end: btoa(end) }), ...options } });
+}
+
+/** Runs an operation if the key is still as `seen`, which is undefined for an absent key. */
+async function ifUnchanged(key, seen, operation) {
+  const compare = [{ key: btoa(key), target: "mod_revision", op: "equal", number: seen?.mod_revision ?? 0 }];
+  return (await post("/write", { encoding, txn: { compare, success: [operation], failure: [] } })).succeeded;
+}
+
+/** The key keeps its lease. Returns false if somebody else changed the key first. */
+export const putIfUnchanged = (key, seen, value) =>
+  ifUnchanged(key, seen, { put: { key: btoa(key), value: btoa(value), lease: seen?.lease || undefined } });
+
+export const deleteIfUnchanged = (seen) => ifUnchanged(seen.key, seen, { delete: { key: btoa(seen.key) } });
+
+/** Yields the changes of each revision. EventSource cannot send a token, so this parses the events itself. */
+async function* watch({ key, prefix }, from, signal) {
+  const query = new URLSearchParams({ encoding, from, ...(key ? { key: btoa(key) } : { prefix: btoa(prefix) }) });
+  const decoder = new TextDecoder();
+  let rest = "";
+  for await (const chunk of chunks(`/watch?${query}`, WATCH_SILENCE_MS, signal)) {
+    const events = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
+    rest = events.pop();
+    for (const event of events) {
+      const data = parse(event.match(/^data: ?(.*)$/m)?.[1] ?? "{}");
+      if (/^event: ?error$/m.test(event)) throw new ApiError(0, data);
+      const { revision, changes = [] } = data;
+      yield changes.map(({ put, delete: gone }) => ({ revision, key: atob((put ?? gone).key), kv: put && decoded(put) }));
+    }
+  }
+}
+
+/**
+ * Follows `{key}` or `{prefix}` until the signal aborts. `load` reads the state and returns its revision; it runs again
+ * after each interruption. `onChanges` gets lists of `{revision, key, kv}`, without `kv` for a deletion.
+ */
+export async function follow(range, signal, { load, onChanges, onInterrupted }) {
+  while (!signal.aborted) {
+    // A hidden tab closes its watch, because all tabs share the browser's six connections to the node.
+    const round = new AbortController();
+    const stopped = AbortSignal.any([signal, round.signal]);
+    addEventListener("visibilitychange", () => round.abort(), { signal: stopped });
+    try {
+      const revision = await load();
+      if (!document.hidden) for await (const changes of watch(range, revision + 1, stopped)) onChanges(changes);
+    } catch (error) {
+      if (!stopped.aborted) onInterrupted(error);
+      if (error.status === 403 || error.status === 501) return;
+    } finally {
+      round.abort();
+    }
+    await pause(WATCH_RETRY_MS);
+  }
+}

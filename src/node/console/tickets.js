@@ -1,0 +1,45 @@
+// The tickets with which new nodes join.
+
+import { get, post, remove } from "./api.js";
+import { ask, confirm, inform } from "./dialogs.js";
+import { h } from "./dom.js";
+import { count, dateTime } from "./format.js";
+import { polled } from "./poll.js";
+import { card, choice, code, copyable, field, heading, primaryButton, rowButton, table, toast } from "./widgets.js";
+
+const LIFETIMES_S = [[3600, "1 hour"], [86400, "1 day"], [7 * 86400, "1 week"], [30 * 86400, "30 days"]];
+
+export function ticketsPage({ signal }) {
+  const { view, refresh } = polled(signal, async () => {
+    const rows = (await get("/tickets")).tickets.map(({ id, expires_at_ms, uses_left }) => [
+      code(id), dateTime(expires_at_ms), count(uses_left), rowButton("Revoke", id, () => revoke(id, refresh), "danger"),
+    ]);
+    return card(table(["Ticket", "Expires", "Uses left", ""], rows, "There are no open tickets."));
+  });
+  const about = "A new node joins with a ticket, and gets a vote once it has caught up.";
+  return [heading("Join tickets", about, primaryButton("New ticket", () => create(refresh))), view];
+}
+
+function create(refresh) {
+  const fields = [
+    choice("Valid for", "ttl", LIFETIMES_S),
+    field("Number of nodes", "uses", { type: "number", min: 1, max: 1000, value: 1 }),
+  ];
+  ask("New join ticket", fields, "Create", async ({ ttl, uses }) => {
+    const { ticket } = await post("/tickets", { ttl_s: Number(ttl), uses: Number(uses) });
+    inform("Run this on the new machine",
+      h("p", {}, "The ticket is shown only once. Keep it secret: whoever has it can join and read all keys."),
+      copyable(`aspen-node --join ${ticket}`),
+      h("p", { class: "muted small" }, "On a shared machine, pass it by ", code("--join-ticket-file"), " instead."));
+    refresh();
+  });
+}
+
+function revoke(id, refresh) {
+  const consequence = ["No further node can join with ", code(id), ". Nodes that have joined stay."];
+  confirm("Revoke this ticket?", consequence, "Revoke", async () => {
+    await remove(`/tickets/${id}`);
+    toast("Ticket revoked");
+    await refresh();
+  });
+}
