@@ -1,0 +1,255 @@
+# Unit tests of alerts.yml, for `promtool test rules`. Each case lists all the alerts that fire at a moment.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: a healthy, busy cluster stays quiet, also through a rolling restart and beside a broken job
+    interval: 1m
+    input_series:
+      - {series: 'up{job="aspen", instance="a"}', values: 1x120}
+      - {series: 'up{job="aspen", instance="b"}', values: 1x30 0 0 1x88}
+      - {series: 'aspen_raft_has_leader{job="aspen", instance="a"}', values: 1x30 0 1x89}
+      - {series: 'aspen_is_serving{job="aspen", instance="a"}', values: 1x30 0 1x89}
+      - {series: 'aspen_raft_leader_changes_total{job="aspen", instance="a"}', values: 1x30 2 3 4 5 6x86}
+      - {series: 'aspen_raft_term{job="aspen", instance="a"}', values: 6x120}
+      - {series: 'aspen_raft_committed_index{job="aspen", instance="a"}', values: 600000+600000x120}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: 0+600000x120}
+      - {series: 'aspen_puts_total{job="aspen", instance="a"}', values: 0+1000x120}
+      - {series: 'aspen_puts_failed_total{job="aspen", instance="a"}', values: 0x30 1000x90}
+      - {series: 'aspen_gets_total{job="aspen", instance="a"}', values: 0+1000x120}
+      - {series: 'aspen_gets_failed_total{job="aspen", instance="a"}', values: 0+10x120}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="0.25"}', values: 0+995x120}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="1"}', values: 0+995x120}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="2.5"}', values: 0+1000x120}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="+Inf"}', values: 0+1000x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="0.25"}', values: 0+995x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="1"}', values: 0+995x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="2.5"}', values: 0+1000x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="+Inf"}', values: 0+1000x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="state", le="0.25"}', values: 0+0x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="state", le="1"}', values: 0+0x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="state", le="2.5"}', values: 0+1000x120}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="state", le="+Inf"}', values: 0+1000x120}
+      - {series: 'aspen_disk_is_refusing{job="aspen", instance="a"}', values: 0x120}
+      - {series: 'aspen_disk_is_stalled{job="aspen", instance="a"}', values: 0x120}
+      - {series: 'aspen_disk_free_bytes{job="aspen", instance="a"}', values: 100000-10x120}
+      - {series: 'aspen_disk_reserve_bytes{job="aspen", instance="a"}', values: 1000x120}
+      - {series: 'aspen_storage_damage_total{job="aspen", instance="a"}', values: 0x120}
+      - {series: 'aspen_snapshot_damaged_total{job="aspen", instance="a"}', values: 0x120}
+      - {series: 'aspen_scrub_last_pass_timestamp_seconds{job="aspen", instance="a"}', values: 0x120}
+      - {series: 'process_start_time_seconds{job="aspen", instance="a"}', values: -999999x120}
+      - {series: 'aspen_tls_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 2592000x120}
+      - {series: 'process_open_fds{job="aspen", instance="a"}', values: 100x120}
+      - {series: 'process_max_fds{job="aspen", instance="a"}', values: 1024x120}
+      - {series: 'aspen_uptime_seconds{job="aspen", instance="a"}', values: 0+60x120}
+      - {series: 'aspen_transport_strangers_refused_total{job="aspen", instance="a"}', values: 0+10x120}
+      - {series: 'up{job="other", instance="x"}', values: 0x120}
+      - {series: 'process_open_fds{job="other", instance="x"}', values: 1000x120}
+      - {series: 'process_max_fds{job="other", instance="x"}', values: 1024x120}
+      - {series: 'process_start_time_seconds{job="other", instance="x"}', values: -999999x120}
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        eval_time: 2h
+        exp_samples: []
+
+  - name: one node stops, then the other
+    interval: 1m
+    input_series:
+      - {series: 'up{job="aspen", instance="a"}', values: 0x20}
+      - {series: 'up{job="aspen", instance="b"}', values: 1x9 0x10}
+    promql_expr_test:
+      - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeDown"}', value: 1}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeDown"}', value: 1}
+          - {labels: '{alertname="AspenClusterDown"}', value: 1}
+
+  - name: one node is cut off, then the quorum is lost
+    interval: 1m
+    input_series:
+      - {series: 'aspen_is_serving{job="aspen", instance="a"}', values: 0x20}
+      - {series: 'aspen_raft_has_leader{job="aspen", instance="a"}', values: 0x20}
+      - {series: 'aspen_raft_has_leader{job="aspen", instance="b"}', values: 1x9 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeNotServing"}', value: 1}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeNotServing"}', value: 1}
+          - {labels: '{alertname="AspenNoLeader"}', value: 1}
+
+  - name: a leader is elected every minute
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_leader_changes_total{job="aspen", instance="a"}', values: 0+1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="AspenLeaderChangesOften"}', value: 1}
+
+  - name: a follower receives nothing
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_committed_index{job="aspen", instance="a"}', values: 5+10x20}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: 5+10x20}
+      - {series: 'aspen_raft_committed_index{job="aspen", instance="b"}', values: 5x20}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: 5x20}
+      - {series: 'aspen_raft_applied_index{job="aspen-idle", instance="c"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeLags"}', value: 1}
+
+  - name: a tenth of the writes fail
+    interval: 1m
+    input_series:
+      - {series: 'aspen_puts_total{job="aspen", instance="a"}', values: 0+100x20}
+      - {series: 'aspen_puts_failed_total{job="aspen", instance="a"}', values: 0+10x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenWritesFail"}', value: 1}
+
+  - name: a tenth of the reads fail
+    interval: 1m
+    input_series:
+      - {series: 'aspen_gets_total{job="aspen", instance="a"}', values: 0+100x20}
+      - {series: 'aspen_gets_failed_total{job="aspen", instance="a"}', values: 0+10x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenReadsFail"}', value: 1}
+
+  - name: writes are slow
+    interval: 1m
+    input_series:
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="0.25"}', values: 0+950x20}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="1"}', values: 0+950x20}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="2.5"}', values: 0+1000x20}
+      - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="+Inf"}', values: 0+1000x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenWritesSlow"}', value: 1}
+
+  - name: the log syncs slowly
+    interval: 1m
+    input_series:
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="0.25"}', values: 0+950x20}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="1"}', values: 0+950x20}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="2.5"}', values: 0+1000x20}
+      - {series: 'aspen_storage_fsync_seconds_bucket{job="aspen", instance="a", file="log", le="+Inf"}', values: 0+1000x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenDiskSlow"}', value: 1}
+
+  - name: the disk fills up
+    interval: 1m
+    input_series:
+      - {series: 'aspen_disk_free_bytes{job="aspen", instance="a"}', values: 10000-100x90 1000x10}
+      - {series: 'aspen_disk_reserve_bytes{job="aspen", instance="a"}', values: 1000x100}
+      - {series: 'aspen_disk_is_refusing{job="aspen", instance="a"}', values: 0x90 1x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="AspenDiskFillsUp"}', value: 1}
+      - expr: *firing
+        eval_time: 95m
+        exp_samples:
+          - {labels: '{alertname="AspenDiskFillsUp"}', value: 1}
+          - {labels: '{alertname="AspenDiskFull"}', value: 1}
+
+  - name: the disk hangs
+    interval: 1m
+    input_series:
+      - {series: 'aspen_disk_is_stalled{job="aspen", instance="a"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="AspenDiskStalled"}', value: 1}
+
+  - name: the state of one node and the snapshot of another are damaged
+    interval: 1m
+    input_series:
+      - {series: 'aspen_storage_damage_total{job="aspen", instance="a"}', values: 0 0 1}
+      - {series: 'aspen_snapshot_damaged_total{job="aspen", instance="b"}', values: 0 0 1}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="AspenDataDamaged"}', value: 2}
+
+  - name: one node scrubbed long ago and another never did
+    interval: 1m
+    input_series:
+      - {series: 'aspen_scrub_last_pass_timestamp_seconds{job="aspen", instance="a"}', values: -172800x20}
+      - {series: 'process_start_time_seconds{job="aspen", instance="b"}', values: -172800x20}
+      - {series: 'aspen_raft_term{job="aspen", instance="b"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenScrubOverdue"}', value: 2}
+
+  - name: a certificate runs out and is renewed
+    interval: 1m
+    input_series:
+      - {series: 'aspen_tls_certificate_expiry_timestamp_seconds{job="aspen", instance="a"}', values: 88200x40 7776000x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="AspenCertificateExpiresSoon"}', value: 1}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
+      - {expr: *firing, eval_time: 45m, exp_samples: []}
+    alert_rule_test:
+      - alertname: AspenCertificateExpiresSoon
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: aspen, instance: a, severity: warning}
+            exp_annotations:
+              summary: The TLS certificate of a expires in 1d 0h 10m 0s.
+              description: Renew the files of tls_cert and tls_key. The node loads them without a restart.
+
+  - name: connections leak
+    interval: 1m
+    input_series:
+      - {series: 'process_open_fds{job="aspen", instance="a"}', values: 900x20}
+      - {series: 'process_max_fds{job="aspen", instance="a"}', values: 1024x20}
+      - {series: 'aspen_uptime_seconds{job="aspen", instance="a"}', values: 0+60x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenOpenFilesRunOut"}', value: 1}
+
+  - name: strangers flood the port
+    interval: 1m
+    input_series:
+      - {series: 'aspen_transport_strangers_refused_total{job="aspen", instance="a"}', values: 0+500x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenStrangersFlood"}', value: 1}

@@ -1,0 +1,174 @@
+# Prometheus alerts for Aspen. Scrape each cluster in a job of its own, with "aspen" in the job's name.
+# "critical" means that clients are affected or soon will be; "warning" can wait for working hours.
+groups:
+  - name: aspen-cluster
+    rules:
+      - alert: AspenClusterDown
+        expr: max by (job) (up{job=~".*aspen.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node of {{ $labels.job }} answers Prometheus.
+          description: >-
+            Run `aspen status`. If the cluster serves, read the error on the Targets page of Prometheus: its token may
+            be revoked. Otherwise start the nodes, and read `journalctl -u aspen`.
+      - alert: AspenNoLeader
+        expr: max by (job) (aspen_raft_has_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster {{ $labels.job }} has no leader and takes no writes.
+          description: >-
+            A majority of the voters must run and reach each other (UDP port 4601 by default). Run `aspen status` to see
+            which are missing. If they are lost for good, follow "Recover from a lost quorum" in docs/operating.md.
+      - alert: AspenNodeDown
+        expr: up{job=~".*aspen.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} does not answer Prometheus.
+          description: >-
+            Read `journalctl -u aspen` on its machine, and start the node again before another one fails. If the machine
+            is lost, follow "Remove and replace" in docs/operating.md.
+      - alert: AspenNodeNotServing
+        expr: aspen_is_serving == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} runs but does not serve.
+          description: Run `aspen status` against this node. It prints the reason and what to do.
+      - alert: AspenLeaderChangesOften
+        # A rolling restart changes the leader a few times within minutes, which `for` waits out.
+        expr: max by (job) (increase(aspen_raft_leader_changes_total[10m])) > 3
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster {{ $labels.job }} keeps electing new leaders.
+          description: >-
+            Look for packet loss, overloaded processors and slow disks. If the nodes are at several sites or use a relay
+            (PATH in `aspen status`), set network_profile = "wan" on all of them.
+      - alert: AspenNodeLags
+        # Nodes are scraped at different moments, so each is compared with the cluster as it was earlier.
+        expr: aspen_raft_applied_index < on (job) group_left max by (job) (aspen_raft_committed_index offset 2m)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} is more than two minutes behind its cluster.
+          description: >-
+            A new node may still be loading a snapshot. Otherwise check its processor, its disk, and its path to the
+            leader in `aspen status`.
+
+  - name: aspen-clients
+    rules:
+      - alert: AspenWritesFail
+        expr: sum by (job) (rate(aspen_puts_failed_total[5m])) / sum by (job) (rate(aspen_puts_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the writes to {{ $labels.job }} fail."
+          description: >-
+            Run `aspen status`, and look for nodes without a leader and for full or stalled disks. If all are well,
+            reduce the load or give the clients longer timeouts.
+      - alert: AspenReadsFail
+        expr: sum by (job) (rate(aspen_gets_failed_total[5m])) / sum by (job) (rate(aspen_gets_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the reads from {{ $labels.job }} fail."
+          description: >-
+            Run `aspen status`, and look for nodes without a leader and for stalled disks. If all are well, have the
+            clients read large ranges in pages, or give them longer timeouts.
+      - alert: AspenWritesSlow
+        expr: histogram_quantile(0.99, rate(aspen_put_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 1% of the writes at {{ $labels.instance }} take over a second.
+          description: >-
+            A write waits for the disks of a majority and for the network. Compare the panel "Log fsync" with the
+            round-trip times in `aspen status`, and move the leadership away from a slow node with
+            `aspen member transfer-leader`.
+
+  - name: aspen-disk
+    rules:
+      - alert: AspenDiskFull
+        expr: aspen_disk_is_refusing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of {{ $labels.instance }} is full, so the node refuses writes that add data.
+          description: Enlarge the disk, or delete keys and run `aspen compact`. The node resumes by itself.
+      - alert: AspenDiskFillsUp
+        expr: predict_linear(aspen_disk_free_bytes[6h], 24 * 3600) < aspen_disk_reserve_bytes
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.instance }} will be full within a day at this rate.
+          description: >-
+            If the panel "State file" grows, delete keys or lower kv.history_revisions. Otherwise find out what else
+            fills the disk, or enlarge it.
+      - alert: AspenDiskStalled
+        expr: aspen_disk_is_stalled == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of {{ $labels.instance }} takes over three seconds for a write, or hangs.
+          description: Read `journalctl -k` and the disk's SMART data. Replace the node if the disk is failing.
+      - alert: AspenDiskSlow
+        expr: histogram_quantile(0.99, rate(aspen_storage_fsync_seconds_bucket{file="log"}[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 1% of the log's fsyncs on {{ $labels.instance }} take over half a second.
+          description: Move other busy programs off this disk, or move the data directory to a faster one.
+      - alert: AspenDataDamaged
+        expr: increase(aspen_storage_damage_total[1d]) > 0 or increase(aspen_snapshot_damaged_total[1d]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.instance }} returned other bytes than were written.
+          description: >-
+            The node replaces a damaged snapshot by itself, and stops if its log or state is damaged. Check the disk and
+            the memory, and follow "When a disk lies" in docs/operating.md.
+      - alert: AspenScrubOverdue
+        # Until the first scrub has ended, the time counts from the start of the node.
+        expr: >-
+          time() - (aspen_scrub_last_pass_timestamp_seconds or (process_start_time_seconds and aspen_raft_term))
+          > 2 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has not checked its disk for damage for two days.
+          description: Set storage_options.scrub_interval_s to a day or less. If it is, read the node's log for errors.
+
+  - name: aspen-access
+    rules:
+      - alert: AspenCertificateExpiresSoon
+        expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400 >= 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+          description: Renew the files of tls_cert and tls_key. The node loads them without a restart.
+      - alert: AspenCertificateExpires
+        expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 86400
+        labels: {severity: critical}
+        annotations:
+          summary: The TLS certificate of {{ $labels.instance }} expires within a day, or has expired.
+          description: >-
+            Renew the files of tls_cert and tls_key now. If they are renewed already, the node's log says why it does
+            not load them.
+      - alert: AspenOpenFilesRunOut
+        expr: process_open_fds / process_max_fds > 0.8 and aspen_uptime_seconds
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of open files.
+          description: Raise LimitNOFILE in its unit, and look with `ss -tn` for a client that leaks connections.
+      - alert: AspenStrangersFlood
+        expr: increase(aspen_transport_strangers_refused_total[10m]) > 1000
+        labels: {severity: warning}
+        annotations:
+          summary: Unknown senders flood the UDP port of {{ $labels.instance }}.
+          description: >-
+            The node refuses them. Limit the port to members and clients in the firewall; see "Strangers" in
+            docs/operating.md.

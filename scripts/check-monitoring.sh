@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Checks the alerts and the dashboard of nixos/monitoring: with promtool, and with a Prometheus that scrapes three nodes.
+#
+# ASPEN_BINARIES names a directory with aspen-node and aspen; without it they are built.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+source scripts/debian.sh
+source scripts/tested-build.sh
+# The package recommends exporters and hardware tools, which are not needed here.
+if ! command -v prometheus >/dev/null && command -v apt-get >/dev/null && [[ $(id -u) == 0 ]]; then
+  (install_quietly --no-install-recommends prometheus >/dev/null)
+fi
+install_missing prometheus:prometheus promtool:prometheus openssl:openssl python3:python3
+find_binaries
+
+promtool check rules --lint-fatal nixos/monitoring/alerts.yml
+promtool test rules nixos/monitoring/alerts.test.yml
+python3 -B tests/monitoring/check.py "$ASPEN_BINARIES"
