@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{Lease, lease_id};
 use super::encoding;
+#[cfg(madsim)]
+use super::planted::{self, Bug};
 use super::tables::{StateError, Table, Tables};
 
 /// What has become of a lease.
@@ -82,7 +84,9 @@ impl LeaseClock {
 
     /// Takes the place of all leases by those of a state.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
-        let mut leases = BTreeMap::new();
+        let mut leases = BTreeMap::<i64, Held>::new();
+        #[cfg(madsim)]
+        leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
             let (key, sealed) = row?;
             let (Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
@@ -96,7 +100,7 @@ impl LeaseClock {
     /// when it led before.
     pub fn begin_anew(&self) {
         #[cfg(madsim)]
-        if crate::planted::has(crate::planted::Bug::LeaseTimeNotBegunAnew) {
+        if planted::has(Bug::LeaseTimeNotBegunAnew) {
             return;
         }
         let now = Instant::now();
@@ -135,6 +139,12 @@ impl LeaseClock {
     /// The ids of all leases.
     pub fn ids(&self) -> Vec<i64> {
         self.lock().iter().filter(|(_, held)| held.lives()).map(|(id, _)| *id).collect()
+    }
+
+    /// The ids of all leases, including expired leases that are not revoked yet.
+    #[cfg(madsim)]
+    pub fn unrevoked(&self) -> Vec<i64> {
+        self.lock().keys().copied().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Held>> {

@@ -68,6 +68,8 @@ pub(crate) struct Watches {
     told: Notify,
     /// Taken by whoever reads the history.
     readers: Arc<Semaphore>,
+    /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
+    open: Arc<()>,
 }
 
 impl Default for Watches {
@@ -77,6 +79,7 @@ impl Default for Watches {
             is_telling: AtomicBool::default(),
             told: Notify::default(),
             readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
+            open: Arc::default(),
         }
     }
 }
@@ -151,6 +154,10 @@ pub(crate) fn tell(state: &Arc<DiskState>) {
 }
 
 impl Watches {
+    pub(crate) fn count(&self) -> u64 {
+        Arc::strong_count(&self.open) as u64 - 1
+    }
+
     /// Tells the next changes. Returns whether there may be more.
     fn tell_some(&self, state: &DiskState) -> Result<bool, StateError> {
         // The marks are set behind the tables.
@@ -166,6 +173,8 @@ impl Watches {
         match state.look(|tables| self.read_some(tables, from, newest))? {
             Some((changes, up_to)) => {
                 let filled = self.registry().deliver(&changes, up_to);
+                #[cfg(madsim)]
+                let filled = planted::lost_by(Bug::WatchNotWoken, filled);
                 // A task wakes all streams before any of them runs, so that a connection sends their events together.
                 if !filled.is_empty() {
                     tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.news.notify_one()) });
@@ -237,6 +246,8 @@ impl Registry {
                 let watcher = &self.watchers[&of_watcher[0].0];
                 let with_previous = watcher.watched.with_previous;
                 let events = of_watcher.iter().map(|(_, change)| change.event(with_previous)).collect();
+                #[cfg(madsim)]
+                let events = planted::in_new_events(events);
                 let mut queue = watcher.inbox.queue();
                 if queue.waiting.is_empty() {
                     filled.push(watcher.inbox.clone());
@@ -297,6 +308,17 @@ impl Queue {
         }
         has_room
     }
+
+    /// Drops what waits for a watch that has ended. Its id may be used again for another range.
+    fn forget(&mut self, ended: i64) {
+        self.waiting.retain(|delivery| match delivery {
+            Delivery::Changes { id, events, .. } if *id == ended => {
+                self.bytes -= bytes_of(events);
+                false
+            }
+            Delivery::Changes { id, .. } | Delivery::Behind { id, .. } => *id != ended,
+        });
+    }
 }
 
 impl Inbox {
@@ -340,6 +362,7 @@ struct Known {
     watched: Arc<Watched>,
     /// Its number in the registry; none while it reads the history.
     number: Option<u64>,
+    _open: Arc<()>,
 }
 
 impl WatchStream {
@@ -351,7 +374,10 @@ impl WatchStream {
     /// Begins a watch at a revision, or with the next change. Returns the newest revision.
     pub fn add(&mut self, id: i64, watched: Watched, from: Option<Revision>) -> Revision {
         let newest = self.state.marks().revision();
-        self.known.insert(id, Known { watched: Arc::new(watched), number: None });
+        let open = self.state.watches().open.clone();
+        self.known.insert(id, Known { watched: Arc::new(watched), number: None, _open: open });
+        #[cfg(madsim)]
+        let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
         self.enter(id, from.unwrap_or(newest.next()));
         newest
     }
@@ -363,6 +389,7 @@ impl WatchStream {
             self.state.watches().registry().remove(number);
         }
         self.behind.retain(|(behind, _)| *behind != id);
+        self.inbox.queue().forget(id);
         true
     }
 
@@ -376,6 +403,10 @@ impl WatchStream {
     /// # Errors
     /// Where the state cannot be read.
     pub async fn next(&mut self) -> Result<News, StateError> {
+        #[cfg(madsim)]
+        if let Some(revision) = self.progress_of.take_if(|_| planted::has(Bug::ProgressTooEarly)) {
+            return Ok(News::Progress { revision });
+        }
         loop {
             let (state, inbox) = (self.state.clone(), self.inbox.clone());
             let mut told = pin!(state.watches().told.notified());
@@ -421,8 +452,6 @@ impl WatchStream {
 
     /// Registers a watch that has had all changes before a revision, or leaves it to the history.
     fn enter(&mut self, id: i64, from: Revision) {
-        #[cfg(madsim)]
-        let from = if planted::has(Bug::WatchMissesChange) { from.next() } else { from };
         let known = self.known.get_mut(&id).expect("the watch has not ended");
         let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
         let mut registry = self.state.watches().registry();
@@ -451,16 +480,14 @@ impl WatchStream {
             return Ok(Some(News::Compacted { id, oldest: self.state.marks().compacted() }));
         };
         self.enter(id, up_to.next());
+        #[cfg(madsim)]
+        let events = planted::in_history(events);
         Ok((!events.is_empty()).then_some(News::Changes { id, events, up_to }))
     }
 
     /// How far all watches have come, if that is as far as was asked for.
     fn progress(&self) -> Option<Revision> {
         let asked = self.progress_of?;
-        #[cfg(madsim)]
-        if planted::has(Bug::ProgressTooEarly) {
-            return Some(Revision(asked.0 + 3));
-        }
         if self.known.is_empty() {
             return Some(self.state.marks().revision());
         }

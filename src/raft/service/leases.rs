@@ -52,6 +52,8 @@ pub async fn expire(service: KvService) {
         ticks.tick().await;
         let Some(last_applied) = service.leads_leases() else { continue };
         let expired = service.leases_clock().expired();
+        #[cfg(madsim)]
+        let expired = aspen_store::planted::lost_by(aspen_store::planted::Bug::LeaseNeverExpires, expired);
         let end = |id| {
             let service = &service;
             async move {

@@ -101,6 +101,8 @@ impl Applier<'_> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
         let mut run = Run::new(self.head.revisions.current.next());
         let (keys, more) = keys_of_lease(self.tables, id.cast_unsigned(), limits::DELETE_MAX_KEYS)?;
+        #[cfg(madsim)]
+        let keys = crate::planted::lost_by(crate::planted::Bug::LeaseLeavesKeys, keys);
         for key in keys {
             let live = read::live(self.tables, &key)?.ok_or_else(|| StateError::Malformed {
                 table: Table::LeaseKeys,

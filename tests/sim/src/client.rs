@@ -37,6 +37,9 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(7_000);
 const REGISTERS: u64 = 5;
 const PAIRS: u64 = 2;
 
+/// The prefix of keys that are always written two in a transaction.
+pub(crate) const PAIR_PREFIX: &str = "pair";
+
 /// One client.
 pub struct Client {
     number: u64,
@@ -362,7 +365,7 @@ fn register_name(register: u64) -> String {
 }
 
 fn pair_key(pair: u64, half: &str) -> String {
-    format!("p{pair}/{half}")
+    format!("{PAIR_PREFIX}{pair}/{half}")
 }
 
 /// A value: its number, and a few bytes so that records differ in length.

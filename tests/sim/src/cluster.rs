@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_model::{ClusterError, MembershipChange, NodeId};
+use aspen_model::{ClusterError, KeyRange, MembershipChange, NodeId};
 use aspen_raft::interface::ClusterController;
 use aspen_store::types::StoredMembership;
 use madsim::runtime::{Handle, NodeHandle};
@@ -199,6 +199,14 @@ impl Cluster {
             // A disk that fails ends the process by other ways.
             if let Ok(digest) = running.reader.digest() {
                 self.0.world.saw(&Event::Digested { node: machine.id(), digest: &digest });
+            }
+            if let Ok((_, all)) = running.reader.read(&KeyRange::all().into()) {
+                self.0.world.saw(&Event::LeasesRead {
+                    node: machine.id(),
+                    applied: running.reader.applied_index(),
+                    leases: &running.reader.leases().unrevoked(),
+                    keys: &all.kvs,
+                });
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A client that keeps a lease for a while, with a key that must last as long as the lease, and not much longer.
+//! A client that keeps a lease for a while, with a key that must last as long as the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,19 +9,15 @@ use bytes::Bytes;
 
 use crate::chance;
 use crate::cluster::Cluster;
+use crate::invariants::leases::NEVER_EARLY;
 use crate::network::{ClientReply, ClientRequest};
 use crate::world::Violation;
-
-const INVARIANT: &str = "leases";
 
 /// Time for an answer.
 const PATIENCE: Duration = Duration::from_millis(2_500);
 
 /// Time to live.
 const TTL: Duration = Duration::from_secs(3);
-
-/// Time after which a lease has ended in a cluster without faults: its time to live, an election, and the next look.
-const GONE_AFTER: Duration = Duration::from_secs(10);
 
 /// See the module.
 pub struct Holder {
@@ -37,7 +33,7 @@ impl Holder {
         Self { cluster, number: 0, held: None }
     }
 
-    /// Holds one lease after the other until it is over, and sees the last one end.
+    /// Holds one lease after the other until it is over.
     pub async fn run(mut self, is_over: Arc<AtomicBool>) {
         while !is_over.load(Ordering::Relaxed) {
             if let Err(violation) = self.step().await {
@@ -45,20 +41,6 @@ impl Holder {
                 return;
             }
             madsim::time::sleep(chance::millis(50, 900)).await;
-        }
-        // All faults are over.
-        madsim::time::sleep(GONE_AFTER).await;
-        if let Some((id, _)) = self.held
-            && self.has_key(id).await == Some(true)
-        {
-            let what = format!("the key of lease {id} outlives it");
-            let found = format!("it is there after {} s", GONE_AFTER.as_secs());
-            self.cluster.world().broken(Violation::new(
-                INVARIANT,
-                what,
-                "it is deleted with the lease",
-                found,
-            ));
         }
     }
 
@@ -96,7 +78,7 @@ impl Holder {
             return Ok(());
         }
         let what = format!("lease {id} {how} before its time");
-        Err(Violation::new(INVARIANT, what, "it lives", format!("{} ms are left", early.as_millis())))
+        Err(Violation::new(NEVER_EARLY, what, "it lives", format!("{} ms are left", early.as_millis())))
     }
 
     async fn grant(&mut self) {

@@ -10,15 +10,17 @@ mod election_safety;
 mod identical_replicas;
 mod known;
 mod leader_completeness;
+pub(crate) mod leases;
 mod log_matching;
 mod monotonic;
 mod revisions;
 mod state_machine_safety;
+pub(crate) mod watches;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aspen_model::{NodeId, Revision};
+use aspen_model::{KeyValue, NodeId, Revision};
 use aspen_store::digest::StateDigest;
 use aspen_store::types::{Entry, LogId, SnapshotMeta, StoredMembership, Vote};
 
@@ -100,6 +102,15 @@ pub enum Event<'a> {
         /// What it came to.
         digest: &'a StateDigest,
     },
+    /// A node's leases and keys were read at one moment.
+    LeasesRead {
+        node: NodeId,
+        /// The last log index in its state.
+        applied: Option<u64>,
+        /// The ids of the leases that are not revoked.
+        leases: &'a [i64],
+        keys: &'a [KeyValue],
+    },
 }
 
 /// What a process found on its disk.
@@ -175,6 +186,7 @@ impl Default for Invariants {
             Box::<state_machine_safety::StateMachineSafety>::default(),
             Box::<identical_replicas::IdenticalReplicas>::default(),
             Box::<revisions::Revisions>::default(),
+            Box::<leases::Leases>::default(),
             Box::<admission::Admission>::default(),
         ];
         Self { known: Known::default(), all }

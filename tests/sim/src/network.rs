@@ -29,7 +29,7 @@ use aspen_store::types::LogId;
 use madsim::runtime::{Handle, NodeHandle};
 use openraft::async_runtime::WatchReceiver;
 
-pub use self::call::{CallError, ClientReply, ClientRequest, Told};
+pub use self::call::{CallError, Changes, ClientReply, ClientRequest, Told};
 pub use self::forward::SimulatedForwarder;
 pub use self::peer::SimulatedNetwork;
 pub use self::station::{Handlers, Members, Station};

@@ -5,7 +5,7 @@
 //! - A value has one revision, and a revision one acknowledged write.
 //! - A key that one client counts on has as many versions as writes were acknowledged, and at most those
 //!   of unknown outcome more.
-//! - Watches tell each revision alike, whoever tells it, and each that was acknowledged to have changed something.
+//! - All watches report the same events for a revision, with the value that was acknowledged at that revision.
 //! - Two keys that are always written together are always read equal.
 //! - The operations on each register are linearizable (see [`crate::history`]).
 
@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::{Event, EventType, KeyValue, NodeId, ReadReply, Reply, Revision};
-use bytes::Bytes;
 
 use crate::history::{History, RegisterOp};
+use crate::invariants::watches;
 use crate::world::Violation;
 
 /// What was certain when an operation began.
@@ -35,8 +35,8 @@ pub struct Oracle {
     revision_of: BTreeMap<u64, Revision>,
     /// Acknowledged write of each revision.
     write_of: BTreeMap<Revision, u64>,
-    /// What watches have told of each revision: keys, and whether they were set.
-    told: BTreeMap<Revision, Vec<(Bytes, bool)>>,
+    /// The events that watches have reported for each revision.
+    told: BTreeMap<Revision, Vec<Event>>,
     next_value: u64,
     checks: u64,
     /// The registers' operations.
@@ -86,51 +86,31 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node has told the changes of all keys from one revision up to another.
+    /// A node has told the changes of one revision.
     ///
     /// # Errors
     /// If they contradict what is known, or what others have told.
-    pub fn told(
-        &mut self,
-        node: NodeId,
-        from: Revision,
-        up_to: Revision,
-        events: &[Event],
-    ) -> Result<(), Violation> {
+    pub fn told(&mut self, node: NodeId, revision: Revision, events: &[Event]) -> Result<(), Violation> {
         self.checks += 1;
-        let revision_of = |event: &Event| Revision::from(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-        let is_in_order = events.is_sorted_by_key(revision_of);
-        if !is_in_order || events.iter().any(|event| !(from..=up_to).contains(&revision_of(event))) {
-            let what = format!("node {node} tells changes twice, out of order or from the future");
-            let found = events.iter().map(|event| revision_of(event).to_string()).collect::<Vec<_>>();
-            return Err(watch_violation(what, format!("{from} to {up_to}"), found.join(" ")));
+        let known = self.told.entry(revision).or_insert_with(|| events.to_vec());
+        if known != events {
+            let what = format!("node {node} tells other changes of revision {revision} than another one did");
+            return Err(watch_violation(what, format!("{known:?}"), format!("{events:?}")));
         }
-        for revision in (from.0..=up_to.0).map(Revision) {
-            let of_revision = events.iter().filter(|event| revision_of(event) == revision);
-            let changes: Vec<(Bytes, bool)> = of_revision
-                .map(|event| (event.kv.clone().unwrap_or_default().key, event.r#type() == EventType::Put))
-                .collect();
-            let known = self.told.entry(revision).or_insert_with(|| changes.clone());
-            if *known != changes {
-                let what =
-                    format!("node {node} tells other changes of revision {revision} than another one did");
-                return Err(watch_violation(what, format!("{known:?}"), format!("{changes:?}")));
-            }
-            if self.write_of.contains_key(&revision) {
-                self.is_told(revision)?;
-            }
-        }
-        Ok(())
+        self.is_told(revision)
     }
 
-    /// A revision that has changed something was not told to have changed nothing.
+    /// The events of a revision set no other value than its acknowledged write did.
     fn is_told(&self, revision: Revision) -> Result<(), Violation> {
-        if self.told.get(&revision).is_none_or(|changes| !changes.is_empty()) {
+        let Some((events, value)) = self.told.get(&revision).zip(self.write_of.get(&revision)) else {
+            return Ok(());
+        };
+        let puts = events.iter().filter(|event| event.r#type() == EventType::Put);
+        if puts.flat_map(|event| &event.kv).all(|kv| value_of(kv) == *value) {
             return Ok(());
         }
-        let what =
-            format!("a watch has told nothing of revision {revision}, at which a write was acknowledged");
-        Err(watch_violation(what, "its changes".to_owned(), "none".to_owned()))
+        let what = format!("a watch reports another value for revision {revision} than was acknowledged");
+        Err(watch_violation(what, format!("v{value}"), format!("{events:?}")))
     }
 
     /// A linearizable read was answered.
@@ -277,7 +257,7 @@ pub fn outcome_of(op: RegisterOp, succeeded: bool) -> RegisterOp {
 }
 
 fn watch_violation(what: String, expected: String, found: String) -> Violation {
-    Violation::new("watches", what, expected, found)
+    Violation::new(watches::RELIABLE, what, expected, found)
 }
 
 fn violation(what: impl Into<String>, expected: impl Into<String>, found: impl Into<String>) -> Violation {

@@ -6,6 +6,7 @@ use aspen_store::planted::Bug;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 
+use crate::invariants::{leases, watches};
 use crate::many::{self, Plan};
 use crate::scenario::Scenario;
 use crate::world::lock;
@@ -22,6 +23,25 @@ fn scenario_for(bug: Bug) -> &'static str {
         Bug::LeadsWithoutQuorum | Bug::UnconfirmedTakenForFresh => "partitions",
         _ => "mixed",
     }
+}
+
+/// The invariant that must find a bug; none if any invariant may.
+fn invariant_for(bug: Bug) -> Option<&'static str> {
+    Some(match bug {
+        // This bug can also keep a cluster from forming, which says nothing about the checks of reads.
+        Bug::StaleReadAsLinearizable => "client oracle",
+        Bug::WatchOutOfOrder => watches::ORDERED,
+        Bug::WatchRepeatsEvent => watches::UNIQUE,
+        Bug::WatchMissesChange | Bug::WatchNotWoken => watches::RELIABLE,
+        Bug::WatchTearsTransaction => watches::ATOMIC,
+        Bug::WatchResumesLate => watches::RESUMABLE,
+        Bug::WatchEventFromFuture => watches::NO_FUTURE,
+        Bug::ProgressTooEarly => watches::PROGRESS,
+        Bug::LeaseTimeNotBegunAnew => leases::NEVER_EARLY,
+        Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot => leases::GONE,
+        Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
+        _ => return None,
+    })
 }
 
 /// What became of one bug.
@@ -45,6 +65,9 @@ pub fn hunt(from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
             let plan = Plan { from: next, seeds: end - next, until: None, jobs, stops_at_failure: true };
             let Some(first) = first_failure(scenario, plan, Some(bug)) else { break };
             next = first.0 + 1;
+            if invariant_for(bug).is_some_and(|invariant| invariant != first.1) {
+                continue;
+            }
             // A seed that fails without the bug as well says nothing about it.
             let without = Plan { from: first.0, seeds: 1, ..plan };
             found = first_failure(scenario, without, None).is_none().then_some(first);

@@ -25,6 +25,9 @@ const CALM_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time in which a cluster without faults serves again through every node, and all replicas are equal.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// Time in which a lease ends in a cluster without faults: its time to live, an election, and the next check.
+const LEASE_END_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A kind of run.
 #[derive(Clone, Copy)]
 pub struct Scenario {
@@ -129,6 +132,7 @@ impl Run {
         clients.stop().await;
         scenarios::liveness::serves_everywhere(self, LIVENESS_TIMEOUT).await?;
         scenarios::liveness::converges(self, LIVENESS_TIMEOUT).await?;
+        scenarios::liveness::leases_end(self, LEASE_END_TIMEOUT).await?;
         lock(&self.oracle).check_history()
     }
 }

@@ -8,6 +8,7 @@ use aspen_model::{NodeId, Revision};
 
 use crate::chance;
 use crate::cluster::Cluster;
+use crate::invariants::watches;
 use crate::network::{ClientReply, ClientRequest, Told};
 use crate::oracle::Oracle;
 use crate::world::{Violation, lock};
@@ -33,7 +34,9 @@ impl Watcher {
     pub async fn run(mut self, is_over: Arc<AtomicBool>) {
         while !is_over.load(Ordering::Relaxed) {
             let nodes: Vec<NodeId> = self.cluster.machines().iter().map(|machine| machine.id()).collect();
-            let (node, time) = (chance::one_of(&nodes), chance::millis(0, 800));
+            let node = chance::one_of(&nodes);
+            // A watch without time is asked for its progress before it has caught up.
+            let time = if chance::happens(0.2) { Duration::ZERO } else { chance::millis(0, 800) };
             let request = ClientRequest::Watch(self.next, time);
             let answer = self.cluster.network().ask(node, &request, time + PATIENCE).await;
             if let Ok(ClientReply::Watched(told)) = answer
@@ -46,13 +49,11 @@ impl Watcher {
     }
 
     fn take(&mut self, node: NodeId, told: Told) -> Result<(), Violation> {
-        for (events, up_to) in told.changes {
-            lock(&self.oracle).told(node, self.next, up_to, &events)?;
+        self.next = watches::check(node, self.next, &told)?;
+        for (revision, events) in told.changes.iter().flat_map(watches::by_revision) {
+            lock(&self.oracle).told(node, revision, events)?;
             self.cluster.world().count("changes told by watches");
-            self.next = self.next.max(up_to.next());
         }
-        // What is compacted is lost to this client, and only that.
-        self.next = self.next.max(told.compacted.unwrap_or_default());
         Ok(())
     }
 }

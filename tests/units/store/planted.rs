@@ -5,6 +5,8 @@
 
 use std::cell::Cell;
 
+use aspen_model::Event;
+
 /// A bug that can be planted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
@@ -31,17 +33,35 @@ pub enum Bug {
     LeadsWithoutQuorum,
     /// A leader calls its state fresh although no majority has confirmed it lately.
     UnconfirmedTakenForFresh,
-    /// A watch begins one revision too late when it has caught up.
+    /// A watch reports the history sorted by key.
+    WatchOutOfOrder,
+    /// A watch reports a new event twice.
+    WatchRepeatsEvent,
+    /// A watch that catches up omits the last revision of the history.
     WatchMissesChange,
-    /// A watch says that it has told all changes, although some wait for it.
+    /// A stream is not woken when events arrive in its inbox.
+    WatchNotWoken,
+    /// A watch reports only the first event of a transaction.
+    WatchTearsTransaction,
+    /// A watch starts one revision after the requested revision.
+    WatchResumesLate,
+    /// A new event carries the next revision, which is not applied yet.
+    WatchEventFromFuture,
+    /// A watch reports progress ahead of the events that wait for it.
     ProgressTooEarly,
     /// A new leader counts the time of leases from when they were granted.
     LeaseTimeNotBegunAnew,
+    /// The leader does not revoke expired leases.
+    LeaseNeverExpires,
+    /// A member that installs a snapshot keeps leases that the snapshot no longer has.
+    LeaseOutlivesSnapshot,
+    /// A lease is revoked without its keys.
+    LeaseLeavesKeys,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 23] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -53,9 +73,18 @@ impl Bug {
         Self::OldSessionAdmitted,
         Self::LeadsWithoutQuorum,
         Self::UnconfirmedTakenForFresh,
+        Self::WatchOutOfOrder,
+        Self::WatchRepeatsEvent,
         Self::WatchMissesChange,
+        Self::WatchNotWoken,
+        Self::WatchTearsTransaction,
+        Self::WatchResumesLate,
+        Self::WatchEventFromFuture,
         Self::ProgressTooEarly,
         Self::LeaseTimeNotBegunAnew,
+        Self::LeaseNeverExpires,
+        Self::LeaseOutlivesSnapshot,
+        Self::LeaseLeavesKeys,
     ];
 
     /// The bug in a few words.
@@ -72,9 +101,18 @@ impl Bug {
             Self::OldSessionAdmitted => "old session of a removed node admitted",
             Self::LeadsWithoutQuorum => "leader without a quorum keeps leading",
             Self::UnconfirmedTakenForFresh => "state of an unconfirmed leader called fresh",
-            Self::WatchMissesChange => "watch that has caught up misses a change",
+            Self::WatchOutOfOrder => "history of a watch sorted by key",
+            Self::WatchRepeatsEvent => "event of a watch sent twice",
+            Self::WatchMissesChange => "watch that catches up misses a change",
+            Self::WatchNotWoken => "watch not woken",
+            Self::WatchTearsTransaction => "watch reports part of a transaction",
+            Self::WatchResumesLate => "watch resumed one revision late",
+            Self::WatchEventFromFuture => "event with a revision not yet applied",
             Self::ProgressTooEarly => "progress of a watch told too early",
             Self::LeaseTimeNotBegunAnew => "lease time not begun anew by a new leader",
+            Self::LeaseNeverExpires => "expired lease not revoked",
+            Self::LeaseOutlivesSnapshot => "ended lease kept after a snapshot",
+            Self::LeaseLeavesKeys => "lease revoked without its keys",
         }
     }
 }
@@ -91,4 +129,37 @@ pub fn plant(bug: Option<Bug>) {
 /// Whether a bug is planted here.
 pub fn has(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+/// The items, or none of them if the bug is planted.
+pub fn lost_by<T>(bug: Bug, items: Vec<T>) -> Vec<T> {
+    if has(bug) { Vec::new() } else { items }
+}
+
+/// Applies the planted bug to the events of a new revision.
+pub(crate) fn in_new_events(mut events: Vec<Event>) -> Vec<Event> {
+    match PLANTED.get() {
+        Some(Bug::WatchRepeatsEvent) => events.extend(events.last().cloned()),
+        Some(Bug::WatchTearsTransaction) => events.truncate(1),
+        Some(Bug::WatchEventFromFuture) => {
+            events.iter_mut().flat_map(|event| &mut event.kv).for_each(|kv| kv.mod_revision += 1);
+        }
+        _ => {}
+    }
+    events
+}
+
+/// Applies the planted bug to events from the history.
+pub(crate) fn in_history(mut events: Vec<Event>) -> Vec<Event> {
+    let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+    match PLANTED.get() {
+        Some(Bug::WatchOutOfOrder) => events.sort_by_key(|event| event.kv.as_ref().map(|kv| kv.key.clone())),
+        Some(Bug::WatchMissesChange) => {
+            let (first, last) = (events.first().and_then(revision), events.last().and_then(revision));
+            // The first revision stays: its loss is the bug `WatchResumesLate`.
+            events.retain(|event| first == last || revision(event) != last);
+        }
+        _ => {}
+    }
+    events
 }

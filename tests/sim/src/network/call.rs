@@ -1,5 +1,6 @@
 //! Requests with one answer.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use aspen_model::{Event, KeyRange, KvError, NodeId, RangeRequest, ReadReply, Reply, Request, Revision};
@@ -15,6 +16,14 @@ use tokio::sync::oneshot;
 
 use super::{CLIENTS, Handlers, Lane, Network, decode, encode};
 use crate::chance;
+use crate::invariants::watches::FIRST_CHANGE;
+
+/// Waits in which a watch must report an applied revision. They are counted, because a pause or a clock jump
+/// would use up a single deadline.
+const EVENT_WAITS_MAX_COUNT: usize = 20;
+
+/// Length of each of these waits.
+const EVENT_WAIT: Duration = Duration::from_millis(10);
 
 /// A request without an answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,10 +54,24 @@ pub enum ClientRequest {
 /// Some of what a watch has told.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Told {
-    /// Changes, each list with the revision up to which it is complete.
-    pub changes: Vec<(Vec<Event>, Revision)>,
+    /// The responses with events, in their order.
+    pub changes: Vec<Changes>,
+    /// The node's revision when progress was requested, and the revision that the watch then reported.
+    pub progress: Option<(Revision, Revision)>,
+    /// An applied revision that the watch did not report although its client waited.
+    pub withheld: Option<Revision>,
     /// The oldest revision that can be watched, if what was asked for is older.
     pub compacted: Option<Revision>,
+}
+
+/// One response of a watch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Changes {
+    pub events: Vec<Event>,
+    /// The revision up to which the watch claims to be complete.
+    pub up_to: Revision,
+    /// The node's revision at the time of the response.
+    pub applied: Revision,
 }
 
 /// What a node answers a client.
@@ -194,28 +217,47 @@ async fn watch(handlers: &Handlers, from: Revision, time: Duration) -> Told {
     let range = KeyRange::all();
     stream.add(0, Watched { range, puts: true, deletions: true, with_previous: false }, Some(from));
     let until = Instant::now() + time;
-    let mut is_asked = false;
+    let mut asked_at = None;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() && !is_asked {
+        if left.is_zero() && asked_at.is_none() {
             stream.ask_progress();
-            is_asked = true;
+            asked_at = Some(handlers.reader.revision());
         }
-        let news = stream.next();
-        let news = if is_asked { Ok(news.await) } else { tokio::time::timeout(left, news).await };
+        let mut next = pin!(stream.next());
+        let mut news = match asked_at {
+            Some(_) => Some(next.as_mut().await),
+            None => tokio::time::timeout(left, &mut next).await.ok(),
+        };
+        let due = told.changes.last().map_or(from.max(FIRST_CHANGE), |changes| changes.up_to.next());
+        let applied = handlers.reader.revision();
+        if news.is_none() && due <= applied {
+            // A new call of `next` would look into the inbox, and so hide a lost wake-up.
+            news = soon(next).await;
+            told.withheld = news.is_none().then_some(due);
+        }
         match news {
-            Ok(Ok(News::Changes { events, up_to, .. })) => told.changes.push((events, up_to)),
-            Ok(Ok(News::Compacted { oldest, .. })) => {
-                told.compacted = Some(oldest);
-                return told;
+            Some(Ok(News::Changes { events, up_to, .. })) => {
+                told.changes.push(Changes { events, up_to, applied: handlers.reader.revision() });
             }
-            Ok(Ok(News::Progress { revision })) => {
-                told.changes.push((Vec::new(), revision));
-                return told;
+            Some(Ok(News::Compacted { oldest, .. })) => return Told { compacted: Some(oldest), ..told },
+            Some(Ok(News::Progress { revision })) => {
+                return Told { progress: Some((asked_at.unwrap_or_default(), revision)), ..told };
             }
             // The disk has failed, and the process ends.
-            Ok(Err(_)) => return told,
-            Err(_) => {}
+            Some(Err(_)) => return told,
+            None if told.withheld.is_some() => return told,
+            None => {}
         }
     }
+}
+
+/// The output of a future, if it comes within [`EVENT_WAITS_MAX_COUNT`] waits.
+async fn soon<F: Future + Unpin>(mut future: F) -> Option<F::Output> {
+    for _ in 0..EVENT_WAITS_MAX_COUNT {
+        if let Ok(output) = tokio::time::timeout(EVENT_WAIT, &mut future).await {
+            return Some(output);
+        }
+    }
+    None
 }

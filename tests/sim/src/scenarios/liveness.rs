@@ -7,6 +7,7 @@ use aspen_model::{NodeId, Request};
 use bytes::Bytes;
 use futures::FutureExt;
 
+use crate::invariants::leases;
 use crate::network::{CLIENTS, ClientReply, ClientRequest};
 use crate::scenario::Run;
 use crate::world::Violation;
@@ -88,6 +89,26 @@ pub async fn converges(run: &Run, bound: Duration) -> Result<(), Violation> {
     let what = "the replicas do not become equal although nothing is wrong";
     let expected = format!("the same applied entries on all within {} s", bound.as_secs());
     Err(Violation::new("liveness", what, expected, standing(run)))
+}
+
+/// Waits until no member has a lease, and checks the states that remain.
+pub async fn leases_end(run: &Run, bound: Duration) -> Result<(), Violation> {
+    let remaining = || {
+        run.cluster.members().into_iter().find_map(|node| {
+            let leases = run.cluster.machine(node)?.running()?.reader.leases().unrevoked();
+            Some((node, *leases.first()?))
+        })
+    };
+    let ended = async {
+        while remaining().is_some() {
+            madsim::time::sleep(POLL).await;
+        }
+    };
+    tokio::time::timeout(bound, ended).await.ok();
+    run.cluster.read_states();
+    let Some((node, id)) = remaining() else { return Ok(()) };
+    let what = format!("node {node} keeps lease {id}, which nobody renews");
+    Err(Violation::new(leases::GONE, what, format!("it ends within {} s", bound.as_secs()), standing(run)))
 }
 
 /// How all nodes are, for a violation.
