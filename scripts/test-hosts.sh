@@ -6,6 +6,7 @@
 #   scripts/test-hosts.sh SCENARIO...      only these
 #   scripts/test-hosts.sh --list           their names
 #   scripts/test-hosts.sh --check          makes what they need, boots one host, and runs none
+#   scripts/test-hosts.sh --root           makes the Debian system of the hosts, and prints its directory
 #
 # Needs root, Linux with systemd-nspawn, and Debian's archive for the first run; on Debian or Ubuntu it installs what is
 # missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
@@ -49,6 +50,7 @@ if [[ ! -d $DEBIAN ]]; then
   trap - EXIT
 fi
 
+[[ ${1:-} != --root ]] || exec echo "$DEBIAN"
 if [[ ${1:-} == --check ]]; then
   # A host that boots: containers often have the tools, and not the rights.
   set -- --probe

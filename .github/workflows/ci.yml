@@ -150,6 +150,7 @@ jobs:
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" scripts/test-hosts.sh
+      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test-nat.sh
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
       - if: failure()
@@ -238,8 +239,14 @@ jobs:
           retention-days: 14
 
   release:
-    name: release binaries
-    runs-on: ubuntu-24.04
+    name: packages for ${{ matrix.arch }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     if: github.event_name != 'schedule'
     steps:
@@ -247,12 +254,24 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: scripts/release.sh dist
-      - if: success()
-        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+      # libc6-dev is upgraded because the archive keeps only the source of its current version.
+      - run: sudo apt-get install -y -qq minisign umoci libc6-dev
+      # This key is only for the test. The release key stays away from jobs that run the build scripts of crates.
+      - run: |
+          minisign -G -W -p "$RUNNER_TEMP/test.pub" -s "$RUNNER_TEMP/test.key"
+          scripts/release.sh --key "$RUNNER_TEMP/test.key" dist
+      # Ubuntu keeps namespaces from users who are not root, and the image runs as such a user.
+      - run: |
+          sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+          sudo scripts/test-packages.sh "$RUNNER_TEMP/test.pub" dist
+      - run: scripts/packages/glibc-source.sh dist
+      - run: cargo package --locked -p aspen-model -p aspen-client
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
-          name: release
-          path: dist
+          name: release-${{ matrix.arch }}
+          path: |
+            dist
+            !dist/SHA256SUMS*
           retention-days: 14
 
   publish:
@@ -265,9 +284,31 @@ jobs:
       contents: write
       # To fetch what the job `release` has built.
       actions: read
+    environment: release
+    env:
+      PUBLIC_KEY: ${{ vars.MINISIGN_PUBLIC_KEY }}
     steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq minisign
       - env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          gh run download "$GITHUB_RUN_ID" --repo "$GITHUB_REPOSITORY" --name release --dir dist
-          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag dist/*
+          for arch in x86_64 aarch64; do
+            gh run download "$GITHUB_RUN_ID" --repo "$GITHUB_REPOSITORY" --name "release-$arch" --dir "$arch"
+            cp -rT "$arch" dist
+          done
+      - env:
+          SECRET_KEY: ${{ secrets.MINISIGN_SECRET_KEY }}
+        run: |
+          umask 077
+          trap 'rm -f "$RUNNER_TEMP/release.key"' EXIT
+          echo "${SECRET_KEY:?set the secret MINISIGN_SECRET_KEY}" >"$RUNNER_TEMP/release.key"
+          scripts/release.sh --sign-only --key "$RUNNER_TEMP/release.key" dist
+          minisign -V -m dist/SHA256SUMS -P "${PUBLIC_KEY:?set the variable MINISIGN_PUBLIC_KEY}"
+      - env:
+          GH_TOKEN: ${{ github.token }}
+        run: >-
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag
+          --notes "SHA256SUMS is signed with the minisign key $PUBLIC_KEY. See docs/install.md." dist/*

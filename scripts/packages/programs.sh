@@ -1,0 +1,69 @@
+# shellcheck shell=bash
+# Part of scripts/release.sh: builds and checks the static programs.
+#
+# They link glibc rather than musl, because Aspen's speed and memory are measured with glibc's allocator.
+
+PROGRAMS=(aspen-node aspen)
+# docs/install.md promises this size.
+PROGRAM_MAX_BYTES=40000000
+# Debian and OCI share these names.
+declare -A PACKAGE_ARCH=([x86_64]=amd64 [aarch64]=arm64)
+declare -A ELF_MACHINE=([x86_64]=X86-64 [aarch64]=AArch64)
+
+is_native() { [[ $1 == "$(uname -m)" ]]; }
+
+# require_compiler ARCH
+require_compiler() {
+  [[ -n ${PACKAGE_ARCH[$1]:-} ]] || stop "there are no packages for $1. Pass --arch x86_64 or --arch aarch64"
+  if is_native "$1"; then
+    install_missing "$1-linux-gnu-gcc:gcc" "/usr/lib/$1-linux-gnu/libc.a:libc6-dev"
+  else
+    install_missing "$1-linux-gnu-gcc:gcc-${1/_/-}-linux-gnu" \
+      "/usr/$1-linux-gnu/lib/libc.a:libc6-dev-${PACKAGE_ARCH[$1]}-cross"
+  fi
+}
+
+# require_rust_target ARCH
+require_rust_target() {
+  local triple=$1-unknown-linux-gnu
+  [[ -d $(rustc --print target-libdir --target "$triple") ]] ||
+    stop "Rust has no standard library for $1. Run: rustup target add $triple"
+}
+
+# build_programs ARCH: only the last crate gets flags of its own, so all others are shared with `cargo build --release`.
+build_programs() {
+  local triple=$1-unknown-linux-gnu cross=() program
+  is_native "$1" || cross=(--target "$triple" --config "target.$triple.linker='$1-linux-gnu-gcc'")
+  # Cargo does not watch the object. The checksum in its name makes cargo link again after a change.
+  local resolver
+  resolver="$(realpath -m "$TARGET")/resolver-$1-$(cksum <scripts/packages/resolver.c | cut -d ' ' -f 1).o"
+  mkdir -p "$TARGET"
+  "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
+  for program in "${PROGRAMS[@]}"; do
+    # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
+    cargo rustc --release --locked "${cross[@]}" --bin "$program" -- \
+      -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs
+  done
+}
+
+# built_programs ARCH: prints the directory that build_programs writes to.
+built_programs() {
+  if is_native "$1"; then echo "$TARGET/release"; else echo "$TARGET/$1-unknown-linux-gnu/release"; fi
+}
+
+# install_programs ARCH FROM PREFIX
+install_programs() {
+  local arch=$1 from=$2 prefix=$3 program headers bytes
+  for program in "${PROGRAMS[@]}"; do
+    headers="$("$arch-linux-gnu-readelf" --file-header --program-headers --dynamic "$from/$program")"
+    grep -q "Machine:.*${ELF_MACHINE[$arch]}" <<<"$headers" ||
+      stop "$from/$program is not built for $arch. Check --arch and ASPEN_BINARIES"
+    ! grep -qE 'INTERP|NEEDED' <<<"$headers" ||
+      stop "$from/$program needs shared libraries. Unset ASPEN_BINARIES to build a static program"
+    install -D --strip --strip-program="$arch-linux-gnu-strip" "$from/$program" "$prefix/bin/$program"
+    bytes="$(stat --format=%s "$prefix/bin/$program")"
+    ((bytes < PROGRAM_MAX_BYTES)) ||
+      stop "$program has $bytes bytes, and the limit is $PROGRAM_MAX_BYTES. Look for a large new dependency"
+    printf '%s for %s: static, %d bytes\n' "$program" "$arch" "$bytes"
+  done
+}
