@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, DiskStatus, NodeId, NodeState, Revision, Role};
+use super::{Activity, ClusterStatus, DiskStatus, NodeId, NodeState, Revision, Role};
 
 /// What an agent is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub enum AgentRequest {
     },
     /// All that somebody needs who is to find out what is wrong.
     SupportBundle,
+    /// The node's load in the last minutes.
+    Activity,
 }
 
 /// An agent's answer to a request of the same kind.
@@ -51,6 +53,8 @@ pub enum AgentReply {
     SetLogFilter(LogFilterSet),
     /// The bundle, a JSON object.
     SupportBundle(serde_json::Value),
+    /// The node's load in the last minutes.
+    Activity(Activity),
 }
 
 /// A node, as its own agent says.

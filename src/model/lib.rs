@@ -2,6 +2,7 @@
 //!
 //! A client's request is one message from the edge to the disk, and so is its reply (`messages.rs`).
 
+mod activity;
 mod agent;
 mod audit;
 mod auth;
@@ -22,6 +23,7 @@ mod restore;
 mod revision;
 mod version;
 
+pub use activity::{Activity, ActivitySample};
 pub use agent::{
     AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LogFilterSet,
     NodeReport, NodeView, PathType, PeerPath, SnapshotMade,

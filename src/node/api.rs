@@ -78,6 +78,7 @@ pub use server::{ClientPort, Halves, Tunneled, serve};
 pub use tls::{Tls, TlsPaths};
 
 use crate::access::Access;
+use crate::metrics::Load;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
 use aspen_raft::interface::{ClusterController, KeyValueStore, NodeAgents};
@@ -123,6 +124,8 @@ pub struct ApiState {
     pub agents: Arc<dyn NodeAgents>,
     /// Tickets and known peers.
     pub peers: Arc<dyn PeerExchange>,
+    /// Counts the reads and writes of clients.
+    pub load: Arc<Load>,
     /// The figures of the node.
     pub render_metrics: RenderMetrics,
     /// The figures of the iroh endpoint.
@@ -182,7 +185,6 @@ impl Api {
     }
 
     fn within(state: ApiState, bounds: Bounds) -> Self {
-        figures::describe();
         let shared = Arc::new(Shared {
             api: state,
             bounds,
@@ -229,6 +231,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/version", get(health::version))
         .route("/livez", get(health::livez))
         .route("/readyz", get(health::readyz))
+        .route("/activity", get(health::activity))
         .route("/metrics", get(health::metrics))
         .route("/iroh-metrics", get(health::iroh_metrics));
     let counted = Router::new()
@@ -252,6 +255,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/transfer-leader", post(cluster::transfer_leader))
         .route("/cluster", get(cluster::cluster))
         .route("/nodes/{id}", get(nodes::report))
+        .route("/nodes/{id}/activity", get(nodes::activity))
         .route("/nodes/{id}/snapshot", post(nodes::snapshot))
         .route("/nodes/{id}/compact-files", post(nodes::compact_files))
         .route("/nodes/{id}/elect", post(nodes::elect))

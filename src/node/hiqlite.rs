@@ -134,6 +134,7 @@ pub(super) async fn run(
     data_dir.write_endpoint_file(&ticket)?;
 
     let cluster = Arc::new(HiqliteCluster::new(link.clone(), management, founding));
+    parts.activity(figures.clone(), None);
     let state = ApiState {
         kv: Arc::new(HiqliteStore::new(link.clone())),
         service: None,
@@ -141,6 +142,7 @@ pub(super) async fn run(
         cluster: cluster.clone(),
         agents: Arc::new(NoAgents),
         peers: Arc::new(Tickets { own: ticket }),
+        load: figures.load().clone(),
         render_metrics: Arc::new(move || figures.render()),
         // There is no such endpoint.
         render_iroh_metrics: Arc::new(String::new),

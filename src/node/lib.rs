@@ -273,6 +273,7 @@ impl Node {
             cluster: cluster.clone(),
             peers: exchange,
             agents: Arc::new(agents),
+            load: figures.load().clone(),
             render_metrics: {
                 let figures = figures.clone();
                 Arc::new(move || figures.render())
@@ -316,7 +317,8 @@ impl Node {
         parts.addresses_of_members(service.clone());
         parts.damage(started.scrubber.clone());
         parts.scrub(started.scrubber, Duration::from_secs(config.storage_options.scrub_interval_s));
-        parts.figures(figures, started.raft.clone(), started.reader, cluster.clone());
+        parts.activity(figures, Some(started.reader.clone()));
+        parts.figures(started.raft.clone(), started.reader, cluster.clone());
         let book = transport.book().clone();
         parts.reload(Reload {
             source,

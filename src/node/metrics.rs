@@ -5,19 +5,24 @@
 //!
 //! # Invariants
 //!
-//! Samples of histograms pile up until [`Metrics::run_upkeep`] or [`Metrics::render`] folds them into
-//! buckets, so one of them must run every [`METRICS_UPKEEP_INTERVAL_MS`]. Labels hold node ids, operations and
+//! Samples of histograms pile up until they are folded into buckets, so [`Metrics::keep_sampling`] must run on every
+//! backend. Labels hold node ids, operations and
 //! codes, never keys or addresses, so the number of series is bounded.
 
-use std::fmt::Write;
-use std::fs;
+mod etcd_names;
+pub(crate) mod gauges;
+mod load;
+mod meter;
+mod process;
+
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use aspen_raft::traffic::{self, Traffic};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// Pause between two runs of [`Metrics::run_upkeep`].
-pub const METRICS_UPKEEP_INTERVAL_MS: u64 = 5_000;
+pub use self::load::Load;
+use self::process::Process;
 
 /// From a local read to the longest request. A write on a fast disk takes about a millisecond.
 const SECONDS_BUCKETS: &[f64] = &[
@@ -42,8 +47,20 @@ enum Kind {
 /// Every figure of Aspen's, with its help text. The unit stands last in the name. Names and labels
 /// must stay stable: dashboards and alerts are written against them.
 const FIGURES: &[(&str, Kind, &str)] = &[
-    ("aspen_http_requests_total", Kind::Counters, "HTTP requests answered, by path and status"),
-    ("aspen_http_request_seconds", Kind::Histogram, "Time to answer an HTTP request, by path"),
+    ("aspen_http_requests_total", Kind::Counters, "HTTP requests answered, by route and status"),
+    ("aspen_http_request_seconds", Kind::Histogram, "Time to answer an HTTP request, by route and status"),
+    ("aspen_puts_total", Kind::Counter, "Writes of clients at this node, including failed ones"),
+    ("aspen_puts_failed_total", Kind::Counter, "Writes that the cluster could not serve, or not in time"),
+    ("aspen_puts_pending", Kind::Gauge, "Writes that wait for their answer"),
+    ("aspen_put_seconds", Kind::Histogram, "Duration of a write"),
+    ("aspen_gets_total", Kind::Counter, "Reads of clients at this node, including failed ones"),
+    ("aspen_gets_failed_total", Kind::Counter, "Reads that the cluster could not serve, or not in time"),
+    ("aspen_gets_pending", Kind::Gauge, "Reads that wait for their answer"),
+    ("aspen_get_seconds", Kind::Histogram, "Duration of a read"),
+    ("aspen_watchers", Kind::Gauge, "Open watches, including those of waiting locks and elections"),
+    ("aspen_build_info", Kind::Gauge, "Always 1, with the version of the program as a label"),
+    ("aspen_node_id", Kind::Gauge, "Id of this node"),
+    ("aspen_is_serving", Kind::Gauge, "1 while the node serves reads and writes, as /readyz says"),
     ("aspen_tunnels", Kind::Gauge, "Clients that are connected through `aspen connect`"),
     (
         "aspen_tls_certificate_expiry_timestamp_seconds",
@@ -52,6 +69,10 @@ const FIGURES: &[(&str, Kind, &str)] = &[
     ),
     ("aspen_raft_term", Kind::Gauge, "Current term"),
     ("aspen_raft_leader", Kind::Gauge, "Id of the node that is followed, 0 if none is known"),
+    ("aspen_raft_has_leader", Kind::Gauge, "1 while a leader is known"),
+    ("aspen_raft_is_leader", Kind::Gauge, "1 while this node leads"),
+    ("aspen_raft_is_learner", Kind::Gauge, "1 while this node has no vote"),
+    ("aspen_raft_leader_changes_total", Kind::Counter, "Newly elected leaders that this node has seen"),
     ("aspen_raft_last_log_index", Kind::Gauge, "Last index of the log"),
     ("aspen_raft_committed_index", Kind::Gauge, "Last index known to be committed"),
     ("aspen_raft_applied_index", Kind::Gauge, "Last index applied to the state"),
@@ -81,6 +102,9 @@ const FIGURES: &[(&str, Kind, &str)] = &[
     ("aspen_state_file_bytes", Kind::Gauge, "Length of the file of the state"),
     ("aspen_state_shrinks_total", Kind::Counter, "Times that the state was copied into a smaller file"),
     ("aspen_store_revision", Kind::Gauge, "Revision of the store on this node"),
+    ("aspen_store_compacted_revision", Kind::Gauge, "Revision of the last compaction"),
+    ("aspen_store_keys", Kind::Gauge, "Keys in the store"),
+    ("aspen_store_leases", Kind::Gauge, "Leases in the store"),
     ("aspen_cluster_version", Kind::Gauge, "Version of the cluster, which says which requests it takes"),
     (
         "aspen_cluster_version_supported",
@@ -111,6 +135,7 @@ pub struct MetricsError(#[from] BuildError);
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: PrometheusHandle,
+    load: Arc<Load>,
     started: Instant,
     started_at_s: f64,
 }
@@ -145,17 +170,25 @@ fn describe() {
         }
     }
     Traffic::register_all();
+    ::metrics::gauge!("aspen_watchers").set(0);
+    ::metrics::gauge!("aspen_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
 }
 
 impl Metrics {
     fn new(registry: PrometheusHandle) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { registry, started: Instant::now(), started_at_s: since_epoch.as_secs_f64() }
+        Self {
+            registry,
+            load: Arc::default(),
+            started: Instant::now(),
+            started_at_s: since_epoch.as_secs_f64(),
+        }
     }
 
     /// All figures in the text format of Prometheus.
     pub fn render(&self) -> String {
         let mut text = self.registry.render();
+        text += &etcd_names::render(&text);
         let process = Process::read().unwrap_or_default();
         process.render(&mut text, self.started_at_s, self.started.elapsed().as_secs_f64());
         text
@@ -171,70 +204,19 @@ impl Metrics {
         text.lines().filter(is_transports).flat_map(|line| [line, "\n"]).collect()
     }
 
-    /// Folds collected samples into buckets.
-    pub fn run_upkeep(&self) {
-        self.registry.run_upkeep();
-    }
-}
-
-/// The process as the kernel sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Process {
-    resident_bytes: u64,
-    cpu_s: f64,
-    open_fds: usize,
-}
-
-impl Process {
-    /// Reads `/proc`, which is memory. Nothing where there is none.
-    fn read() -> Option<Self> {
-        Some(Self {
-            resident_bytes: resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)?,
-            cpu_s: cpu_s(&fs::read_to_string("/proc/self/stat").ok()?)?,
-            open_fds: fs::read_dir("/proc/self/fd").ok()?.count(),
-        })
+    /// The meters for the requests of clients.
+    pub fn load(&self) -> &Arc<Load> {
+        &self.load
     }
 
-    /// Appends the figures under the names that Prometheus' own libraries use.
-    fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
-        let Self { resident_bytes, cpu_s, open_fds } = self;
-        write!(
-            text,
-            "# HELP process_resident_memory_bytes Memory in use\n\
-             # TYPE process_resident_memory_bytes gauge\n\
-             process_resident_memory_bytes {resident_bytes}\n\
-             # HELP process_cpu_seconds_total Time spent on processors\n\
-             # TYPE process_cpu_seconds_total counter\n\
-             process_cpu_seconds_total {cpu_s:.2}\n\
-             # HELP process_open_fds Open files and sockets\n\
-             # TYPE process_open_fds gauge\n\
-             process_open_fds {open_fds}\n\
-             # HELP process_start_time_seconds Start of the process since 1970\n\
-             # TYPE process_start_time_seconds gauge\n\
-             process_start_time_seconds {started_at_s:.3}\n\
-             # HELP aspen_uptime_seconds Time since the start\n\
-             # TYPE aspen_uptime_seconds gauge\n\
-             aspen_uptime_seconds {uptime_s:.3}\n"
-        )
-        .expect("writing to a string succeeds");
+    /// Samples the load and folds the histograms every few seconds. `watchers` counts the open watches.
+    pub async fn keep_sampling(&self, watchers: impl Fn() -> u64) -> ! {
+        let mut since = Instant::now();
+        loop {
+            self.load.sample_next(&mut since, &watchers).await;
+            self.registry.run_upkeep();
+        }
     }
-}
-
-fn resident_bytes(status: &str) -> Option<u64> {
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
-}
-
-fn cpu_s(stat: &str) -> Option<f64> {
-    /// Fixed by the kernel's interface, whatever its own clock runs at.
-    const TICKS_PER_SECOND: f64 = 100.0;
-    /// Of user time, counted behind the program's name; that of system time follows.
-    const USER_TIME_FIELD: usize = 11;
-    // The name stands in parentheses and may itself hold spaces and parentheses.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut ticks = fields.split_whitespace().skip(USER_TIME_FIELD).map(str::parse::<f64>);
-    let (user, system) = (ticks.next()?.ok()?, ticks.next()?.ok()?);
-    Some((user + system) / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]
@@ -285,21 +267,6 @@ mod tests {
         assert_eq!(exported, expected.iter().map(String::as_str).collect());
         assert!(text.contains("# TYPE aspen_transport_dials_total counter\n"), "{text}");
         assert!(text.lines().all(|line| line.contains("aspen_transport_")), "{text}");
-    }
-
-    #[test]
-    fn this_process_has_memory_and_files() {
-        let process = Process::read().unwrap();
-        assert!(process.resident_bytes > 0 && process.open_fds > 2, "{process:?}");
-    }
-
-    #[test]
-    fn the_kernels_files_are_understood() {
-        assert_eq!(resident_bytes("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2048 * 1024));
-        assert_eq!(resident_bytes("Name:\tx\n"), None);
-        let stat = "42 (a) b (c)) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 1 0 9";
-        assert_eq!(cpu_s(stat), Some(2.0));
-        assert_eq!(cpu_s("42 (a"), None);
     }
 
     #[test]

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{ClusterVersion, NodeState};
 use aspen_raft::interface::ClusterController;
 use aspen_raft::service::{KvService, disk, history, join, leases, removal, room, whereabouts};
 use aspen_raft::{RaftHandle, log_bounds, observe};
@@ -27,7 +26,7 @@ use super::static_start::StaticStart;
 use super::supervisor::{Part, Supervision};
 use super::systemd::Systemd;
 use crate::api;
-use crate::metrics::{METRICS_UPKEEP_INTERVAL_MS, Metrics};
+use crate::metrics::{Metrics, gauges};
 use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
 use crate::transport::Transport;
 use crate::transport::agents::AgentHandler;
@@ -384,24 +383,22 @@ impl Parts<'_> {
         });
     }
 
-    /// Keeps the figures up to date.
-    pub fn figures(
-        &self,
-        figures: Metrics,
-        raft: RaftHandle,
-        reader: StateReader,
-        cluster: Arc<dyn ClusterController>,
-    ) {
+    /// Samples the load from clients. The backend hiqlite has no reader, and no watches.
+    pub fn activity(&self, figures: Metrics, reader: Option<StateReader>) {
+        self.housekeeping("activity", move || {
+            let (figures, reader) = (figures.clone(), reader.clone());
+            async move { figures.keep_sampling(|| reader.as_ref().map_or(0, StateReader::watch_count)).await }
+        });
+    }
+
+    /// Keeps the gauges of Raft and of the store up to date.
+    pub fn figures(&self, raft: RaftHandle, reader: StateReader, cluster: Arc<dyn ClusterController>) {
         self.housekeeping("figures", move || {
-            let (figures, raft, reader, cluster) =
-                (figures.clone(), raft.clone(), reader.clone(), cluster.clone());
+            let (raft, reader, cluster) = (raft.clone(), reader.clone(), cluster.clone());
             async move {
-                let mut ticks = tokio::time::interval(Duration::from_millis(METRICS_UPKEEP_INTERVAL_MS));
-                ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
                 loop {
-                    ticks.tick().await;
-                    figures.run_upkeep();
-                    publish(&raft, &reader, cluster.status().state);
+                    gauges::publish(&raft, &reader, &cluster.status());
+                    tokio::time::sleep(Duration::from_millis(gauges::PUBLISH_INTERVAL_MS)).await;
                 }
             }
         });
@@ -497,26 +494,4 @@ async fn save_peers(transport: Transport, metadata: Metadata) -> Result<(), anyh
         }
         changes.changed().await?;
     }
-}
-
-fn publish(raft: &RaftHandle, reader: &StateReader, state: NodeState) {
-    let metrics = observe::metrics(raft);
-    // Raft names its last leader until there is a new one.
-    let leader = metrics.current_leader.filter(|_| state != NodeState::NoLeader);
-    let index = |index: Option<u64>| index.map_or(0.0, |index| index as f64);
-    ::metrics::gauge!("aspen_raft_term").set(metrics.current_term as f64);
-    ::metrics::gauge!("aspen_raft_leader").set(leader.map_or(0.0, |leader| leader.0 as f64));
-    ::metrics::gauge!("aspen_raft_last_log_index").set(index(metrics.last_log_index));
-    ::metrics::gauge!("aspen_raft_committed_index")
-        .set(index(metrics.cluster_committed.as_ref().map(|log_id| log_id.index())));
-    ::metrics::gauge!("aspen_raft_applied_index")
-        .set(index(metrics.last_applied.as_ref().map(|log_id| log_id.index())));
-    ::metrics::gauge!("aspen_raft_snapshot_index")
-        .set(index(metrics.snapshot.as_ref().map(|log_id| log_id.index())));
-    ::metrics::gauge!("aspen_state_file_bytes").set(reader.last_file_bytes() as f64);
-    ::metrics::gauge!("aspen_store_revision").set(reader.revision().0 as f64);
-    if let Ok(ClusterVersion(version)) = reader.cluster_version() {
-        ::metrics::gauge!("aspen_cluster_version").set(version);
-    }
-    ::metrics::gauge!("aspen_cluster_version_supported").set(ClusterVersion::NEWEST.0);
 }

@@ -113,7 +113,7 @@ fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration>
     (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
 }
 
-/// Logs who leads, once for each change. Returns when Raft has ended.
+/// Logs and counts each change of the leader. Returns when Raft has ended.
 pub async fn log_leaders(raft: RaftHandle) {
     let mut metrics = raft.server_metrics();
     let mut logged = None;
@@ -128,6 +128,7 @@ pub async fn log_leaders(raft: RaftHandle) {
             && logged != Some((leader, term))
         {
             tracing::info!("node {leader} leads in term {term}");
+            ::metrics::counter!("aspen_raft_leader_changes_total").increment(1);
             logged = Some((leader, term));
         }
         if metrics.changed().await.is_err() {

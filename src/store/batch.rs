@@ -218,6 +218,8 @@ pub(crate) struct Marks {
     pub(crate) compacted: Revision,
     pub(crate) applied_index: Option<u64>,
     pub(crate) auth: AuthMark,
+    keys: u64,
+    leases: u64,
 }
 
 impl Marks {
@@ -231,6 +233,8 @@ impl Marks {
             compacted: head.revisions.compacted,
             applied_index: applied.map(|applied| applied.index),
             auth: head.auth,
+            keys: head.keys,
+            leases: head.leases,
         }
     }
 }
@@ -245,6 +249,8 @@ pub(crate) struct PublishedMarks {
     applied: AtomicU64,
     /// The revision of users and roles, twice, plus one while authentication is on.
     auth: AtomicU64,
+    keys: AtomicU64,
+    leases: AtomicU64,
     /// Told whenever they are set.
     news: Notify,
 }
@@ -253,6 +259,8 @@ impl PublishedMarks {
     pub(crate) fn set(&self, marks: Marks) {
         let AuthMark { revision, is_enabled } = marks.auth;
         self.auth.store(revision * 2 + u64::from(is_enabled), Ordering::Release);
+        self.keys.store(marks.keys, Ordering::Relaxed);
+        self.leases.store(marks.leases, Ordering::Relaxed);
         self.compacted.store(marks.compacted.0, Ordering::Release);
         self.revision.store(marks.revision.0, Ordering::Release);
         self.applied.store(marks.applied_index.map_or(0, |index| index + 1), Ordering::Release);
@@ -277,6 +285,14 @@ impl PublishedMarks {
 
     pub(crate) fn revision(&self) -> Revision {
         Revision(self.revision.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn keys(&self) -> u64 {
+        self.keys.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn leases(&self) -> u64 {
+        self.leases.load(Ordering::Relaxed)
     }
 
     pub(crate) fn compacted(&self) -> Revision {

@@ -252,6 +252,21 @@ impl StateReader {
         WatchStream::new(self.state.clone())
     }
 
+    /// The number of open watches on this node.
+    pub fn watch_count(&self) -> u64 {
+        self.state.watches().count()
+    }
+
+    /// The number of live keys.
+    pub fn key_count(&self) -> u64 {
+        self.marks().keys()
+    }
+
+    /// The number of leases that have not ended.
+    pub fn lease_count(&self) -> u64 {
+        self.marks().leases()
+    }
+
     /// The newest applied revision.
     pub fn revision(&self) -> Revision {
         self.marks().revision()

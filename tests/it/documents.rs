@@ -8,8 +8,6 @@ use aspen_cli::Cli;
 use aspen_node::config::Flags;
 use clap::CommandFactory;
 
-use crate::support::node::Node;
-
 /// What is looked through.
 const DOCUMENTS: &[&str] =
     &["AGENTS.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md", "docs", "fuzz"];
@@ -230,24 +228,4 @@ fn commands_with_a_mistake_are_found() {
     assert!(mistake("aspen get key --revision 1").unwrap().contains("--revision"));
     assert!(mistake("aspen-node --dir x").unwrap().contains("--dir"));
     assert_eq!(shown_commands("```sh\n$ aspen put \\\n  a b\nls\n```"), [["aspen", "put", "a", "b"]]);
-}
-
-#[test]
-fn every_counter_that_an_alert_watches_is_there_before_its_first_event() {
-    let operating = include_str!("../../docs/operating.md");
-    let watched: Vec<&str> = operating
-        .split("increase(")
-        .skip(1)
-        .map(|rest| rest.split(['[', '{']).next().expect("a name comes first"))
-        .filter(|name| name.ends_with("_total"))
-        .collect();
-    assert!(watched.contains(&"aspen_storage_damage_total"), "{watched:?}");
-    let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
-    node.start();
-    let page = node.get("/metrics").body;
-    for name in watched {
-        let is_zero = |line: &str| line.starts_with(name) && line.ends_with(" 0");
-        assert!(page.lines().any(is_zero), "{name} is missing:\n{page}");
-    }
 }

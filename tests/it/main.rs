@@ -5,6 +5,7 @@
 #![allow(clippy::print_stderr, clippy::print_stdout, clippy::unwrap_used)]
 
 mod access;
+mod activity;
 mod administration;
 mod agents;
 mod backup;

@@ -15,15 +15,6 @@ const REQUEST_SECONDS: &str = "aspen_http_request_seconds";
 /// What is counted where a request has no route.
 const NO_ROUTE: &str = "other";
 
-pub(super) fn describe() {
-    metrics::describe_counter!(REQUESTS_TOTAL, "HTTP requests answered, by route and status.");
-    metrics::describe_histogram!(
-        REQUEST_SECONDS,
-        metrics::Unit::Seconds,
-        "Time from a request's head to its answer's head, by route and status."
-    );
-}
-
 /// The figures by status and route. They are looked up here, because to find one in the registry by its
 /// labels takes longer than to count.
 #[derive(Default)]

@@ -30,7 +30,8 @@ use crate::access::looks_like_client_token;
 const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/version"];
 
 /// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
-const UNCOUNTED_PATHS: [&str; 6] = ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics"];
+const UNCOUNTED_PATHS: [&str; 7] =
+    ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics", "/activity"];
 
 /// What the paths of etcd's methods begin with. Each method says by itself who may call it.
 const ETCD_PATHS: [&str; 6] =
@@ -253,7 +254,7 @@ fn is_for_everybody(method: &Method, route: &str) -> bool {
     match route {
         "/read" | "/write" | "/watch" | "/leases" | "/leases/{id}" | "/leases/{id}/renew" => true,
         _ if is_of_etcd(route) => true,
-        "/cluster" | "/nodes/{id}" | "/peers" => is_look,
+        "/cluster" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" => is_look,
         _ => is_look && UNCOUNTED_PATHS.contains(&route),
     }
 }

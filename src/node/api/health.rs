@@ -43,6 +43,11 @@ fn serving(serves: bool) -> StatusCode {
     if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
+/// The node's load in the last minutes.
+pub(super) async fn activity(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    Json(shared.api.load.activity())
+}
+
 /// The node's figures.
 pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], (shared.api.render_metrics)())

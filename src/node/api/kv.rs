@@ -26,7 +26,8 @@ pub(super) async fn write(
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
-        Ok(etcd.api.kv.write(caller.stamp(request)).await?)
+        let timer = etcd.api.load.puts.begin();
+        Ok(timer.end(etcd.api.kv.write(caller.stamp(request)).await)?)
     };
     let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
     drop(held);
@@ -43,7 +44,8 @@ pub(super) async fn read(
     let request = body.value.into_request()?;
     let (mut caller, range) = (shared.caller(&sender)?, request.range());
     shared.ensure_may_read(&caller, &range)?;
-    let reply = shared.api.kv.read(request).await?;
+    let timer = shared.api.load.gets.begin();
+    let reply = timer.end(shared.api.kv.read(request).await)?;
     shared.ensure_may_still_read(&mut caller, &range)?;
     let reply_bytes = reply.range.encoded_len();
     let answer = move || Ok(page(&ReadReplyForm::new(&reply, encoding)?, reply.share));

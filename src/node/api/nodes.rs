@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use aspen_model::json::{LogFilterForm, TransferLeaderForm};
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId, NodeReport,
-    SnapshotMade,
+    Activity, AgentError, AgentReply, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId,
+    NodeReport, SnapshotMade,
 };
 use axum::Json;
 use axum::extract::State;
@@ -24,6 +24,15 @@ pub(super) async fn report(
 ) -> Result<Json<NodeReport>, ApiError> {
     let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::Report, take).await
+}
+
+/// A node's load in the last minutes.
+pub(super) async fn activity(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<Activity>, ApiError> {
+    let take = |reply| if let AgentReply::Activity(activity) = reply { Ok(activity) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::Activity, take).await
 }
 
 /// Makes a snapshot. The body, if any, is not looked at; so for the next two.

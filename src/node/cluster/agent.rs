@@ -105,7 +105,8 @@ impl AgentHandler for NodeAgent {
 pub(super) fn patience(request: &AgentRequest) -> Duration {
     Duration::from_millis(match request {
         AgentRequest::Report => AGENT_REPORT_TIMEOUT_MS,
-        AgentRequest::Elect
+        AgentRequest::Activity
+        | AgentRequest::Elect
         | AgentRequest::TransferLeader { .. }
         | AgentRequest::SetLogFilter { .. }
         | AgentRequest::SupportBundle => AGENT_CALL_TIMEOUT_MS,
@@ -115,12 +116,13 @@ pub(super) fn patience(request: &AgentRequest) -> Duration {
 
 async fn answer(parts: &AgentParts, request: AgentRequest) -> AgentAnswer {
     let node_id = parts.node_id();
-    if !matches!(request, AgentRequest::Report) {
+    if !matches!(request, AgentRequest::Report | AgentRequest::Activity) {
         tracing::info!("an operator asks node {node_id}: {request:?}");
     }
     let bound = patience(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
     match request {
         AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(parts)))),
+        AgentRequest::Activity => Ok(AgentReply::Activity(parts.host.figures.load().activity())),
         AgentRequest::Snapshot => operations::snapshot(parts, bound).await.map(AgentReply::Snapshot),
         AgentRequest::CompactFiles => {
             operations::compact_files(parts, bound).await.map(AgentReply::CompactFiles)

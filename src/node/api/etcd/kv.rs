@@ -17,7 +17,8 @@ impl Etcd {
     ) -> Result<(Reply, ReplyShare), Refusal> {
         let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
-        let written = self.service()?.write(request).await;
+        let (service, timer) = (self.service()?, self.api.load.puts.begin());
+        let written = timer.end(service.write(request).await);
         let WriteReply { reply, share } = written?;
         Ok((reply, share))
     }
@@ -34,7 +35,8 @@ impl Etcd {
         request: RangeRequest,
     ) -> Result<(RangeResponse, ReplyShare), Refusal> {
         self.ensure_may_read(caller, &request.range())?;
-        let read = self.service()?.read_whole(request).await?;
+        let (service, timer) = (self.service()?, self.api.load.gets.begin());
+        let read = timer.end(service.read_whole(request).await)?;
         self.ensure_current(caller)?;
         Ok((RangeResponse { header: self.header(read.revision)?, ..read.range }, read.share))
     }

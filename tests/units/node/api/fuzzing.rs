@@ -53,6 +53,7 @@ fn server() -> (Runtime, Router) {
         cluster: Arc::new(FakeCluster::serving()),
         agents: Arc::new(FakeAgents::default()),
         peers: Arc::new(FakePeers::default()),
+        load: Arc::default(),
         render_metrics: Arc::new(String::new),
         render_iroh_metrics: Arc::new(String::new),
         access: crate::access::Access::default(),

@@ -30,6 +30,7 @@ fn state(kv: FakeStore) -> ApiState {
         cluster: Arc::new(FakeCluster::serving()),
         agents: Arc::new(FakeAgents::default()),
         peers: Arc::new(FakePeers::default()),
+        load: Arc::default(),
         render_metrics: Arc::new(|| "aspen_up 1\n".to_owned()),
         render_iroh_metrics: Arc::new(|| "iroh_up 1\n".to_owned()),
         access: Access::default(),
@@ -318,7 +319,16 @@ async fn proxy_does_not_lend_its_user_to_whom_it_serves() {
 #[tokio::test]
 async fn token_is_asked_for_everywhere_but_on_the_two_probes() {
     let router = router(ApiState { access: with_token(), ..state(FakeStore::default()) });
-    for path in ["/health", "/metrics", "/iroh-metrics", "/cluster", "/peers", "/nowhere"] {
+    for path in [
+        "/health",
+        "/metrics",
+        "/iroh-metrics",
+        "/activity",
+        "/nodes/2/activity",
+        "/cluster",
+        "/peers",
+        "/nowhere",
+    ] {
         assert_eq!(refusal(&router, get(path)).await, (401, "unauthorized".to_owned()), "{path}");
     }
     assert_eq!(text(&router, get("/livez")).await.0, StatusCode::OK);

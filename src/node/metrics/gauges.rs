@@ -1,0 +1,41 @@
+//! The gauges that show the state of Raft and of the store.
+
+use aspen_model::{ClusterStatus, ClusterVersion, NodeState, Role};
+use aspen_raft::{RaftHandle, observe};
+use aspen_store::state::StateReader;
+
+/// Pause between two runs of [`publish`], well below the usual scrape intervals.
+pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
+
+/// Sets the gauges.
+pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {
+    let raft = observe::metrics(raft);
+    // Raft names its last leader until there is a new one.
+    let leader =
+        raft.current_leader.filter(|_| !matches!(status.state, NodeState::NoLeader | NodeState::Removed));
+    let gauges = [
+        ("aspen_node_id", status.node_id.0),
+        ("aspen_is_serving", u64::from(status.state == NodeState::Serving)),
+        ("aspen_raft_term", raft.current_term),
+        ("aspen_raft_leader", leader.map_or(0, |leader| leader.0)),
+        ("aspen_raft_has_leader", u64::from(leader.is_some())),
+        ("aspen_raft_is_leader", u64::from(leader.is_some() && status.role == Role::Leader)),
+        ("aspen_raft_is_learner", u64::from(status.role == Role::Learner)),
+        ("aspen_raft_last_log_index", raft.last_log_index.unwrap_or(0)),
+        ("aspen_raft_committed_index", status.committed_index.unwrap_or(0)),
+        ("aspen_raft_applied_index", status.applied_index.unwrap_or(0)),
+        ("aspen_raft_snapshot_index", raft.snapshot.map_or(0, |log_id| log_id.index())),
+        ("aspen_state_file_bytes", reader.last_file_bytes()),
+        ("aspen_store_revision", reader.revision().0),
+        ("aspen_store_compacted_revision", reader.compacted_revision().0),
+        ("aspen_store_keys", reader.key_count()),
+        ("aspen_store_leases", reader.lease_count()),
+        ("aspen_cluster_version_supported", ClusterVersion::NEWEST.0.into()),
+    ];
+    for (name, value) in gauges {
+        metrics::gauge!(name).set(value as f64);
+    }
+    if let Ok(ClusterVersion(version)) = reader.cluster_version() {
+        metrics::gauge!("aspen_cluster_version").set(version);
+    }
+}

@@ -1,0 +1,90 @@
+//! The memory, processor time and open files of this process.
+
+use std::fmt::Write;
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+
+/// The process as the kernel sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Process {
+    resident_bytes: u64,
+    cpu_s: f64,
+    open_fds: usize,
+}
+
+impl Process {
+    /// Reads `/proc`, which is memory. Nothing where there is none.
+    pub(super) fn read() -> Option<Self> {
+        Some(Self {
+            resident_bytes: resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)?,
+            cpu_s: cpu_s(&fs::read_to_string("/proc/self/stat").ok()?)?,
+            open_fds: fs::read_dir("/proc/self/fd").ok()?.count(),
+        })
+    }
+
+    /// Appends the figures under the names that Prometheus' own libraries use.
+    pub(super) fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
+        let Self { resident_bytes, cpu_s, open_fds } = self;
+        let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        write!(
+            text,
+            "# HELP process_resident_memory_bytes Memory in use\n\
+             # TYPE process_resident_memory_bytes gauge\n\
+             process_resident_memory_bytes {resident_bytes}\n\
+             # HELP process_cpu_seconds_total Time spent on processors\n\
+             # TYPE process_cpu_seconds_total counter\n\
+             process_cpu_seconds_total {cpu_s:.2}\n\
+             # HELP process_open_fds Open files and sockets\n\
+             # TYPE process_open_fds gauge\n\
+             process_open_fds {open_fds}\n\
+             # HELP process_max_fds Limit of open files and sockets\n\
+             # TYPE process_max_fds gauge\n\
+             process_max_fds {max_fds}\n\
+             # HELP process_start_time_seconds Start of the process since 1970\n\
+             # TYPE process_start_time_seconds gauge\n\
+             process_start_time_seconds {started_at_s:.3}\n\
+             # HELP aspen_uptime_seconds Time since the start\n\
+             # TYPE aspen_uptime_seconds gauge\n\
+             aspen_uptime_seconds {uptime_s:.3}\n"
+        )
+        .expect("writing to a string succeeds");
+    }
+}
+
+fn resident_bytes(status: &str) -> Option<u64> {
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+}
+
+fn cpu_s(stat: &str) -> Option<f64> {
+    /// Fixed by the kernel's interface, whatever its own clock runs at.
+    const TICKS_PER_SECOND: f64 = 100.0;
+    /// Of user time, counted behind the program's name; that of system time follows.
+    const USER_TIME_FIELD: usize = 11;
+    // The name stands in parentheses and may itself hold spaces and parentheses.
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut ticks = fields.split_whitespace().skip(USER_TIME_FIELD).map(str::parse::<f64>);
+    let (user, system) = (ticks.next()?.ok()?, ticks.next()?.ok()?);
+    Some((user + system) / TICKS_PER_SECOND)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_process_has_memory_and_files() {
+        let process = Process::read().unwrap();
+        assert!(process.resident_bytes > 0 && process.open_fds > 2, "{process:?}");
+    }
+
+    #[test]
+    fn the_kernels_files_are_understood() {
+        assert_eq!(resident_bytes("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2048 * 1024));
+        assert_eq!(resident_bytes("Name:\tx\n"), None);
+        let stat = "42 (a) b (c)) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 1 0 9";
+        assert_eq!(cpu_s(stat), Some(2.0));
+        assert_eq!(cpu_s("42 (a"), None);
+    }
+}
