@@ -43,6 +43,7 @@ impl fmt::Display for Banner {
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
             }
         }
+        writeln!(f, "  console     {url}/")?;
         writeln!(f, "  data        {}", data_dir.display())?;
         writeln!(f, "  state       {}", status.detail)?;
         let ticket = data_dir.join("endpoint");

@@ -40,5 +40,6 @@ export function auditPage({ signal }) {
 function recordRow({ at_ms, user, action, detail, node_id, outcome }) {
   const [, reason] = outcome.match(/^error: (.*)/s) ?? [];
   const result = reason ? [badge("error", "bad"), " ", muted(reason)] : badge(outcome, outcome === "done" ? "good" : "warn");
-  return [h("time", { class: "muted" }, dateTime(at_ms)), user, h("strong", {}, action), detail, node_id, result];
+  const when = h("time", { class: "muted" }, dateTime(at_ms));
+  return [when, user, h("strong", { class: "nowrap" }, action), detail, node_id, result];
 }

@@ -24,7 +24,7 @@ export function diagram(members) {
   const step = (2 * Math.PI) / members.length;
   const radius = members.length > 1 ? SPACING / 2 / Math.sin(step / 2) : 0;
   const placed = members.map((member, index) => ({
-    ...member, x: radius * Math.sin(index * step), y: -radius * FLATTENING * Math.cos(index * step),
+    ...member, x: -radius * Math.sin(index * step), y: -radius * FLATTENING * Math.cos(index * step),
   }));
   const links = placed
     .flatMap((from, index) => placed.slice(index + 1).map((to) => [from, to]))

@@ -54,8 +54,6 @@ function showPage() {
   update(nav, PAGES.map(([name, label, , d]) =>
     h("a", { href: `#${name}`, "aria-current": name === current && "page" },
       svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d })), label)));
-  const link = nav.querySelector("[aria-current]");
-  nav.scrollLeft = link.offsetLeft - (nav.clientWidth - link.clientWidth) / 2;
   const [verb, action] = token.get() ? ["Sign out", signOut] : ["Sign in", () => showSignIn()];
   update(account, button(verb, action, { class: "quiet" }));
 
@@ -71,10 +69,12 @@ function showPage() {
 
 function showState({ node_id, state, detail }) {
   const isServing = state === "serving";
+  // A leader that no majority answers is in this state too.
+  const name = state === "no_leader" ? "no quorum" : words(state);
   main.classList.remove("outdated");
-  update(node, badge(`Node ${node_id} · ${words(state)}`, isServing ? "good" : "bad"));
+  update(node, badge(`Node ${node_id} · ${name}`, isServing ? "good" : "bad"));
   const advice = state === "no_leader" && " Writes need a majority of the voters. Keys shown here may be out of date.";
-  update(trouble, !isServing && notice("bad", sentence(words(state)), sentence(detail), advice));
+  update(trouble, !isServing && notice("bad", sentence(name), sentence(detail), advice));
 }
 
 function showOffline(error) {

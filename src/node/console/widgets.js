@@ -31,7 +31,7 @@ export const rowButton = (label, subject, onclick, kind = "") =>
   button(label, onclick, { class: `quiet ${kind}`, "aria-label": `${label} ${subject}` });
 
 export const heading = (title, about, ...actions) =>
-  h("header", { class: "heading" }, h("div", {}, h("h1", {}, title), h("p", { class: "muted" }, about)), row(actions));
+  h("header", { class: "heading" }, h("h1", {}, title), row(actions), h("p", { class: "muted" }, about));
 
 export const card = (...children) => h("section", { class: "card" }, children);
 export const cardTitle = (title, ...actions) => h("header", {}, h("h2", {}, title), row(actions));
@@ -89,9 +89,9 @@ export function toast(text) {
 
 export function copyable(text) {
   async function copy({ target }) {
-    getSelection().selectAllChildren(target.previousSibling);
     // Browsers offer the clipboard API only on loopback and with TLS.
     const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
+    if (!isCopied) getSelection().selectAllChildren(target.previousSibling);
     target.textContent = isCopied || document.execCommand("copy") ? "Copied" : "Press Ctrl+C";
   }
   return h("div", { class: "copyable" }, h("pre", {}, text), button("Copy", copy));

@@ -1,0 +1,143 @@
+"""The ways to sign in, and the browser's protections."""
+
+from urllib.request import urlopen
+
+from selenium.webdriver.common.keys import Keys
+
+from nodes import TOKEN, Node, Program
+from waiting import TIMEOUT_S
+
+
+def token_is_asked_for_once(person, node, *_):
+    person.open(node.url)
+    person.fill("Token", "not the right token" + Keys.ENTER)
+    person.see("does not accept this token")
+    person.photograph("sign-in")
+    stored = lambda: person.driver.execute_script("return [sessionStorage.length, localStorage.length]")
+    person.click("Stay signed in on this device")
+    person.sign_in(TOKEN)
+    assert stored() == [0, 1]
+    person.click("Sign out")
+    assert stored() == [0, 0]
+    person.sign_in(TOKEN)
+    person.driver.refresh()
+    person.see("Node 1 · serving")
+    assert stored() == [1, 0] and not person.driver.get_cookies() and TOKEN not in person.driver.current_url
+
+
+def policy_blocks_html_and_other_hosts(person, node, other, _):
+    for path in ["/", "/console/main.js"]:
+        with urlopen(node.url + path, timeout=TIMEOUT_S) as response:
+            assert "frame-ancestors 'none'" in response.headers["content-security-policy"]
+            assert response.headers["x-content-type-options"] == "nosniff"
+            assert "aspen-cluster-id" not in response.headers
+    person.open(node.url)
+    for attack in ["document.body.innerHTML = '<b>'", f"fetch('{other.url}/livez', {{mode: 'no-cors'}})"]:
+        assert person.driver.execute_script(f"return (async () => {attack})().then(() => false, () => true)"), attack
+
+
+def client_has_its_own_rights_until_it_is_revoked(person, node, other, _):
+    node.put("builds/latest", "1042")
+    person.open(node.url, "#clients")
+    person.click("New client")
+    person.fill("Name", "dashboard")
+    person.choose("Admitted by", "a token")
+    person.fill("Prefix", "builds/")
+    person.click("Read-only")
+    person.click("Create")
+    token = person.copy()
+    person.answer("Done")
+    person.see("dashboard prefix builds/ read-only token")
+    person.photograph("clients")
+
+    person.open(other.url, "#tickets")
+    person.sign_in(token)
+    person.see("dashboard", ".notice")
+    person.visit("Keys")
+    person.see("Enter a prefix that you may read")
+    person.photograph("denied")
+    person.fill("Prefix", "builds/")
+    person.click("builds/latest")
+    person.see_value("1042")
+    person.fill("Value", "0")
+    person.click("Save")
+    person.see("read-only", ".detail .notice")
+
+    person.open(node.url, "#clients")
+    person.click("Revoke dashboard")
+    person.answer("Revoke")
+    person.open(other.url, "#keys")
+    person.see("You were signed out")
+
+
+def tunnel_needs_no_token(person, node, *_):
+    person.open(node.url, "#clients")
+    person.click("New client")
+    person.fill("Name", "laptop" + Keys.ENTER)
+    with Program("connect", *person.copy().split(), "--listen", "127.0.0.1:0") as tunnel:
+        person.open(tunnel.printed(r"(http://\S+) leads to"), "#keys?prefix=tunnel")
+        person.see("Live")
+        node.put("tunnel", "open")
+        person.see("tunnel open", ".keys")
+        person.driver.get("about:blank")
+
+
+def user_signs_in_once_authentication_is_on(person, *_):
+    with Node("single", "--iroh-addr", "127.0.0.1:0") as node:
+        node.wait_until_ready()
+        node.put("app/colour", "green")
+        person.open(node.url)
+        person.see("1 of 1")
+        person.visit("Users and roles")
+        _add_users(person)
+        person.photograph("users")
+        person.click("Turn on")
+        person.answer("Turn on")
+
+        person.click("Use a password")
+        _enter_password(person, "ann", "first")
+        person.see("Authentication failed")
+        _enter_password(person, "ann", "second")
+        person.see("Permission denied")
+        person.open(node.url, "#keys?prefix=app/")
+        person.see("app/colour green")
+        person.click("Sign out")
+
+        person.click("Use a password")
+        _enter_password(person, "root", "first")
+        person.see("Sign out")
+        person.visit("Users and roles")
+        for label in ["Revoke read and write prefix app/ from app", "Revoke app from ann", "Delete user ann", "Delete role app"]:
+            person.click(label)
+            person.answer(label.split()[0])
+        person.see("There are no roles")
+        person.click("Turn off")
+        person.answer("Turn off")
+        assert node.call("/v3/auth/user/list", {})["users"] == ["root"]
+        person.driver.get("about:blank")
+
+
+def _add_users(person):
+    person.click("New role")
+    person.fill("Name", "app")
+    person.answer("Create")
+    person.click("Add permission to app")
+    person.choose("Access", "read and write")
+    person.fill("Prefix or key", "app/")
+    person.answer("Add")
+    for name, role in [("root", "root"), ("ann", "app")]:
+        person.click("New user")
+        person.fill("Name", name)
+        person.fill("Password", "first")
+        person.answer("Create")
+        person.click(f"Grant role to {name}")
+        person.choose("Role", role)
+        person.answer("Grant")
+    person.click("Change password of ann")
+    person.fill("Password", "second")
+    person.answer("Change")
+
+
+def _enter_password(person, user, password):
+    person.fill("User", user)
+    person.fill("Password", password + Keys.ENTER)

@@ -1,0 +1,48 @@
+"""The pages of join tickets, backups and the audit log."""
+
+import subprocess
+
+from person import DOWNLOADS
+from waiting import TIMEOUT_S, until
+
+
+def ticket_is_created_copied_and_revoked(person, node, *_):
+    person.open(node.url, "#tickets")
+    person.click("New ticket")
+    person.fill("Number of nodes", "3")
+    person.click("Create")
+    command = person.copy().split()
+    assert command[:2] == ["aspen-node", "--join"]
+    _run(*command, "--check-config")
+    person.photograph("tickets")
+    person.answer("Done")
+    [ticket] = node.call("/tickets")["tickets"]
+    assert ticket["uses_left"] == 3
+    person.click(f"Revoke {ticket['id']}")
+    person.answer("Revoke")
+    person.see("There are no open tickets")
+    assert not node.call("/tickets")["tickets"]
+
+
+def backup_is_downloaded_whole(person, node, *_):
+    person.open(node.url, "#backup")
+    person.click("Download backup")
+    file = DOWNLOADS / person.see_match(r"backup-\S+\.aspen")[0]
+    until("the download", lambda: file.stat().st_size, ignoring=FileNotFoundError)
+    command = person.copy().split()
+    assert command == ["aspen", "backup", "--check", file.name]
+    _run(*command)
+    person.photograph("backup")
+
+
+def audit_log_is_filtered(person, node, *_):
+    person.open(node.url, "#audit")
+    person.see_match("client revoke dashboard 1 done .* client add dashboard .* backup", "table")
+    person.photograph("audit")
+    person.fill("Filter", "Backup")
+    person.see_no("dashboard", "table")
+    person.see("node token backup", "table")
+
+
+def _run(*command):
+    subprocess.run(command, cwd=DOWNLOADS, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)

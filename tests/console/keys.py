@@ -1,0 +1,170 @@
+"""The page of keys."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from selenium.webdriver.common.keys import Keys
+
+from waiting import until
+
+EXAMPLES = {
+    "config/database/pool-size": "32",
+    "config/database/primary": "postgres://db-1.internal:5432/shop",
+    "config/log-level": "info",
+    "features/dark-mode": "on",
+    "features/new-checkout": "25%",
+    "services/api/berlin": "10.0.1.12:8080",
+    "services/api/paris": "10.0.2.7:8080",
+}
+
+
+def keys_change_live_and_have_a_history(person, node, other, _):
+    person.open(node.url, "#keys")
+    person.see("There are no keys here")
+    for key, value in EXAMPLES.items():
+        other.put(key, value)
+    person.see("services/api/paris 10.0.2.7:8080", ".keys")
+    person.see("put config/log-level info", ".events")
+    person.photograph("changes")
+
+    person.driver.refresh()
+    person.click("config/log-level")
+    person.see_value("info")
+    other.put("config/log-level", "warn")
+    person.see_value("warn")
+    other.put("config/log-level", "debug")
+    person.see_match("v3 debug .* v2 warn .* v1 info", ".history")
+    person.see_no("config", ".fresh")
+    person.photograph("keys")
+    person.click("Load version 1")
+    person.click("Save")
+    person.see("v4 info", ".history")
+    assert node.get("config/log-level") == b"info"
+
+    person.click("Pause")
+    other.put("config/log-level", "error")
+    person.see_value("error")
+    assert "error" not in person.text(".keys")
+    person.click("Resume")
+    person.see("config/log-level error", ".keys")
+
+    person.click("Delete")
+    person.answer("Cancel")
+    assert node.get("config/log-level")
+    person.click("Delete")
+    person.answer("Delete")
+    person.see_no("config/log-level", ".keys")
+    assert node.get("config/log-level") is None
+
+
+def conflicting_edit_overwrites_nothing(person, node, other, _):
+    node.put("motd", "first")
+    person.open(node.url, "#keys?key=motd")
+    person.see_value("first")
+    person.fill("Value", "mine")
+    other.put("motd", "theirs")
+    person.see("changed while you were editing. Its value is now: theirs")
+    person.click("Save")
+    person.see("Not saved")
+    assert node.get("motd") == b"theirs"
+    person.photograph("conflict")
+    person.click("Keep my edit")
+    person.see_no("Save", "[aria-busy]")
+    person.click("Save")
+    person.see("v3 mine", ".history")
+
+    person.click("Delete")
+    other.put("motd", "still needed")
+    person.click("Delete")
+    person.see("was not deleted", "dialog")
+    person.answer("Cancel")
+    person.click("New key")
+    person.fill("Key", "motd" + Keys.ENTER)
+    person.see("exists already", "dialog")
+    assert node.get("motd") == b"still needed"
+
+
+def binary_and_hostile_keys_stay_data(person, node, *_):
+    hostile = "odd/<img src=x onerror=alert(1)>"
+    node.put(hostile, "</textarea><script>alert(2)</script>")
+    node.put("odd/größe\u202e\\x41", "a\r\n")
+    node.put("odd/" + "long" * 50, "x" * 1_000_000)
+    person.open(node.url, "#keys?prefix=odd/")
+    person.click(hostile)
+    person.see_value("</textarea><script>alert(2)</script>")
+    assert not person.driver.execute_script("return document.querySelector('main img, main script')")
+    person.click(r"odd/größe\xe2\x80\xae\\x41")
+    person.driver.refresh()
+    person.see_value("61 0d 0a")
+
+    person.click("New key")
+    person.fill("Key", r"odd/\xff\x00")
+    person.click("Hexadecimal")
+    person.fill("Value", "00 fe f")
+    person.click("Create")
+    person.see("not hexadecimal")
+    person.fill("Value", "00 fe ff")
+    person.answer("Create")
+    person.see_value("00 fe ff")
+    assert node.get(b"odd/\xff\x00") == b"\x00\xfe\xff"
+    person.photograph("binary")
+
+
+def keyboard_is_enough(person, node, *_):
+    node.put("typed", "old")
+    person.open(node.url)
+    person.tab_to("Keys")
+    person.press(Keys.ENTER)
+    person.see("All keys")
+    person.press("/typ")
+    person.see("Page 1 · 1 key")
+    person.tab_to("typed")
+    person.press(Keys.ENTER)
+    person.see_value("old")
+    person.press(Keys.TAB, Keys.TAB, Keys.END, "er")
+    person.driver.switch_to.active_element.send_keys(Keys.CONTROL, Keys.ENTER)
+    person.see("typed older", ".keys")
+    person.tab_to("Delete")
+    person.press(Keys.ENTER)
+    person.see("Cancel", "button:focus")
+    person.press(Keys.ESCAPE)
+    person.see("Delete", "main button:focus")
+    assert node.get("typed") == b"older"
+
+
+def history_ends_at_the_compaction(person, node, *_):
+    revisions = [node.put("counter", f"#{version}") for version in range(1, 16)]
+    node.call("/write", {"compact": {"revision": revisions[2]}})
+    person.open(node.url, "#keys?prefix=counter&key=counter")
+    person.see("v6 #6", ".history")
+    person.click("Show older versions")
+    person.see_match(r"v3 #3 rev\. \d+ Load Older versions were compacted", ".history")
+
+
+def hundred_thousand_keys_are_paged(person, node, *_):
+    def fill(first):
+        pairs = [{"key": f"bulk/{number:05}", "value": ""} for number in range(first, first + 125)]
+        node.call("/write", {"set_multi": {"pairs": pairs}})
+
+    def see_page(first):
+        wanted = [f"bulk/{number:05}" for number in range(first, first + 50)]
+        until(f"the page from {first} on", lambda: person.text(".keys").split() == wanted)
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(fill, range(0, 100_000, 125)))
+    person.open(node.url, "#keys")
+    person.see("services/", ".chip")
+    person.click("bulk/")
+    see_page(0)
+    person.click("Next")
+    see_page(50)
+    person.click("Previous")
+    see_page(0)
+    # A new key pushes the last one to the next page.
+    node.put("bulk/", "new")
+    person.see("bulk/ new", ".keys")
+    person.click("Next")
+    see_page(49)
+    person.fill("Prefix", "bulk/999")
+    see_page(99_900)
+    node.call("/write", {"delete_prefix": {"prefix": "bulk/999"}})
+    person.see("Page 1 · 0 keys")

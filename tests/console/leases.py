@@ -1,0 +1,43 @@
+"""The pages of leases, and of locks and elections."""
+
+# A JavaScript number would round this id.
+LEASE = 0x7EDC_BA98_7654_3211
+
+
+def large_lease_ids_stay_exact(person, node, *_):
+    node.call("/leases", {"ttl_s": 600, "lease": LEASE})
+    node.put("workers/1", "idle", lease=LEASE)
+    person.open(node.url, "#leases")
+    person.see_match(f"{LEASE:x} .* of 10 min workers/1")
+    person.photograph("leases")
+    person.click("workers/1")
+    person.see_value("idle")
+    person.fill("Value", "busy")
+    person.click("Save")
+    person.see("v2 busy")
+    assert node.call(f"/leases/{LEASE}")["keys"] == ["workers/1"]
+    person.click(f"{LEASE:x}")
+    person.click(f"Revoke {LEASE:x}")
+    person.answer("Revoke")
+    person.see("No lease has this id")
+    assert node.get("workers/1") is None
+
+
+def locks_and_elections_show_their_queues(person, node, *_):
+    with (
+        node.cli("lock", "lock", "--ttl", "600", "jobs/migrate", "--", "sh", "-c", "echo held; exec cat") as lock,
+        node.cli("elect", "elect", "--ttl", "600", "scheduler", "berlin") as leader,
+    ):
+        lock.printed("(held)")
+        lease = leader.printed(r"scheduler/(\w+)\n")
+        # This candidate's key sorts first, but it comes second.
+        node.call("/leases", {"ttl_s": 600, "lease": 1})
+        node.put("scheduler/1", "paris", lease=1)
+        person.open(node.url, "#locks")
+        person.see_match(f"jobs/migrate Lock .* holder .* scheduler Election .* leader {lease} berlin .* waiting #1 1 paris")
+        person.photograph("locks")
+        person.fill("Prefix", "sched")
+        person.see_no("jobs/migrate")
+        person.click(f"Evict {lease}")
+        person.answer("Evict")
+        person.see("leader 1 paris")

@@ -1,0 +1,56 @@
+"""Runs the scenarios of the web console in order. Start it with scripts/test-console.sh."""
+
+import signal
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import access
+import administration
+import cluster
+import keys
+import leases
+from nodes import start_cluster
+from person import Person
+
+# Each scenario comes with the messages that it may cause in the browser's log. Chromium logs every failed request.
+SCENARIOS = [
+    (access.token_is_asked_for_once, "status of 401"),
+    (access.policy_blocks_html_and_other_hosts, "TrustedHTML|Content Security Policy"),
+    (keys.keys_change_live_and_have_a_history, None),
+    (keys.conflicting_edit_overwrites_nothing, None),
+    (keys.binary_and_hostile_keys_stay_data, None),
+    (keys.keyboard_is_enough, None),
+    (keys.history_ends_at_the_compaction, "status of 410"),
+    (leases.large_lease_ids_stay_exact, None),
+    (leases.locks_and_elections_show_their_queues, None),
+    (administration.ticket_is_created_copied_and_revoked, None),
+    (administration.backup_is_downloaded_whole, None),
+    (access.client_has_its_own_rights_until_it_is_revoked, "status of 40[13]"),
+    (access.tunnel_needs_no_token, None),
+    (access.user_signs_in_once_authentication_is_on, "status of 40[013]"),
+    (administration.audit_log_is_filtered, None),
+    (cluster.members_connections_and_activity_are_shown, "/activity .* status of 504"),
+    (keys.hundred_thousand_keys_are_paged, None),
+    (cluster.failures_are_explained, "status of 50[234]|net::ERR_"),
+]
+
+
+def main():
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    screenshots = Path(sys.argv[1])
+    screenshots.mkdir(parents=True, exist_ok=True)
+    with ExitStack() as stack:
+        nodes = start_cluster(stack)
+        person = stack.enter_context(Person(screenshots))
+        for scenario, expected in SCENARIOS:
+            began = time.monotonic()
+            with person.observed(expected):
+                scenario(person, *nodes)
+            print(f"ok {time.monotonic() - began:5.1f} s  {scenario.__name__}")
+    print(f"PASS  the screenshots are in {screenshots}")
+
+
+if __name__ == "__main__":
+    main()
