@@ -2,8 +2,8 @@
 //!
 //! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::interface`] (or
 //! [`PeerExchange`]), and map the result. This layer never touches Raft, storage or the transport.
-//! Answers are JSON, except gRPC, event streams, metrics and backups. `error` alone decides which failure has which
-//! status. What the JSON means is defined in [`aspen_model::json`].
+//! Answers are JSON, except gRPC, event streams, metrics, backups and the console. `error` alone decides which failure
+//! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!
 //! # Invariants
 //! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in work; one more is refused at once.
@@ -22,6 +22,7 @@ mod caller;
 mod clients;
 mod cluster;
 mod connection;
+mod console;
 mod error;
 mod etcd;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -265,6 +266,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/peers", get(peers::list).post(peers::add));
     probes
         .merge(counted)
+        .route("/", get(console::page))
+        .route("/console/{file}", get(console::file))
         .fallback(guard::unknown_path)
         .method_not_allowed_fallback(guard::wrong_method)
         // One layer: each costs a copy of all that is inside it, for every request.

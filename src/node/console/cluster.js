@@ -15,7 +15,7 @@ export function clusterPage({ signal, onCluster }) {
       ...member,
       ...cluster.nodes?.find((node) => node.node_id === member.node_id),
     }));
-    update(id, code(cluster.cluster_id ?? cluster.detail));
+    update(id, cluster.cluster_id && code(cluster.cluster_id));
     update(health, healthBadge(cluster, members));
     update(figures, summary(cluster, members).map(([name, value]) =>
       h("div", { class: "card" }, h("dt", {}, name), h("dd", {}, value))));

@@ -9,6 +9,9 @@ const MARGIN = 8;
 /** Distance between neighbours, which leaves room for a label between their boxes. */
 const SPACING = 272;
 
+/** From this many members on, the labels need more room, and the diagram takes the whole width of the page. */
+const LARGE = { count: 5, spacing: 340 };
+
 /** The circle is flattened, because boxes and labels are wider than high. */
 const FLATTENING = 0.8;
 
@@ -22,7 +25,8 @@ export function pathLabel({ path_type, rtt_us }) {
 
 export function diagram(members) {
   const step = (2 * Math.PI) / members.length;
-  const radius = members.length > 1 ? SPACING / 2 / Math.sin(step / 2) : 0;
+  const isLarge = members.length >= LARGE.count;
+  const radius = members.length > 1 ? (isLarge ? LARGE.spacing : SPACING) / 2 / Math.sin(step / 2) : 0;
   const placed = members.map((member, index) => ({
     ...member, x: -radius * Math.sin(index * step), y: -radius * FLATTENING * Math.cos(index * step),
   }));
@@ -35,7 +39,7 @@ export function diagram(members) {
   const top = placed[0].y - BOX.height / 2 - MARGIN;
   const height = Math.max(...placed.map(({ y }) => y)) + BOX.height / 2 + MARGIN - top;
   const attributes = { viewBox: [-width / 2, top, width, height].join(" "), role: "img", "aria-label": "The members and their connections" };
-  return h("div", { class: "diagram" },
+  return h("div", { class: isLarge ? "diagram large" : "diagram" },
     svg("svg", attributes, links.map(({ line }) => line), links.map(({ label }) => label), placed.map(box)));
 }
 

@@ -17,7 +17,7 @@ import { poll } from "./poll.js";
 import { signInPage } from "./sign-in.js";
 import { ticketsPage } from "./tickets.js";
 import { usersPage } from "./users.js";
-import { badge, button, notice, problem } from "./widgets.js";
+import { badge, button, notice, problem, prose } from "./widgets.js";
 
 /** GET /cluster takes a second at most, also if members hang. */
 const CLUSTER_TIMEOUT_MS = 10_000;
@@ -52,8 +52,8 @@ function showPage() {
   const [current, title, page] = PAGES.find(([name]) => name === wanted) ?? PAGES[0];
   document.title = `${title} · Aspen`;
   update(nav, PAGES.map(([name, label, , d]) =>
-    h("a", { href: `#${name}`, "aria-current": name === current && "page" },
-      svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d })), label)));
+    h("a", { href: `#${name}`, "data-name": name, "aria-current": name === current && "page" },
+      svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d })), h("span", {}, label))));
   const [verb, action] = token.get() ? ["Sign out", signOut] : ["Sign in", () => showSignIn()];
   update(account, button(verb, action, { class: "quiet" }));
 
@@ -74,7 +74,7 @@ function showState({ node_id, state, detail }) {
   main.classList.remove("outdated");
   update(node, badge(`Node ${node_id} · ${name}`, isServing ? "good" : "bad"));
   const advice = state === "no_leader" && " Writes need a majority of the voters. Keys shown here may be out of date.";
-  update(trouble, !isServing && notice("bad", sentence(name), sentence(detail), advice));
+  update(trouble, !isServing && notice("bad", sentence(name), prose(sentence(detail)), advice));
 }
 
 function showOffline(error) {
