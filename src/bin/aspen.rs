@@ -5,18 +5,24 @@
 use std::io::{BufWriter, IsTerminal};
 use std::process::ExitCode;
 
-use aspen_cli::{Cli, Terminal};
+use aspen_cli::{Colours, Shell, Terminal};
 use aspen_client::KnownClusters;
 
 fn main() -> anyhow::Result<ExitCode> {
-    let cli: Cli = aspen_cli::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (stdin, stdout) = (std::io::stdin(), std::io::stdout());
+    let stdout = std::io::stdout();
     let terminal = Terminal {
-        stdin: &mut stdin.lock(),
+        // The input is not locked, because the line editor reads it too.
+        stdin: &mut std::io::stdin(),
+        colours: Colours::detect(),
         is_interactive: stdout.is_terminal(),
         stdout: &mut BufWriter::new(stdout.lock()),
         stderr: &mut std::io::stderr(),
     };
-    Ok(runtime.block_on(aspen_cli::run(cli, KnownClusters::of_user(), terminal)).into())
+    let known = KnownClusters::of_user();
+    let exit = match Shell::requested() {
+        Some(shell) => shell.run(&runtime, known, terminal),
+        None => runtime.block_on(aspen_cli::run(aspen_cli::parse(), known, terminal)),
+    };
+    Ok(exit.into())
 }

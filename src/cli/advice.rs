@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::args::Cli;
+use super::args::Globals;
 
 /// Ends of the commands that are completed: they ask the cluster that the failed command has asked. Others are meant for
 /// another node, or for none.
@@ -13,19 +13,19 @@ const COMPLETED: [&str; 7] =
 pub(super) struct Reach(Vec<(&'static str, String)>);
 
 impl Reach {
-    pub(super) fn of(cli: &Cli) -> Self {
-        let addresses: Vec<_> = cli.addr.iter().map(ToString::to_string).collect();
+    pub(super) fn of(globals: &Globals) -> Self {
+        let addresses: Vec<_> = globals.addr.iter().map(ToString::to_string).collect();
         let addresses = (!addresses.is_empty()).then(|| addresses.join(","));
-        let cluster_id = cli.cluster_id.map(|id| id.to_string());
+        let cluster_id = globals.cluster_id.map(|id| id.to_string());
         let file =
             |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
         let flags = [
             ("--addr", addresses),
             ("--cluster-id", cluster_id),
-            ("--token-file", file(&cli.token_file)),
-            ("--ca-cert", file(&cli.ca_cert)),
-            ("--cert", file(&cli.cert)),
-            ("--cert-key", file(&cli.cert_key)),
+            ("--token-file", file(&globals.token_file)),
+            ("--ca-cert", file(&globals.ca_cert)),
+            ("--cert", file(&globals.cert)),
+            ("--cert-key", file(&globals.cert_key)),
         ];
         Self(flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect())
     }
@@ -61,8 +61,8 @@ mod tests {
 
     #[test]
     fn commands_that_ask_the_same_cluster_get_the_flags_that_reached_it() {
-        let words = ["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2", "--token-file", "/my files/token", "status"];
-        let reach = Reach::of(&Cli::try_parse_from(words).unwrap());
+        let words = ["aspen", "--addr", "10.0.0.1:1,10.0.0.2:2", "--token-file", "/my files/token"];
+        let reach = Reach::of(&Globals::try_parse_from(words).unwrap());
         let flags = "--addr 'http://10.0.0.1:1,http://10.0.0.2:2' --token-file '/my files/token'";
         for (advice, completed) in [
             ("see `aspen status`, or not", format!("see `aspen {flags} status`, or not")),

@@ -5,6 +5,7 @@ mod bench;
 mod cluster;
 mod keys;
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -18,7 +19,9 @@ use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::bench::BenchArgs;
-pub use self::cluster::{BackupArgs, ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand};
+pub use self::cluster::{
+    BackupArgs, ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand, UiArgs,
+};
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
@@ -27,6 +30,18 @@ pub use self::keys::{
 #[derive(Debug, Parser)]
 #[command(name = "aspen", version, after_help = AFTER_HELP)]
 pub struct Cli {
+    /// The flags that every command takes.
+    #[command(flatten)]
+    pub globals: Globals,
+
+    /// The command.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The flags that every command takes. Without a command, they start the shell.
+#[derive(Clone, Debug, Parser)]
+pub struct Globals {
     /// Where members listen; the others are asked when one fails [default: http://127.0.0.1:4600]
     #[arg(long, global = true, env = "ASPEN_ADDR", value_name = "http://HOST:PORT", value_delimiter = ',')]
     pub addr: Vec<Address>,
@@ -59,13 +74,11 @@ pub struct Cli {
     /// there is no quorum]
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<Duration>,
-
-    /// The command.
-    #[command(subcommand)]
-    pub command: Command,
 }
 
 const AFTER_HELP: &str = "\
+Without a command, on a terminal, aspen is a shell with completion and history.
+
 Exit codes:
   0  done
   1  no such key, or the transaction's comparison failed
@@ -80,21 +93,27 @@ Examples:
   aspen range --prefix config/ --json
   aspen --addr http://10.0.0.1:4600,http://10.0.0.2:4600 member list";
 
-/// Parses the command line of this process, or ends it with what is wrong, or with the help. A join ticket in the
-/// wrong place is not printed again: it is a secret.
+/// Parses the command line of this process, or ends it with what is wrong, or with the help.
 pub fn parse<P: Parser>() -> P {
     P::try_parse().unwrap_or_else(|error| {
-        let text = error.to_string();
-        let shown = JoinTicket::hide_in(&text);
-        if !error.use_stderr() || shown == text {
-            error.exit();
-        }
-        write!(std::io::stderr(), "{shown}").ok();
+        print_parse_error(&error, std::env::args_os());
         std::process::exit(error.exit_code());
     })
 }
 
-impl Cli {
+/// Prints the help or the mistake, the latter without colours if the words ask for JSON. A join ticket in the wrong
+/// place is not printed again: it is a secret.
+pub(super) fn print_parse_error(error: &clap::Error, mut words: impl Iterator<Item = OsString>) {
+    let text = error.to_string();
+    let shown = JoinTicket::hide_in(&text);
+    if error.use_stderr() && (shown != text || words.any(|word| word == "--json")) {
+        write!(std::io::stderr(), "{shown}").ok();
+    } else {
+        error.print().ok();
+    }
+}
+
+impl Globals {
     pub(super) fn tls_files(&self) -> TlsFiles {
         let identity = self.cert.clone().map(|cert| (cert.clone(), self.cert_key.clone().unwrap_or(cert)));
         TlsFiles { authorities: self.ca_cert.clone(), identity }
@@ -117,6 +136,9 @@ const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 pub enum Command {
     /// Show the cluster and all its nodes; exits with 3 if the node that answers cannot serve
     Status,
+    /// Print the address of the web console, and open it in a browser
+    #[command(after_help = UI_HELP)]
+    Ui(UiArgs),
     /// Print the value of a key, and nothing else
     Get(GetArgs),
     /// Set a key
@@ -192,6 +214,10 @@ pub enum Command {
     #[command(after_help = BENCH_HELP)]
     Bench(BenchArgs),
 }
+
+const UI_HELP: &str = "\
+It picks a member of --addr that answers. The browser is the command in BROWSER, or else xdg-open where there
+is a display. The address holds no secret: the console asks for the token.";
 
 const WATCH_HELP: &str = "\
 The command gets ASPEN_EVENT (put or delete), ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION, and runs for one

@@ -57,7 +57,8 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     let ClusterStatus { node_id, term, revision, compacted_revision, .. } = status;
     let cluster = status.cluster_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    terminal.line(&format!("node {node_id}: {} ({})", status.state.as_str(), status.detail))?;
+    let state = terminal.colours.state(status.state.as_str());
+    terminal.line(&format!("node {node_id}: {state} ({})", status.detail))?;
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
     terminal.line(&format!("cluster {cluster}, {version}leader {leader}, term {term}"))?;
     if let Some(line) = upgrade_line(status) {

@@ -125,6 +125,10 @@ pub(super) enum CliError {
     SameCluster { url: String },
     #[error("the load could not be made: {0}")]
     Bench(OperationError),
+    #[error("{mistake}, and nothing was run")]
+    Quoting { mistake: &'static str },
+    #[error("the terminal cannot be used: {0}")]
+    Editor(#[from] rustyline::error::ReadlineError),
     #[error("the output cannot be written: {0}")]
     Output(#[from] io::Error),
 }
@@ -226,6 +230,10 @@ impl CliError {
             Self::Bench(_) => {
                 ("no_load", "check that the nodes run, serve, and let this client in: `aspen status`")
             }
+            Self::Quoting { .. } => {
+                ("bad_quoting", r"write a quote as \', a backslash as \\, and other bytes as \x01 to \xff")
+            }
+            Self::Editor(_) => ("bad_terminal", "name a command, such as `aspen status`"),
             Self::Output(_) => ("bad_output", "check where the output goes to"),
         };
         let mut body = ErrorBody::new(code, self.to_string(), action);

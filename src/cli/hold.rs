@@ -21,6 +21,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Part of the lease's time to live that the command gets at most. The rest is for renewals: an election takes time.
 const STOP_PART_OF_TTL: u32 = 4;
 
+/// Time that a release still gets after Ctrl-C, which may have been meant for the command that just ended.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Runs a command while a lock is held.
 pub(super) async fn lock(
     client: &KvClient,
@@ -29,7 +32,11 @@ pub(super) async fn lock(
 ) -> Result<Exit, CliError> {
     let name = bytes(args.name);
     let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let mut held = client.hold(name.clone(), "", args.ttl).await?;
+    let mut held = tokio::select! {
+        held = client.hold(name.clone(), "", args.ttl) => held?,
+        _ = interrupt.recv() => return Ok(stop_waiting(terminal, Signal::INT, args.ttl)),
+        _ = stop.recv() => return Ok(stop_waiting(terminal, Signal::TERM, args.ttl)),
+    };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
     let mut child = match Command::new(program).args(arguments).kill_on_drop(true).spawn() {
         Ok(child) => child,
@@ -51,10 +58,25 @@ pub(super) async fn lock(
             _ = stop.recv() => tell(&child, Signal::TERM),
         }
     };
-    if let Err(error) = held.release().await {
-        terminal.note(&format!("the lock ends by itself within {} s: {error}", args.ttl));
+    let reason = tokio::select! {
+        released = held.release() => released.err().map(|error| error.to_string()),
+        () = interrupted(&mut interrupt) => Some("the cluster does not answer".to_owned()),
+    };
+    if let Some(reason) = reason {
+        terminal.note(&format!("the lock ends by itself within {} s: {reason}", args.ttl));
     }
     Ok(exit_of(status))
+}
+
+fn stop_waiting(terminal: &mut Terminal<'_>, signal: Signal, ttl_s: u64) -> Exit {
+    terminal.note(&format!("the command was not run; its place in the queue ends within {ttl_s} s"));
+    exit_of(ExitStatus::from_raw(signal.as_raw()))
+}
+
+/// Returns when a release is to be given up because of Ctrl-C.
+async fn interrupted(interrupt: &mut tokio::signal::unix::Signal) {
+    interrupt.recv().await;
+    tokio::time::sleep(RELEASE_TIMEOUT).await;
 }
 
 fn exit_of(status: ExitStatus) -> Exit {
@@ -102,6 +124,12 @@ pub(super) async fn elect(
         _ = interrupt.recv() => {}
         _ = stop.recv() => {}
     }
-    held.release().await?;
+    tokio::select! {
+        released = held.release() => released?,
+        () = interrupted(&mut interrupt) => {
+            terminal.note(&format!("the leadership ends by itself within {} s", args.ttl));
+            return Ok(Exit::Unavailable);
+        }
+    }
     Ok(Exit::Done)
 }

@@ -10,6 +10,7 @@ mod args;
 mod backup;
 mod bench;
 mod cluster;
+mod colour;
 mod connect;
 mod error;
 mod hold;
@@ -19,15 +20,19 @@ mod lease;
 mod nodes;
 mod output;
 mod restore;
+mod shell;
 #[cfg(test)]
 #[path = "../../tests/units/cli/mod.rs"]
 mod tests;
 mod tickets;
+mod ui;
 mod watch;
 
-pub use args::{Cli, Command, parse};
+pub use args::{Cli, Command, Globals, parse};
+pub use colour::Colours;
 pub use error::Exit;
 pub use output::Terminal;
+pub use shell::Shell;
 
 use std::pin::Pin;
 
@@ -49,8 +54,11 @@ pub fn run(
 }
 
 async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
-    let (json, reach) = (cli.json, Reach::of(&cli));
-    let result = match client_of(&cli, known.clone()) {
+    let (json, reach) = (cli.globals.json, Reach::of(&cli.globals));
+    if json {
+        terminal.colours = Colours::default();
+    }
+    let result = match client_of(&cli.globals, known.clone()) {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
@@ -65,19 +73,19 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
     })
 }
 
-fn client_of(cli: &Cli, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
-    let mut builder = KvClient::builder().addresses(cli.addresses()).tls(cli.tls_files());
+fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
+    let mut builder = KvClient::builder().addresses(globals.addresses()).tls(globals.tls_files());
     if let Some(known) = known {
         builder = builder.known_clusters(known);
     }
-    if let Some(cluster_id) = cli.cluster_id {
+    if let Some(cluster_id) = globals.cluster_id {
         builder = builder.cluster_id(cluster_id);
     }
-    if let Some(path) = &cli.token_file {
+    if let Some(path) = &globals.token_file {
         builder = builder.token(HttpToken::read(path)?);
     }
     // A timeout that the user gives is kept to, also where nobody listens.
-    builder = match cli.timeout {
+    builder = match globals.timeout {
         Some(timeout) => builder.timeout(timeout),
         None => builder.impatient(),
     };
@@ -90,12 +98,14 @@ async fn dispatch(
     known: Option<&KnownClusters>,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let json = cli.json;
-    let addresses = cli.addresses();
-    let tls_files = cli.tls_files();
+    let Cli { globals, command } = cli;
+    let json = globals.json;
+    let addresses = globals.addresses();
+    let tls_files = globals.tls_files();
     let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
-    match cli.command {
+    match command {
         Command::Status => cluster::status(client, terminal, json).await,
+        Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => kv::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,
         Command::Del(args) => kv::del(client, terminal, json, args).await,
@@ -106,13 +116,13 @@ async fn dispatch(
         Command::Lock(args) => hold::lock(client, terminal, args).await,
         Command::Elect(args) => hold::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, command).await,
-        Command::Connect(args) => Box::pin(connect::run(terminal, json, cli.timeout, args)).await,
+        Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
         Command::Client(command) => access::client(client, terminal, json, command).await,
         Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
         Command::Member(command) => cluster::member(client, terminal, json, command).await,
         Command::Node(command) => nodes::node(client, terminal, json, command).await,
         Command::Init { force } => match &addresses[..] {
-            _ if cli.cluster_id.is_some() => Err(CliError::NewIdToInit),
+            _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {
                 if !force {
                     cluster::refuse_second(client, address).await?;
@@ -129,7 +139,7 @@ async fn dispatch(
             import::import(client, connector(std::slice::from_ref(&args.old))?, terminal, args).await
         }
         Command::Bench(args) => {
-            let token = cli.token_file.as_deref().map(HttpToken::read).transpose()?;
+            let token = globals.token_file.as_deref().map(HttpToken::read).transpose()?;
             let nodes = HttpNodes {
                 connector: connector(&addresses)?,
                 addresses,

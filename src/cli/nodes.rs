@@ -139,7 +139,8 @@ fn say(
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {
     let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
-    terminal.line(&format!("node {id}: {} ({})", report.state.as_str(), report.detail))?;
+    let state = terminal.colours.state(report.state.as_str());
+    terminal.line(&format!("node {id}: {state} ({})", report.detail))?;
     terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime_s} s"))?;
     terminal.line(&format!(
         "log to entry {}, committed to {}, applied to {} ({lag_entries} behind), snapshot to {}",

@@ -11,6 +11,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use super::advice::Reach;
+use super::colour::{BAD, Colours, STRONG};
 use super::error::CliError;
 
 /// Characters of a value that a table shows.
@@ -26,6 +27,8 @@ pub struct Terminal<'a> {
     pub stderr: &'a mut dyn Write,
     /// Whether a person sees the results at once.
     pub is_interactive: bool,
+    /// Which streams show colours.
+    pub colours: Colours,
 }
 
 impl Terminal<'_> {
@@ -56,9 +59,16 @@ impl Terminal<'_> {
         header: &[&str],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), CliError> {
+        let rows: Vec<_> = rows.into_iter().collect();
         let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_header(header.to_vec()).add_rows(rows);
-        self.line(&table.trim_fmt())
+        table.load_style(presets::NOTHING).set_header(header.to_vec()).add_rows(&rows);
+        let mut lines = table.lines();
+        self.line(&self.colours.out(STRONG, lines.next().unwrap_or_default().trim_end()))?;
+        for (number, line) in lines.enumerate() {
+            let cells = rows.get(number).map(Vec::as_slice).unwrap_or_default();
+            self.line(&self.colours.row(header, cells, line.trim_end()))?;
+        }
+        Ok(())
     }
 
     pub(super) fn flush(&mut self) -> Result<(), CliError> {
@@ -73,7 +83,8 @@ impl Terminal<'_> {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
             writeln!(self.stderr, "{text}").ok();
         } else {
-            writeln!(self.stderr, "aspen: {error}\n  {}", body.action).ok();
+            let message = self.colours.err(BAD, &format!("aspen: {error}"));
+            writeln!(self.stderr, "{message}\n  {}", body.action).ok();
         }
     }
 }

@@ -8,6 +8,7 @@ use aspen_model::{Event, EventType, KeyRange, Revision};
 use tokio::process::Command;
 
 use super::args::WatchArgs;
+use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
 use super::kv::bytes;
 use super::output::{Encoded, Terminal, cell, os_string, readable};
@@ -45,11 +46,12 @@ fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(
         return terminal
             .json(&Encoded::new(|encoding: Encoding| ChangesForm::new(*revision, events, encoding))?);
     }
+    let (put, delete) = (terminal.colours.out(GOOD, "put"), terminal.colours.out(BAD, "delete"));
     for event in events {
         let kv = event.kv.clone().unwrap_or_default();
         let line = match event.r#type() {
-            EventType::Put => format!("{revision}  put     {}  {}", readable(&kv.key), cell(&kv.value)),
-            EventType::Delete => format!("{revision}  delete  {}", readable(&kv.key)),
+            EventType::Put => format!("{revision}  {put}     {}  {}", readable(&kv.key), cell(&kv.value)),
+            EventType::Delete => format!("{revision}  {delete}  {}", readable(&kv.key)),
         };
         terminal.line(&line)?;
     }

@@ -31,6 +31,7 @@ mod load;
 mod recover;
 mod relay;
 mod revocation;
+mod shell;
 mod strangers;
 mod support;
 mod systemd;

@@ -7,6 +7,14 @@ use aspen_model::{NodeId, TicketId, limits};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
+/// Arguments of `aspen ui`.
+#[derive(Debug, Args)]
+pub struct UiArgs {
+    /// Only print the address, as --json does too
+    #[arg(long)]
+    pub no_open: bool,
+}
+
 /// Arguments of `aspen backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {

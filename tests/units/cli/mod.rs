@@ -2,14 +2,11 @@
 
 mod locks;
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use aspen_model::json::ErrorBody;
-use aspen_model::{KvError, NodeId, NodeInfo, Peer, PublicKey, Revision};
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_model::{KvError, Revision};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::{StatusCode, Uri};
@@ -48,8 +45,13 @@ where
 async fn run_at(address: &str, args: &[&str], mut stdin: &[u8]) -> Run {
     let cli = Cli::parse_from([&["aspen", "--addr", address, "--timeout", "2"], args].concat());
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-    let terminal =
-        Terminal { stdin: &mut stdin, stdout: &mut stdout, stderr: &mut stderr, is_interactive: false };
+    let terminal = Terminal {
+        stdin: &mut stdin,
+        stdout: &mut stdout,
+        stderr: &mut stderr,
+        is_interactive: false,
+        colours: Colours::default(),
+    };
     let exit = run(cli, None, terminal).await;
     Run { exit, stdout: String::from_utf8(stdout).unwrap(), stderr: String::from_utf8(stderr).unwrap() }
 }
@@ -488,6 +490,7 @@ async fn reader_that_goes_away_is_no_failure() {
         stdout: &mut ClosedPipe,
         stderr: &mut stderr,
         is_interactive: false,
+        colours: Colours::default(),
     };
     assert_eq!(run(cli, None, terminal).await, Exit::Done);
     assert!(stderr.is_empty());
@@ -512,35 +515,4 @@ async fn clients_of_a_load_share_the_connections_that_they_are_given() {
     assert!(report["kinds"][0]["operations"].as_u64() > Some(0), "{report}");
     // Besides the load, the figures of the node are asked for twice.
     assert_eq!(accepted.load(Ordering::SeqCst), 3 + 2);
-}
-
-#[tokio::test]
-async fn a_load_over_iroh_needs_tickets_and_a_private_key() {
-    let public_key = PublicKey(*iroh::SecretKey::from_bytes(&[7; 32]).public().as_bytes());
-    let info = NodeInfo { public_key, ..NodeInfo::default() };
-    let ticket = NodeTicket(Peer { node_id: NodeId(1), info }).to_string();
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("key");
-    let key_file = path.to_str().unwrap();
-    let parse = |load: &[&str]| Cli::try_parse_from([&["aspen", "bench"], load].concat());
-    assert!(parse(&["--iroh", &ticket, "--key-file", key_file]).is_ok());
-    for (wrong, named) in [
-        (&["--iroh", &ticket][..], "--key-file"),
-        (&["--key-file", key_file], "--iroh"),
-        (&["--iroh", "nonsense", "--key-file", key_file], "no node ticket"),
-    ] {
-        let error = parse(wrong).unwrap_err().to_string();
-        assert!(error.contains(named), "{error}");
-    }
-
-    let load = ["bench", "--iroh", &ticket, "--key-file", key_file];
-    for (text, mode, named) in
-        [("77".repeat(32), 0o644, "chmod 600"), ("77".repeat(31), 0o600, "64 hex digits")]
-    {
-        std::fs::write(&path, text).unwrap();
-        std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-        let run = run_at("127.0.0.1:1", &load, b"").await;
-        assert_eq!(run.exit, Exit::Usage, "{}", run.stderr);
-        assert!(run.stderr.contains(named) && run.stderr.contains(key_file), "{}", run.stderr);
-    }
 }

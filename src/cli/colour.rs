@@ -1,0 +1,70 @@
+//! Colours for people. A pipe, a file and JSON never get any, and no meaning is carried by colour alone.
+
+use std::env;
+use std::io::{self, IsTerminal};
+
+use anstyle::{AnsiColor, Style};
+
+pub(super) const STRONG: Style = Style::new().bold();
+pub(super) const FAINT: Style = Style::new().dimmed();
+pub(super) const GOOD: Style = AnsiColor::Green.on_default();
+pub(super) const BAD: Style = AnsiColor::Red.on_default();
+const WARNING: Style = AnsiColor::Yellow.on_default();
+const LEADER: Style = AnsiColor::Cyan.on_default();
+
+/// Which of the output streams show colours. By default, neither does.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Colours {
+    stdout: bool,
+    stderr: bool,
+}
+
+impl Colours {
+    /// Colours on the streams of this process that are terminals, unless `NO_COLOR` or `TERM` says otherwise.
+    pub fn detect() -> Self {
+        let wanted = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+            && env::var_os("TERM").is_some_and(|term| term != "dumb");
+        Self { stdout: wanted && io::stdout().is_terminal(), stderr: wanted && io::stderr().is_terminal() }
+    }
+
+    /// Text for the standard output.
+    pub(super) fn out(self, style: Style, text: &str) -> String {
+        paint(if self.stdout { style } else { Style::new() }, text)
+    }
+
+    /// Text for the standard error.
+    pub(super) fn err(self, style: Style, text: &str) -> String {
+        paint(if self.stderr { style } else { Style::new() }, text)
+    }
+
+    /// A role, or the state of a node or its disk, for the standard output.
+    pub(super) fn state(self, state: &str) -> String {
+        let style = match state {
+            "follower" | "-" => Style::new(),
+            "leader" => LEADER,
+            "serving" | "well" => GOOD,
+            "candidate" | "learner" | "waiting_for_init" | "recovering" | "stopping" | "slow" => WARNING,
+            _ => BAD,
+        };
+        self.out(style, state)
+    }
+
+    /// Colours the roles and states in a row that is laid out already, so that its columns stay aligned.
+    pub(super) fn row(self, header: &[&str], cells: &[String], mut line: &str) -> String {
+        let mut painted = String::new();
+        for (column, cell) in header.iter().zip(cells) {
+            let Some((padding, rest)) = line.split_once(cell.as_str()) else { break };
+            painted += padding;
+            match *column {
+                "ROLE" | "STATE" | "DISK" => painted += &self.state(cell),
+                _ => painted += cell,
+            }
+            line = rest;
+        }
+        painted + line
+    }
+}
+
+fn paint(style: Style, text: &str) -> String {
+    format!("{style}{text}{style:#}")
+}

@@ -1,0 +1,240 @@
+//! The interactive shell: `aspen` without a command, on a terminal.
+//!
+//! Each command runs as a child process of this same program. Ctrl-C therefore does what it does on the command
+//! line: it ends a command even in a blocking read, `lock` waits for its child, and `elect` resigns. The shell
+//! itself only has to survive the signal.
+
+mod completion;
+mod history;
+mod keys;
+mod words;
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, IsTerminal};
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Duration;
+use std::{env, process};
+
+use aspen_client::KnownClusters;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use rustyline::error::ReadlineError;
+use rustyline::history::FileHistory;
+use rustyline::{CompletionType, Config, Editor};
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::completion::Completion;
+use self::history::HistoryFile;
+use super::advice::Reach;
+use super::args::{Cli, Command, Globals, print_parse_error};
+use super::client_of;
+use super::colour::{Colours, FAINT, STRONG};
+use super::error::{CliError, Exit};
+use super::output::Terminal;
+
+const PROMPT: &str = "aspen> ";
+
+/// Longest wait for the greeting by default. The client turns to a second member within it if the first is silent.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
+
+const HELP: &str = "\
+{usage-heading} {usage}; `help COMMAND` shows the options
+
+{subcommands}
+
+Tab completes commands, flags and keys. Ctrl-C ends a command, Ctrl-R searches
+the history, Ctrl-L clears the screen, and Ctrl-D leaves.
+A line that begins with a blank is not saved in the history.
+Write blanks as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes.";
+
+/// The shell, with the flags that it was started with.
+pub struct Shell {
+    globals: Globals,
+    flags: ArgMatches,
+}
+
+impl Shell {
+    /// Returns a shell if this process runs on a terminal and has only global flags as arguments.
+    pub fn requested() -> Option<Self> {
+        if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+            return None;
+        }
+        let flags = Globals::command().try_get_matches().ok()?;
+        Some(Self { globals: Globals::from_arg_matches(&flags).ok()?, flags })
+    }
+
+    /// Reads and runs commands until the user leaves or the terminal fails.
+    pub fn run(self, runtime: &Runtime, known: Option<KnownClusters>, mut terminal: Terminal<'_>) -> Exit {
+        if self.globals.json {
+            terminal.colours = Colours::default();
+        }
+        let greeted = runtime.block_on(self.greet(known.clone(), &mut terminal));
+        match greeted.and_then(|()| self.read_commands(runtime, known, &mut terminal)) {
+            Ok(()) => Exit::Done,
+            Err(error) => {
+                self.complain(&mut terminal, &error);
+                error.exit()
+            }
+        }
+    }
+
+    /// Says which cluster answers, or why none does. Fails only for flags with which no command could work.
+    async fn greet(&self, known: Option<KnownClusters>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+        let timeout = self.globals.timeout.or(Some(GREETING_TIMEOUT));
+        let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
+        let name = terminal.colours.out(STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
+        terminal.line(&format!("{name}: `help` lists the commands, Tab completes, Ctrl-D leaves"))?;
+        terminal.flush()?;
+        match client.health().await {
+            Ok(health) => {
+                if let Some(cluster_id) = health.cluster_id {
+                    let addresses: Vec<_> =
+                        self.globals.addresses().iter().map(ToString::to_string).collect();
+                    terminal.line(&format!("cluster {cluster_id} at {}", addresses.join(", ")))?;
+                }
+                let state = terminal.colours.state(health.state.as_str());
+                terminal.line(&format!("node {}: {state} ({})", health.node_id, health.detail))?;
+            }
+            Err(error) => self.complain(terminal, &error.into()),
+        }
+        terminal.flush()
+    }
+
+    fn read_commands(
+        &self,
+        runtime: &Runtime,
+        known: Option<KnownClusters>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
+        // The path is looked up once: after an upgrade of the package, the kernel would name a deleted file.
+        let program = env::current_exe().unwrap_or_else(|_| "aspen".into());
+        // The signals are caught and not ignored, because commands would inherit an ignored signal.
+        let _context = runtime.enter();
+        let _caught = (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?);
+        let config = Config::builder()
+            .completion_type(CompletionType::List)
+            .max_history_size(history::LINES_MAX_COUNT)?
+            .build();
+        let mut editor = Editor::<_, FileHistory>::with_config(config)?;
+        editor.set_helper(Some(Completion { runtime, globals: &self.globals, known }));
+        let mut history = HistoryFile::load(editor.history_mut(), terminal);
+        let prompt = (PROMPT, terminal.colours.out(STRONG, PROMPT));
+        loop {
+            let text = match editor.readline(&prompt) {
+                Ok(text) => text,
+                Err(ReadlineError::Interrupted) => continue,
+                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    terminal.note("the input is not UTF-8; write other bytes as \\xNN");
+                    continue;
+                }
+                Err(ReadlineError::Eof) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            };
+            history.add(editor.history_mut(), &text, terminal);
+            match self.run_text(&program, &text, terminal) {
+                Ok(ControlFlow::Break(())) => return Ok(()),
+                Ok(ControlFlow::Continue(())) => {}
+                Err(error) => self.complain(terminal, &error),
+            }
+            // The prompt would erase output without a line end. A full row of blanks wraps only behind such output.
+            let columns = editor.dimensions().map_or(0, |(columns, _)| usize::from(columns));
+            write!(terminal.stdout, "{:columns$}\r", "")?;
+            terminal.flush()?;
+        }
+    }
+
+    /// Runs a typed line, or pasted lines until one of them fails. Breaks if the user asks to leave.
+    fn run_text(
+        &self,
+        program: &Path,
+        text: &str,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<ControlFlow<()>, CliError> {
+        let mut commands = words::commands(text)?.into_iter().peekable();
+        while let Some(words) = commands.next() {
+            match definition().try_get_matches_from(&words) {
+                Ok(typed) if typed.subcommand_name() == Some("exit") => return Ok(ControlFlow::Break(())),
+                Ok(typed) => {
+                    let mut child = process::Command::new(program)
+                        .args(self.kept_flags(&typed))
+                        .args(words)
+                        .spawn()
+                        .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
+                    // The hint follows the start, so that Ctrl-C works as soon as it is promised.
+                    if let Some(hint) = Command::from_arg_matches(&typed).ok().as_ref().and_then(hint) {
+                        let line = terminal.colours.err(FAINT, hint) + "\n";
+                        terminal.stderr.write_all(line.as_bytes()).ok();
+                    }
+                    let status = child.wait()?;
+                    if status.success() {
+                        continue;
+                    }
+                }
+                Err(error) => {
+                    print_parse_error(&error, env::args_os().chain(words));
+                    if !error.use_stderr() {
+                        continue;
+                    }
+                }
+            }
+            if commands.peek().is_some() {
+                terminal.note("the remaining lines were not run");
+            }
+            break;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// The flags of the shell's own command line, except those that the typed command has too.
+    fn kept_flags(&self, typed: &ArgMatches) -> Vec<OsString> {
+        let mut kept = Vec::new();
+        for argument in Globals::command().get_arguments() {
+            let id = argument.get_id().as_str();
+            let is_in = |matches: &ArgMatches| matches.value_source(id) == Some(ValueSource::CommandLine);
+            if !is_in(&self.flags) || is_in(typed) {
+                continue;
+            }
+            let flag = OsString::from(format!("--{}", argument.get_long().expect("global flags are long")));
+            if argument.get_action().takes_values() {
+                let values = self.flags.get_raw(id).into_iter().flatten();
+                kept.extend(values.map(|value| [flag.as_os_str(), value].join(OsStr::new("="))));
+            } else {
+                kept.push(flag);
+            }
+        }
+        kept
+    }
+
+    fn complain(&self, terminal: &mut Terminal<'_>, error: &CliError) {
+        terminal.complain(error, &Reach::of(&self.globals), self.globals.json);
+    }
+}
+
+/// The definition of the command line, with `exit` and the shell's help.
+fn definition() -> clap::Command {
+    let exit = clap::Command::new("exit").alias("quit").about("Leave the shell");
+    Cli::command()
+        .no_binary_name(true)
+        .subcommand(exit)
+        .override_usage("COMMAND [OPTIONS]")
+        .help_template(HELP)
+        // The global flags would bury a command's own flags in its help.
+        .mut_args(|flag| {
+            let is_hidden = flag.get_id() != "json";
+            flag.hide(is_hidden)
+        })
+}
+
+/// An explanation for commands that wait without printing anything.
+fn hint(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Watch(_) => Some("watching; Ctrl-C ends it"),
+        Command::Put(args) if args.value == "-" => Some("type the value, then Ctrl-D"),
+        Command::Txn(args) if args.file == Path::new("-") => {
+            Some("type the transaction as JSON, then Ctrl-D")
+        }
+        _ => None,
+    }
+}

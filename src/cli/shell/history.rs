@@ -1,0 +1,56 @@
+//! The shell's history file. Only its owner can read it, and it never holds a secret ticket or a client's token.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use aspen_node::transport::join_ticket::JoinTicket;
+use rustyline::history::{FileHistory, History};
+
+use crate::output::Terminal;
+
+/// Lines that are kept: weeks of use, in a file that is read at each start.
+pub(super) const LINES_MAX_COUNT: usize = 1_000;
+
+/// The start of the tokens that `aspen client add --token` prints.
+const TOKEN_PREFIX: &str = "aspentoken";
+
+/// The path of the file. Without a home, or after a failure, the history stays in memory.
+pub(super) struct HistoryFile(Option<PathBuf>);
+
+impl HistoryFile {
+    pub(super) fn load(history: &mut FileHistory, terminal: &mut Terminal<'_>) -> Self {
+        let mut file = Self(aspen_client::state_home().map(|dir| dir.join("history")));
+        file.access(terminal, |path| {
+            let dir = path.parent().expect("the file is in a directory");
+            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+            if path.exists() { history.load(path) } else { Ok(()) }
+        });
+        file
+    }
+
+    /// Saves a line at once, so that a closed terminal loses nothing. The editor locks the file and sets mode 0600.
+    pub(super) fn add(&mut self, history: &mut FileHistory, text: &str, terminal: &mut Terminal<'_>) {
+        if !is_private(text) && history.add(text.trim_end_matches('\n')).unwrap_or(false) {
+            self.access(terminal, |path| history.append(path));
+        }
+    }
+
+    fn access(&mut self, terminal: &mut Terminal<'_>, access: impl FnOnce(&Path) -> rustyline::Result<()>) {
+        if let Some(path) = &self.0
+            && let Err(error) = access(path)
+        {
+            terminal.note(&format!(
+                "the history is not saved, because {} cannot be used: {error}",
+                path.display()
+            ));
+            self.0 = None;
+        }
+    }
+}
+
+fn is_private(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with(char::is_whitespace))
+        || JoinTicket::hide_in(text) != text
+        || text.contains(TOKEN_PREFIX)
+}

@@ -1,0 +1,55 @@
+//! Lists one level of keys for completion, as if `/` separated directories.
+//!
+//! # Invariants
+//! A listing reads no values, and ends after [`NAMES_MAX_COUNT`] names or [`LIST_TIMEOUT`].
+
+use std::time::Duration;
+
+use aspen_client::KvClient;
+use aspen_model::{KeyRange, RangeRequest, next_key};
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+
+/// More names than this do not fit a screen.
+const NAMES_MAX_COUNT: usize = 90;
+
+/// Keys of one request. Most of a page may lie in one directory, so larger pages would gain little.
+const PAGE_KEYS: i64 = 100;
+
+/// The keyboard does not respond during a listing.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The keys with a prefix, each cut after the next `/`.
+#[derive(Default)]
+pub(super) struct Level {
+    pub(super) names: Vec<Bytes>,
+    /// False if a limit or an error ended the listing.
+    pub(super) is_complete: bool,
+}
+
+pub(super) async fn list(client: &KvClient, prefix: &[u8]) -> Level {
+    let deadline = Instant::now() + LIST_TIMEOUT;
+    let range = KeyRange::prefix(prefix.to_vec());
+    // A stale read works without a quorum too.
+    let mut request = RangeRequest { limit: PAGE_KEYS, keys_only: true, serializable: true, ..range.into() };
+    let mut names = Vec::new();
+    while let Ok(Ok(page)) = timeout_at(deadline, client.read(request.clone())).await {
+        for kv in page.range.kvs {
+            let slash = kv.key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
+            let name = kv.key.slice(..slash.map_or(kv.key.len(), |slash| prefix.len() + slash + 1));
+            // The next page skips the rest of a directory.
+            request.key =
+                if slash.is_some() { KeyRange::prefix(name.clone()).range_end } else { next_key(&name) };
+            names.push(name);
+        }
+        names.dedup();
+        if names.len() > NAMES_MAX_COUNT {
+            names.truncate(NAMES_MAX_COUNT);
+            break;
+        }
+        if !page.range.more {
+            return Level { names, is_complete: true };
+        }
+    }
+    Level { names, is_complete: false }
+}

@@ -1,0 +1,138 @@
+//! Splits typed text into words, and writes keys so that they can be typed.
+//!
+//! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes,
+//! as in the output of `range`. `shlex` has neither these escapes nor the position of an unfinished word.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use data_encoding::HEXLOWER_PERMISSIVE;
+
+use crate::error::CliError;
+
+/// Text that may end in the middle of a word.
+#[derive(Default)]
+pub(super) struct Typed {
+    /// The commands of earlier lines, if several were pasted.
+    commands: Vec<Vec<OsString>>,
+    /// The finished words of the last line.
+    pub(super) words: Vec<OsString>,
+    /// The word at the end of the text, with its offset.
+    pub(super) last: Option<(usize, Vec<u8>)>,
+    mistake: Option<&'static str>,
+}
+
+impl Typed {
+    pub(super) fn scan(text: &str) -> Self {
+        let (mut typed, mut quote, mut rest) = (Self::default(), None, text.as_bytes());
+        while let Some(&byte) = rest.split_off_first() {
+            let offset = text.len() - rest.len() - 1;
+            match (quote, byte) {
+                (None, b'\n') => typed.end_command(),
+                (None, b' ' | b'\t' | b'\r') => typed.end_word(),
+                (None, b'\\') if rest.starts_with(b"\n") => rest = &rest[1..],
+                (None, b'\\') => {
+                    let byte = unescape(&mut rest);
+                    match byte {
+                        None => typed.mistake = Some("an escape is not complete"),
+                        Some(0) => typed.mistake = Some("an argument cannot hold a zero byte"),
+                        Some(_) => {}
+                    }
+                    typed.push(offset, byte);
+                }
+                (None, b'\'' | b'"') => {
+                    quote = Some(byte);
+                    typed.push(offset, None);
+                }
+                (Some(open), _) if byte == open => quote = None,
+                (Some(b'"'), b'\\') if matches!(rest, [b'"' | b'\\' | b'$' | b'`', ..]) => {
+                    typed.push(offset, rest.split_off_first().copied());
+                }
+                _ => typed.push(offset, Some(byte)),
+            }
+        }
+        typed.mistake = typed.mistake.or(quote.map(|_| "a quote is not closed"));
+        typed
+    }
+
+    fn push(&mut self, offset: usize, byte: Option<u8>) {
+        self.last.get_or_insert((offset, Vec::new())).1.extend(byte);
+    }
+
+    fn end_word(&mut self) {
+        // Commands that are copied from documents and error messages begin with the program's name.
+        let word = self.last.take().filter(|(_, word)| !self.words.is_empty() || word != b"aspen");
+        self.words.extend(word.map(|(_, word)| OsString::from_vec(word)));
+    }
+
+    fn end_command(&mut self) {
+        self.end_word();
+        if !self.words.is_empty() {
+            self.commands.push(std::mem::take(&mut self.words));
+        }
+    }
+}
+
+/// Takes the escape that follows a backslash.
+fn unescape(rest: &mut &[u8]) -> Option<u8> {
+    match *rest.split_off_first()? {
+        b'n' => Some(b'\n'),
+        b'r' => Some(b'\r'),
+        b't' => Some(b'\t'),
+        b'x' => HEXLOWER_PERMISSIVE.decode(rest.split_off(..rest.len().min(2))?).ok()?.pop(),
+        byte => Some(byte),
+    }
+}
+
+/// The words of each line that is not empty.
+pub(super) fn commands(text: &str) -> Result<Vec<Vec<OsString>>, CliError> {
+    let mut typed = Typed::scan(text);
+    typed.end_command();
+    typed.mistake.map_or(Ok(typed.commands), |mistake| Err(CliError::Quoting { mistake }))
+}
+
+/// Writes bytes as one word without control characters.
+pub(super) fn escape(bytes: &[u8]) -> String {
+    let mut word = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                ' ' | '\'' | '"' | '\\' => word.extend(['\\', character]),
+                _ if character.is_control() => {
+                    word.extend(character.to_string().as_bytes().escape_ascii().map(char::from));
+                }
+                _ => word.push(character),
+            }
+        }
+        word.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    word
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_hold_blanks_and_line_ends() {
+        let text = "aspen put 'a b\\n' \"c\\\"\nd\"\n\nput \\\n aspen ''";
+        assert_eq!(commands(text).unwrap(), [["put", "a b\\n", "c\"\nd"], ["put", "aspen", ""]]);
+    }
+
+    #[test]
+    fn unfinished_word_can_be_completed_and_cannot_be_run() {
+        for text in ["get 'a b", "get \"a b", r"get a\ b\", r"get a\ b\x", r"get a\ b\x1"] {
+            assert_eq!(Typed::scan(text).last, Some((4, b"a b".to_vec())), "{text}");
+            assert!(commands(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn escaped_key_has_no_control_characters_and_is_read_back() {
+        for key in (1..=u8::MAX).flat_map(|first| (1..=u8::MAX).map(move |second| vec![first, second])) {
+            let word = escape(&key);
+            assert!(!word.contains(char::is_control), "{word:?}");
+            assert_eq!(commands(&word).unwrap(), [[OsString::from_vec(key)]]);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `aspen ui`: finds a member that answers, and opens its web console.
+//!
+//! The browser gets the URL and nothing else. The console asks for the token itself.
+
+use std::env;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use aspen_client::{Address, ClientError, KvClient};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::process::Command;
+
+use super::args::{Globals, UiArgs};
+use super::client_of;
+use super::error::{CliError, Exit};
+use super::output::Terminal;
+
+/// A browser that still runs after this time has started. One without a display fails sooner.
+const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    globals: &Globals,
+    args: UiArgs,
+) -> Result<Exit, CliError> {
+    let url = format!("{}/", find_member(client, globals).await?);
+    if globals.json {
+        terminal.json(&serde_json::json!({ "url": url }))?;
+        return Ok(Exit::Done);
+    }
+    terminal.line(&url)?;
+    terminal.flush()?;
+    if !args.no_open
+        && let Err(reason) = open(&url).await
+    {
+        terminal.note(&format!("{reason}; open the address in a browser yourself"));
+    }
+    Ok(Exit::Done)
+}
+
+/// Asks all addresses at once. A member that serves is preferred, but any other can show what is wrong.
+async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
+    let mut answers = FuturesUnordered::new();
+    for address in globals.addresses() {
+        let one = Globals { addr: vec![address.clone()], cluster_id: client.cluster_id(), ..globals.clone() };
+        let member = client_of(&one, None)?;
+        answers.push(async move { (address, member.health().await) });
+    }
+    let (mut answering, mut failure) = (None, None);
+    while let Some((address, answer)) = answers.next().await {
+        match answer {
+            Ok(health) if health.healthy => return Ok(address),
+            Ok(_) | Err(ClientError::Refused { .. }) => answering = answering.or(Some(address)),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    answering.ok_or_else(|| failure.expect("there is at least one address").into())
+}
+
+/// Tries the commands in `$BROWSER`, which colons separate, and then the desktop's browser.
+async fn open(url: &str) -> Result<(), String> {
+    let variable = |name| env::var(name).unwrap_or_default();
+    let mut browsers: Vec<_> = variable("BROWSER").split(':').filter_map(shlex::split).collect();
+    if !variable("DISPLAY").is_empty() || !variable("WAYLAND_DISPLAY").is_empty() {
+        browsers.push(vec!["xdg-open".to_owned()]);
+    }
+    let mut reason = "there is no display, and BROWSER is not set".to_owned();
+    for (program, arguments) in browsers.iter().filter_map(|words| words.split_first()) {
+        match start(program, arguments, url).await {
+            Ok(()) => return Ok(()),
+            Err(error) => reason = format!("{program} failed: {error}"),
+        }
+    }
+    Err(reason)
+}
+
+async fn start(program: &str, arguments: &[String], url: &str) -> io::Result<()> {
+    let mut command = Command::new(program);
+    command.args(arguments.iter().map(|argument| argument.replace("%s", url)));
+    if !arguments.iter().any(|argument| argument.contains("%s")) {
+        command.arg(url);
+    }
+    // The browser outlives this command, and must not get a later Ctrl-C from this terminal.
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    match tokio::time::timeout(BROWSER_START_TIMEOUT, command.spawn()?.wait()).await {
+        Ok(Ok(status)) if !status.success() => Err(io::Error::other(status.to_string())),
+        _ => Ok(()),
+    }
+}
