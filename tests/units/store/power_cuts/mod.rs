@@ -203,6 +203,10 @@ impl Life {
     async fn open_and_check(&mut self) -> Result<(), String> {
         let mut store = Store::open(&self.disk)?;
         let found = checks::opened(&self.model, &mut store, &self.disk).await?;
+        // openraft purges a log that ends before an installed snapshot. That purge can survive a cut of this recovery.
+        if found.applied > found.log_len {
+            self.model.purge_asked = self.model.purge_asked.max(found.applied);
+        }
         let recovered =
             StorageHelper::new(&mut store.log, &mut store.state).with_id(NodeId(1)).get_initial_state().await;
         recovered.map_err(|error| format!("openraft's recovery failed: {error}"))?;

@@ -313,7 +313,11 @@ impl Workload<'_> {
             2 => {
                 let vote = self.new_vote();
                 let mut saved = std::pin::pin!(open.log.save_vote(&vote));
-                assert!(futures::poll!(&mut saved).is_pending(), "the disk has not answered");
+                if let std::task::Poll::Ready(saved) = futures::poll!(&mut saved) {
+                    // The planned power cut may have come already, and then the log refuses at once.
+                    self.end(saved, "a vote")?;
+                    return Err(Stop::Broken("a vote was acknowledged before the disk answered".to_owned()));
+                }
                 self.disk.cut_power();
                 let saved = saved.await;
                 self.end(saved, "a vote").expect_err("the power is off");
