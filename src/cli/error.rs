@@ -230,9 +230,10 @@ impl CliError {
             Self::Bench(_) => {
                 ("no_load", "check that the nodes run, serve, and let this client in: `aspen status`")
             }
-            Self::Quoting { .. } => {
-                ("bad_quoting", r"write a quote as \', a backslash as \\, and other bytes as \x01 to \xff")
-            }
+            Self::Quoting { .. } => (
+                "bad_quoting",
+                r"put a backslash before a special character, as in \' or \$, and write other bytes as \x01 to \xff",
+            ),
             Self::Editor(_) => ("bad_terminal", "name a command, such as `aspen status`"),
             Self::Output(_) => ("bad_output", "check where the output goes to"),
         };

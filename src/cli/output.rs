@@ -41,8 +41,13 @@ impl Terminal<'_> {
         writeln!(self.stderr, "aspen: {text}").ok();
     }
 
-    /// The bytes and nothing else, but for a line end where a person's prompt would follow.
+    /// The bytes and nothing else, but for a line end where a person's prompt would follow. A terminal gets them escaped
+    /// if it could take them for commands.
     pub(super) fn bare(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+        let is_command = |character: char| character.is_control() && !character.is_ascii_whitespace();
+        if self.is_interactive && String::from_utf8_lossy(bytes).contains(is_command) {
+            return self.line(&readable(bytes));
+        }
         self.stdout.write_all(bytes)?;
         if self.is_interactive && !bytes.ends_with(b"\n") {
             self.stdout.write_all(b"\n")?;

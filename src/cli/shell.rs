@@ -157,18 +157,21 @@ impl Shell {
             match definition().try_get_matches_from(&words) {
                 Ok(typed) if typed.subcommand_name() == Some("exit") => return Ok(ControlFlow::Break(())),
                 Ok(typed) => {
+                    let command = Command::from_arg_matches(&typed).ok();
                     let mut child = process::Command::new(program)
                         .args(self.kept_flags(&typed))
                         .args(words)
                         .spawn()
                         .map_err(|source| CliError::Program { program: program.to_owned(), source })?;
                     // The hint follows the start, so that Ctrl-C works as soon as it is promised.
-                    if let Some(hint) = Command::from_arg_matches(&typed).ok().as_ref().and_then(hint) {
+                    if let Some(hint) = command.as_ref().and_then(hint) {
                         let line = terminal.colours.err(FAINT, hint) + "\n";
                         terminal.stderr.write_all(line.as_bytes()).ok();
                     }
-                    let status = child.wait()?;
-                    if status.success() {
+                    // These commands succeed after Ctrl-C too, and Ctrl-C must not start the next line.
+                    let may_be_interrupted =
+                        matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)));
+                    if child.wait()?.success() && !may_be_interrupted {
                         continue;
                     }
                 }

@@ -14,7 +14,7 @@ use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
 /// Begins the token of a client, which tells it from that of a user. Must stay stable.
-const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
+pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 
 /// The tokens and keys of a node's settings.
 #[derive(Clone, Debug, Default)]

@@ -4,6 +4,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use aspen_node::access::CLIENT_TOKEN_PREFIX;
 use aspen_node::transport::join_ticket::JoinTicket;
 use rustyline::history::{FileHistory, History};
 
@@ -11,9 +12,6 @@ use crate::output::Terminal;
 
 /// Lines that are kept: weeks of use, in a file that is read at each start.
 pub(super) const LINES_MAX_COUNT: usize = 1_000;
-
-/// The start of the tokens that `aspen client add --token` prints.
-const TOKEN_PREFIX: &str = "aspentoken";
 
 /// The path of the file. Without a home, or after a failure, the history stays in memory.
 pub(super) struct HistoryFile(Option<PathBuf>);
@@ -52,5 +50,5 @@ impl HistoryFile {
 fn is_private(text: &str) -> bool {
     text.lines().any(|line| line.starts_with(char::is_whitespace))
         || JoinTicket::hide_in(text) != text
-        || text.contains(TOKEN_PREFIX)
+        || text.contains(CLIENT_TOKEN_PREFIX)
 }

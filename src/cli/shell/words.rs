@@ -1,7 +1,8 @@
 //! Splits typed text into words, and writes keys so that they can be typed.
 //!
-//! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes,
-//! as in the output of `range`. `shlex` has neither these escapes nor the position of an unfinished word.
+//! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes.
+//! Pipes, redirections and variables are refused, because a pasted `put k "$X"` must not store the name of a variable.
+//! `shlex` has neither these escapes nor the position of an unfinished word.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -47,6 +48,13 @@ impl Typed {
                 (Some(open), _) if byte == open => quote = None,
                 (Some(b'"'), b'\\') if matches!(rest, [b'"' | b'\\' | b'$' | b'`', ..]) => {
                     typed.push(offset, rest.split_off_first().copied());
+                }
+                (None, b'#') if typed.last.is_none() => {
+                    rest = &rest[rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len())..];
+                }
+                (None, b'<' | b'>' | b'|' | b';' | b'&') | (None | Some(b'"'), b'$' | b'`') => {
+                    typed.mistake = Some("this shell has no pipes, redirections or variables");
+                    typed.push(offset, Some(byte));
                 }
                 _ => typed.push(offset, Some(byte)),
             }
@@ -97,7 +105,9 @@ pub(super) fn escape(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
-                ' ' | '\'' | '"' | '\\' => word.extend(['\\', character]),
+                ' ' | '\'' | '"' | '\\' | '#' | '<' | '>' | '|' | ';' | '&' | '$' | '`' => {
+                    word.extend(['\\', character]);
+                }
                 _ if character.is_control() => {
                     word.extend(character.to_string().as_bytes().escape_ascii().map(char::from));
                 }
@@ -117,6 +127,14 @@ mod tests {
     fn quotes_hold_blanks_and_line_ends() {
         let text = "aspen put 'a b\\n' \"c\\\"\nd\"\n\nput \\\n aspen ''";
         assert_eq!(commands(text).unwrap(), [["put", "a b\\n", "c\"\nd"], ["put", "aspen", ""]]);
+    }
+
+    #[test]
+    fn syntax_of_other_shells_is_not_taken_for_data() {
+        for text in ["put k \"$X\"", "put k `date`", "put k <file", "del a;b", "get k|jq"] {
+            assert!(commands(text).is_err(), "{text}");
+        }
+        assert_eq!(commands("put a#b '$X' # it's kept\n# del a").unwrap(), [["put", "a#b", "$X"]]);
     }
 
     #[test]
