@@ -56,7 +56,7 @@ pub(super) async fn put(
     } else {
         args.value.into_encoded_bytes()
     };
-    let put = PutRequest { lease: args.lease.map_or(0, signed), ..PutRequest::new(key, value) };
+    let put = PutRequest { lease: args.lease.map_or(0, u64::cast_signed), ..PutRequest::new(key, value) };
     let reply = client.txn(TxnRequest { success: vec![put.into()], ..TxnRequest::default() }).await?;
     if json {
         terminal.json(&WriteReplyForm::new(&reply, Encoding::Utf8)?)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::json::{GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
-use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Revision, TxnRequest, next_key, signed};
+use aspen_model::{Compare, KeyRange, KeyValue, PutRequest, Revision, TxnRequest, next_key};
 use bytes::Bytes;
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -100,7 +100,7 @@ impl KvClient {
         let lease = self.grant_lease(ttl_s, None).await?;
         let ends_at = asked_at + Duration::from_secs(lease.ttl_s);
         let key = Bytes::from([&*name, format!("/{:x}", lease.lease).as_bytes()].concat());
-        let put = PutRequest { lease: signed(lease.lease), ..PutRequest::new(key.clone(), value) };
+        let put = PutRequest { lease: lease.lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
         let entered = self.txn(TxnRequest { success: vec![put.into()], ..TxnRequest::default() }).await?;
         let created = Revision::from(entered.revision);
         let mut held = Held { client: self.clone(), lease, key: key.clone(), created, ends_at };
@@ -200,7 +200,8 @@ impl Held {
     /// # Errors
     /// See [`ClientError`]. The first result says whether the key is still held.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let put = PutRequest { lease: signed(self.lease.lease), ..PutRequest::new(self.key.clone(), value) };
+        let put =
+            PutRequest { lease: self.lease.lease.cast_signed(), ..PutRequest::new(self.key.clone(), value) };
         let txn = TxnRequest {
             compare: vec![Compare::new(
                 self.key.clone(),

@@ -215,7 +215,7 @@ impl KeyValueForm {
             create_revision: number(kv.create_revision),
             mod_revision: number(kv.mod_revision),
             version: number(kv.version),
-            lease: number(kv.lease),
+            lease: kv.lease.cast_unsigned(),
         })
     }
 
@@ -226,7 +226,7 @@ impl KeyValueForm {
             create_revision: signed(self.create_revision),
             mod_revision: signed(self.mod_revision),
             version: signed(self.version),
-            lease: signed(self.lease),
+            lease: self.lease.cast_signed(),
         })
     }
 

@@ -210,7 +210,7 @@ impl WriteForm {
         let encoding = self.encoding;
         let op: Op = if let Some(PutForm { key, value, lease }) = self.put {
             let (key, value) = (encoding.key(key, &"put.key")?, encoding.value(value, &"put.value")?);
-            PutRequest { lease: lease.map_or(0, signed), ..PutRequest::new(key, value) }.into()
+            PutRequest { lease: lease.map_or(0, u64::cast_signed), ..PutRequest::new(key, value) }.into()
         } else if let Some(GetForm { key }) = self.delete {
             DeleteRangeRequest::from(KeyRange::key(encoding.key(key, &"delete.key")?)).into()
         } else if let Some(PrefixForm { prefix }) = self.delete_prefix {
@@ -325,7 +325,8 @@ impl TxnForm {
 impl CompareForm {
     fn into_compare(self, encoding: Encoding, at: &dyn Display) -> Result<Compare, FormError> {
         let key = encoding.key(self.key, &format_args!("{at}.key"))?;
-        let number = self.number.map(signed);
+        let number =
+            self.number.map(if self.target == CompareWith::Lease { u64::cast_signed } else { signed });
         let operand = match (self.target, self.value, number) {
             (CompareWith::Value, Some(value), None) => {
                 TargetUnion::Value(encoding.value(value, &format_args!("{at}.value"))?)
@@ -368,9 +369,9 @@ impl CompareForm {
             Some(
                 TargetUnion::Version(operand)
                 | TargetUnion::CreateRevision(operand)
-                | TargetUnion::ModRevision(operand)
-                | TargetUnion::Lease(operand),
+                | TargetUnion::ModRevision(operand),
             ) => number(operand)?,
+            Some(TargetUnion::Lease(id)) => (None, Some(id.cast_unsigned())),
             None => number(&0)?,
         };
         let target = match compare.target() {
@@ -408,8 +409,11 @@ impl OpForm {
         Ok(match self {
             Self::Put(form) => {
                 let value = encoding.value(form.value, &format_args!("{at}.value"))?;
-                PutRequest { lease: form.lease.map_or(0, signed), ..PutRequest::new(key(form.key)?, value) }
-                    .into()
+                PutRequest {
+                    lease: form.lease.map_or(0, u64::cast_signed),
+                    ..PutRequest::new(key(form.key)?, value)
+                }
+                .into()
             }
             Self::Delete(form) => delete(KeyRange::key(key(form.key)?)),
             Self::DeletePrefix(form) => {
@@ -430,7 +434,7 @@ impl OpForm {
                 Self::Put(PutForm {
                     key: encoding.encode(&put.key, &"put.key")?,
                     value: encoding.encode(&put.value, &"put.value")?,
-                    lease: u64::try_from(put.lease).ok().filter(|lease| *lease != 0),
+                    lease: (put.lease != 0).then_some(put.lease.cast_unsigned()),
                 })
             }
             Some(OneOf::RequestDeleteRange(delete)) if delete.prev_kv => {
