@@ -23,7 +23,7 @@ use crate::figures::{Table, percentile, us};
 use crate::fixture;
 
 /// Entries in an append, and how much slower than the plain file it may be.
-const BATCHES: [(u64, f64); 3] = [(1, 3.5), (64, 3.3), (256, 3.8)];
+const BATCHES: [(u64, f64); 3] = [(1, 1.6), (64, 1.6), (256, 1.6)];
 
 /// Rounds that are not counted: the log gets its length in them.
 const FIRST_ENTRIES: u64 = 3 * LOG_MAX_ENTRIES;

@@ -55,7 +55,9 @@ pub(super) async fn start(
     transport: &Transport,
     timings: RaftTimings,
 ) -> Result<StartedRaft, NodeError> {
-    let settings = RaftSettings::new(metadata.node_id(), timings, config.raft.snapshot_every_entries);
+    // This is the most entries between two snapshots. `log_bounds` asks for one sooner while the state is small.
+    let entries_max_count = config.raft.snapshot_every_entries * aspen_raft::log_bounds::ENTRIES_FACTOR_MAX;
+    let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
     let progress = Arc::new(Progress::default());
     let network = transport.network();
     let path = data_dir.path().join(LOG_DIR);

@@ -29,8 +29,7 @@ pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
 /// Log entries kept although a snapshot covers them. A follower that was briefly away needs no snapshot.
 pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
 
-/// Lag after which a follower is sent a snapshot instead of log entries. It must exceed the interval between
-/// snapshots, or a follower would get one snapshot after the other.
+/// Lag within which openraft takes a new learner for caught up.
 pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 
 /// Entries of one append-entries message.
@@ -54,7 +53,6 @@ pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
 /// whether the new program runs, and can still go back to the old one.
 pub const VERSION_RAISED_AFTER_MS: u64 = 600_000;
 
-const _: () = assert!(SNAPSHOT_EVERY_ENTRIES < REPLICATION_LAG_MAX_ENTRIES);
 const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
 const _: () = assert!(HEARTBEAT_LAN_INTERVAL_MS * 2 <= ELECTION_LAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
@@ -92,7 +90,7 @@ pub struct RaftSettings {
     pub snapshot_every_entries: u64,
     /// Log entries kept although a snapshot covers them.
     pub log_kept_entries: u64,
-    /// Lag after which a follower is sent a snapshot rather than log entries.
+    /// Lag within which a new learner counts as caught up.
     pub replication_lag_max_entries: u64,
 }
 

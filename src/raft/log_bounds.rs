@@ -1,7 +1,7 @@
-//! Keeps the log bounded in bytes: openraft counts entries alone.
+//! Decides when a snapshot is made and how far the log is purged. openraft knows only a fixed number of entries.
 //!
-//! A snapshot is made when so many bytes of requests were applied since the last one, however few
-//! entries they are, and behind a snapshot so many bytes of entries are kept at most.
+//! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state waits for more
+//! entries, because each snapshot copies all of it.
 //!
 //! # Invariants
 //! Looks every `SNAPSHOT_CHECK_INTERVAL_MS`. What was applied before the node started is not
@@ -25,6 +25,12 @@ pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
 /// snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 
+/// Size of the state's file for which the configured number of entries holds. Twice the size waits for twice as many.
+const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Limit of that factor. A start reads all of the log.
+pub const ENTRIES_FACTOR_MAX: u64 = 10;
+
 /// Pause between two checks of how many bytes were applied since the last snapshot.
 const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
 
@@ -35,6 +41,7 @@ const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
 pub async fn keep_bounded(
     raft: RaftHandle,
     reader: StateReader,
+    every_entries: u64,
     every_bytes: u64,
 ) -> Result<(), Fatal<TypeConfig>> {
     let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
@@ -44,12 +51,17 @@ pub async fn keep_bounded(
         ticks.tick().await;
         let snapshot = observe::metrics(&raft).snapshot.map(|last| last.index());
         let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
+        bounds.every_entries = entries_between_snapshots(every_entries, reader.last_file_bytes());
         match bounds.look(snapshot, now) {
             None => {}
             Some(Need::Snapshot) => raft.trigger().snapshot().await?,
             Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
         }
     }
+}
+
+fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
+    configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
 /// How far the state has got.
@@ -68,8 +80,11 @@ enum Need {
 
 /// What was seen at the last looks.
 struct LogBounds {
+    every_entries: u64,
     every_bytes: u64,
     snapshot: Option<u64>,
+    /// The applied index at which a snapshot was last asked for.
+    asked_at: Option<u64>,
     /// Where the state was when the last snapshot was seen or asked for.
     since: Applied,
     /// The same for the snapshot before.
@@ -78,7 +93,14 @@ struct LogBounds {
 
 impl LogBounds {
     fn new(every_bytes: u64) -> Self {
-        Self { every_bytes, snapshot: None, since: Applied::default(), since_before: Applied::default() }
+        Self {
+            every_entries: u64::MAX,
+            asked_at: None,
+            every_bytes,
+            snapshot: None,
+            since: Applied::default(),
+            since_before: Applied::default(),
+        }
     }
 
     fn look(&mut self, snapshot: Option<u64>, now: Applied) -> Option<Need> {
@@ -90,9 +112,10 @@ impl LogBounds {
             let upto = snapshot.and_then(|last| last.checked_sub(kept?));
             return upto.map(|upto| Need::Purge { upto });
         }
-        if now.bytes - self.since.bytes >= self.every_bytes {
-            // Asked for once: one that fails is asked for again after as many bytes.
-            self.since = now;
+        let entries = now.index.unwrap_or(0).saturating_sub(snapshot.max(self.asked_at).unwrap_or(0));
+        if entries >= self.every_entries || now.bytes - self.since.bytes >= self.every_bytes {
+            // Asked for once: one that fails is asked for again after as much.
+            (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
         }
         None
@@ -125,6 +148,17 @@ mod tests {
         assert_eq!(bounds.look(None, at(6, 10 * MIB)), Some(Need::Snapshot));
         assert_eq!(bounds.look(None, at(7, 11 * MIB)), None, "it is under way");
         assert_eq!(bounds.look(None, at(20, 20 * MIB)), Some(Need::Snapshot), "it failed");
+    }
+
+    #[test]
+    fn a_larger_state_waits_for_more_entries() {
+        assert_eq!(
+            [0, 63, 100, 5_000].map(|mib| entries_between_snapshots(100, mib * MIB)),
+            [100, 100, 300, 1_000]
+        );
+        let mut bounds = LogBounds { every_entries: 300, ..LogBounds::new(MIB) };
+        let needs = [300, 309, 310, 311].map(|index| bounds.look(Some(10), at(index, 0)));
+        assert_eq!(needs, [None, None, Some(Need::Snapshot), None]);
     }
 
     #[test]

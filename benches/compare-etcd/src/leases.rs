@@ -54,7 +54,10 @@ async fn renew(mut client: Client, ids: Vec<i64>) -> anyhow::Result<()> {
     let (mut keeper, mut answers) = client.lease_keep_alive(ids[0]).await?;
     for _ in ids {
         keeper.keep_alive().await?;
-        ensure!(answers.message().await?.context("the stream ended")?.ttl() == TTL_S, "a lease was not renewed");
+        ensure!(
+            answers.message().await?.context("the stream ended")?.ttl() == TTL_S,
+            "a lease was not renewed"
+        );
     }
     Ok(())
 }

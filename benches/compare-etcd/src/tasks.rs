@@ -175,7 +175,12 @@ pub fn table(all: &[Times]) -> Table {
     table.load_style(ASCII_MARKDOWN);
     table.set_header(["task", "Aspen ms", "etcd ms", "ratio"]);
     for Times { step, aspen, etcd } in all {
-        table.add_row([step.clone(), format!("{aspen:.1}"), format!("{etcd:.1}"), format!("{:.2}", aspen / etcd)]);
+        table.add_row([
+            step.clone(),
+            format!("{aspen:.1}"),
+            format!("{etcd:.1}"),
+            format!("{:.2}", aspen / etcd),
+        ]);
     }
     table
 }
