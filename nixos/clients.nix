@@ -29,7 +29,9 @@ let
     roles = grants types.str [ "metrics" ] ''
       Roles of `etcdctl role` that the client has. `root` may also administer the cluster.
     '';
-    prefixes = grants types.str [ "builds/" ] "Prefixes of the keys that the client may use.";
+    prefixes = grants types.str [ "builds/" ] ''
+      Prefixes of the keys that the client may use. The empty one grants all keys.
+    '';
     ranges =
       grants range
         [
@@ -57,18 +59,28 @@ in
     default = { };
     description = ''
       Clients that may use `aspen connect`, by name. Give all nodes the same ones. Roles, prefixes and ranges add
-      up, and a client without any may use all keys. A change reloads the node and does not restart it.
+      up, and a client needs at least one. A change reloads the node and does not restart it.
     '';
   };
 
   config = lib.mkIf (cfg.enable && cfg.clients != { }) {
-    assertions = lib.mapAttrsToList (name: client: {
-      assertion = lib.count (key: key == client.publicKey) allKeys == 1;
-      message = ''
-        services.aspen.clients.${name} has the key of a node or of another client. Make one for it with
-        `aspen-node keygen`.
-      '';
-    }) cfg.clients;
+    assertions = lib.concatLists (
+      lib.mapAttrsToList (name: client: [
+        {
+          assertion = lib.count (key: key == client.publicKey) allKeys == 1;
+          message = ''
+            services.aspen.clients.${name} has the key of a node or of another client. Make one for it with
+            `aspen-node keygen`.
+          '';
+        }
+        {
+          assertion = client.roles ++ client.prefixes ++ client.ranges != [ ];
+          message = ''
+            services.aspen.clients.${name} has no roles, prefixes or ranges. `prefixes = [ "" ]` grants all keys.
+          '';
+        }
+      ]) cfg.clients
+    );
 
     services.aspen.settings.client_keys = lib.mapAttrsToList (name: client: {
       inherit name;

@@ -174,6 +174,7 @@ let
     "a client with a node's key" = {
       given = good // {
         clients.ci.publicKey = key "AA";
+        clients.ci.prefixes = [ "" ];
       };
       says = ''
         services.aspen.clients.ci has the key of a node or of another client. Make one for it with `aspen-node

@@ -150,7 +150,7 @@ jobs:
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" scripts/test-hosts.sh
-      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test-nat.sh
+      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh nat console monitoring
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
       - if: failure()

@@ -15,6 +15,9 @@ tests:
       - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: 0+600000x120}
       - {series: 'aspen_puts_total{job="aspen", instance="a"}', values: 0+1000x120}
       - {series: 'aspen_puts_failed_total{job="aspen", instance="a"}', values: 0x30 1000x90}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="200"}', values: 0+1000x120}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="503"}', values: 0+10x120}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/readyz", status="503"}', values: 0+100x120}
       - {series: 'aspen_gets_total{job="aspen", instance="a"}', values: 0+1000x120}
       - {series: 'aspen_gets_failed_total{job="aspen", instance="a"}', values: 0+10x120}
       - {series: 'aspen_put_seconds_bucket{job="aspen", instance="a", le="0.25"}', values: 0+995x120}
@@ -132,6 +135,18 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="AspenReadsFail"}', value: 1}
+
+  - name: a tenth of the HTTP requests are refused for overload
+    interval: 1m
+    input_series:
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="200"}', values: 0+90x20}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="503"}', values: 0+10x20}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/etcdserverpb.KV/Put", status="200"}', values: 0+1000x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenRequestsRefused"}', value: 1}
 
   - name: writes are slow
     interval: 1m

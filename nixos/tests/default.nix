@@ -82,6 +82,7 @@ lib.mapAttrs scenario {
     lib.genAttrs fleet (mkMember {
       clients.monitor = {
         publicKey = keys.monitor.public;
+        prefixes = [ "" ];
         readOnly = true;
       };
     })

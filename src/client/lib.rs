@@ -368,7 +368,14 @@ impl KvClient {
     /// write that is sent again, unless its client had seen a revision before it sent it first.
     async fn see_a_revision(&self, deadline: Deadline) -> Result<(), ClientError> {
         let read = RangeRequest { serializable: true, ..RangeRequest::get(next_key(b"")) };
-        self.read_until(read, deadline).await.map(drop)
+        match self.read_until(read, deadline).await {
+            // A client that is limited to some keys may not read this one.
+            Err(ClientError::Refused { error, .. }) if error.code == "permission_denied" => {
+                self.saw(Revision(self.health().await?.revision));
+                Ok(())
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Sends a write in its lane. A session that the cluster may have forgotten is no obstacle to a

@@ -45,6 +45,12 @@ impl TlsFileError {
 
     /// The error of a key that TLS refuses together with its certificate.
     pub fn of_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> Self {
+        if matches!(error, rustls::Error::InvalidCertificate(_)) {
+            return Self::new(
+                certificate,
+                format!("it is not a valid certificate of X.509 version 3 ({error})"),
+            );
+        }
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
 

@@ -191,7 +191,7 @@ impl AuthError {
             }
             Self::NotFound { what: AuthNoun::Client, .. } => "check the name: `aspen client list`",
             Self::NoName { .. } | Self::NoPermission => "complete the request",
-            Self::Exists { .. } => "choose another name, or change what there is",
+            Self::Exists { .. } => "choose another name, or remove the existing one first",
             Self::NotFound { .. } | Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => {
                 "check the name: `etcdctl user list`, `etcdctl role list`"
             }

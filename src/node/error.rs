@@ -52,7 +52,7 @@ pub enum NodeError {
     Token(#[from] HttpTokenError),
     /// The HTTP address.
     #[error(
-        "the HTTP address {addr} cannot be used: {source}; give --http-addr another port, or stop what uses it"
+        "the HTTP address {addr} cannot be used: {source}; give --http-addr another port or address, or stop what uses it"
     )]
     Http {
         /// The address.

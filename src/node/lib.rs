@@ -294,8 +294,9 @@ impl Node {
         parts.removal(service.clone());
         parts.leases(service.clone());
         parts.history(service.clone(), config.kv.history_revisions);
-        let every_bytes = config.raft.snapshot_every_bytes;
-        parts.log_bounds(started.raft.clone(), started.reader.clone(), every_bytes);
+        let (every_entries, every_bytes) =
+            (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
+        parts.log_bounds(started.raft.clone(), started.reader.clone(), every_entries, every_bytes);
         parts.membership(started.raft.clone(), transport.clone());
         parts.leaders(started.raft.clone());
         if founder::founds_by_itself(&config, joins) {

@@ -156,10 +156,10 @@ impl Parts<'_> {
         });
     }
 
-    /// Makes snapshots when the log has grown by so many bytes.
-    pub fn log_bounds(&self, raft: RaftHandle, reader: StateReader, every_bytes: u64) {
+    /// Makes snapshots when the log has grown by so many entries or bytes.
+    pub fn log_bounds(&self, raft: RaftHandle, reader: StateReader, every_entries: u64, every_bytes: u64) {
         self.housekeeping("log-bounds", move || {
-            let bounded = log_bounds::keep_bounded(raft.clone(), reader.clone(), every_bytes);
+            let bounded = log_bounds::keep_bounded(raft.clone(), reader.clone(), every_entries, every_bytes);
             async move {
                 // Raft has ended; its actor says why.
                 bounded.await.ok();

@@ -140,7 +140,11 @@ pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
 }
 
 fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
-    parse_filter(filter).map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
+    // No filter may hide the audit records.
+    let audit = "aspen::audit=info".parse().expect("it is a directive");
+    parse_filter(filter)
+        .map(|filter| filter.add_directive(audit))
+        .map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
 /// Sets the process's logs up. `journal_stream` is `$JOURNAL_STREAM`, by which systemd says where it

@@ -407,7 +407,8 @@ fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
 
 /// The same for callers, of whom nothing is known yet. They get the rest with [`let_loose`].
 fn quic_of_unknown(timeouts: &LinkTimeouts) -> QuicTransportConfig {
-    quic_builder(timeouts)
+    // The shorter idle timeout of the two sides counts. Nodes keep theirs, and a client gets time to change its network.
+    quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
         .build()

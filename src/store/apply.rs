@@ -158,8 +158,8 @@ impl<'t> Applier<'t> {
     /// says that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
         let auth = self.head.auth;
-        let rights_count = auth.is_enabled || request.is_of_client;
-        if rights_count && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
+        let rights_apply = auth.is_enabled || request.is_of_client;
+        if rights_apply && request.auth_revision.is_some_and(|seen| seen != auth.revision) {
             return Ok(Err(AuthError::Outdated.into()));
         }
         if let Some(record) = &request.audit {

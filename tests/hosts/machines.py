@@ -92,7 +92,7 @@ def members() -> dict[str, Host]:
 
 
 def cluster() -> dict[str, Host]:
-    clients = [{"name": "monitor", "public_key": KEYS["monitor"]["public"], "read_only": True}]
+    clients = [{"name": "monitor", "public_key": KEYS["monitor"]["public"], "prefixes": [""], "read_only": True}]
     hosts = {name: member(number, peers(), client_keys=clients) for number, name in enumerate(FLEET, 1)}
     key = {"/etc/monitor.key": KEYS["monitor"]["secret"]}
     return hosts | {"laptop": Host(4, {}, starts=False, open_ports="", files=key)}

@@ -59,7 +59,7 @@ impl fmt::Display for RightsForm {
             if prefix.is_empty() { "all keys".to_owned() } else { format!("prefix {prefix}") }
         };
         let roles = self.roles.iter().map(|role| format!("role {role}"));
-        let ranges = self.ranges.iter().map(|[from, to]| format!("from {from} to {to}"));
+        let ranges = self.ranges.iter().map(|[from, to]| format!("keys from {from} to {to}"));
         let all: Vec<String> = roles.chain(self.prefixes.iter().map(prefix)).chain(ranges).collect();
         if all.is_empty() {
             return f.write_str("no keys");

@@ -5,22 +5,26 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use aspen_model::json::{Encoding, RestoreForm, WriteReplyForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{BackupOrigin, Request, WriteReply};
-use axum::Json;
+use aspen_model::{AuthError, BackupOrigin, Request, WriteReply};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use futures::FutureExt;
 
 use super::Shared;
 use super::audit::Audit;
 use super::body::JsonBody;
+use super::caller::Credentials;
 use super::error::ApiError;
+use super::streams::until;
 
 /// Sends a backup as it is made. Its head is answered once it has begun; how long the rest takes is for
 /// those who take it, within a bound for each piece.
 pub(super) async fn backup(
     State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
     audit: Audit,
 ) -> Result<impl IntoResponse, ApiError> {
     let status = shared.api.cluster.status();
@@ -31,7 +35,8 @@ pub(super) async fn backup(
         created_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
     };
     let pieces = audit.run("backup", "", shared.api.kv.backup(origin)).await?;
-    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(pieces)))
+    let revoked = shared.revocation(&sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked))))
 }
 
 /// Does one step of a restore.

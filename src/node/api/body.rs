@@ -18,8 +18,8 @@ use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Shared;
 use super::error::ApiError;
+use super::{Shared, guard};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
@@ -47,6 +47,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
         check_content_type(request.headers())?;
         let RawBody { bytes, held } =
             RawBody::take(&mut request, shared, limits::HTTP_BODY_MAX_BYTES).await?;
+        guard::authorize_again(shared, &request.into_parts().0).await?;
         Ok(Self { value: serde_json::from_slice(&bytes)?, held })
     }
 }

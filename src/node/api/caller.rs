@@ -127,8 +127,8 @@ impl Shared {
         Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
     }
 
-    /// Returns a future that ends once the node's or client's token of a request is revoked. The token of a user ends
-    /// nothing here: a watch outlives it, as with etcd.
+    /// Returns a future that ends once the node's or client's token of a request is revoked. Streams check the token of a
+    /// user by themselves, when users or roles change.
     pub(super) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
         let access = self.api.access.clone();
         let token = credentials.token.clone();

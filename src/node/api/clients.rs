@@ -73,9 +73,16 @@ pub(super) async fn revoke(
     Named(name): Named,
 ) -> Result<Json<Value>, ApiError> {
     shared.service_for("clients")?;
+    let key = shared
+        .api
+        .access
+        .replicated()
+        .iter()
+        .find(|client| client.name == name)
+        .map(|client| client.public_key.clone());
     let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
     // A client that is declared in the settings stays admitted, whatever the cluster says.
-    ensure_not_configured(&shared, |known| known.name == name)?;
+    ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref())?;
     revoked.map(|()| Json(json!({ "revoked": name })))
 }
 

@@ -26,8 +26,9 @@ use super::request_id::{self, RequestId};
 use super::{HTTP_CONNECTIONS_MAX_COUNT, LOGINS_MAX_COUNT, Shared, WAITS_MAX_COUNT, body, pages};
 use crate::access::looks_like_client_token;
 
-/// Paths that answer without a token: a probe says only that the node lives, or that it serves.
-const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/version"];
+/// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
+/// files are the same on every node.
+const OPEN_PATHS: [&str; 5] = ["/livez", "/readyz", "/version", "/", "/console/{file}"];
 
 /// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
 const UNCOUNTED_PATHS: [&str; 7] =
@@ -135,7 +136,7 @@ async fn answer<F: Future<Output = Response>>(
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<Response, ApiError> {
-    let is_counted = route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
+    let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
     // Where there is a token, the request has shown it by now.
     let is_strangers = !shared.api.access.needs_token();
     if is_counted && is_strangers && sender.connection.is_for_probe {
@@ -220,23 +221,59 @@ async fn authorize(
             });
         }
         (Who::Nobody(AuthError::NotAdmitted), _) => return Err(AuthError::NotAdmitted.into()),
+        (Who::Nobody(reason), _) if matches!(channel, Channel::Tls(Some(_))) => {
+            return Err(reason.clone().into());
+        }
         _ => {}
     }
     if route.is_none_or(|route| is_for_everybody(&head.method, route)) {
         return Ok(());
     }
+    authorize_operation(shared, head, credentials).boxed().await
+}
+
+/// Authorizes an administrative request once more after its body has arrived. Its sender could hold the last byte back
+/// until after a revocation.
+pub(super) async fn authorize_again(shared: &Shared, head: &Parts) -> Result<(), ApiError> {
+    let route = head.extensions.get::<MatchedPath>().expect("a handler has a route");
+    if is_for_everybody(&head.method, route.as_str()) {
+        return Ok(());
+    }
+    let credentials = head.extensions.get().expect("each request has its credentials");
+    authorize_operation(shared, head, credentials).boxed().await
+}
+
+async fn authorize_operation(
+    shared: &Shared,
+    head: &Parts,
+    credentials: &Credentials,
+) -> Result<(), ApiError> {
+    let mut caller = shared.caller(credentials)?;
+    let is_replicated = caller.user().is_some() || caller.clients().next().is_some();
+    // Operators need these calls to bring a quorum back.
+    let needs_no_quorum =
+        head.method == Method::GET || head.uri.path() == "/peers" || head.uri.path().starts_with("/nodes/");
+    if is_replicated && !needs_no_quorum && caller.ensure_root().is_ok() {
+        // A node that lags behind a revocation must not pass a change on to the leader.
+        shared.service()?.catch_up().await?;
+        caller = shared.caller(credentials)?;
+    }
+    let is_client =
+        caller.clients().next().is_some() || matches!(caller.who, Who::Nobody(AuthError::NotAdmitted));
     // The operators of a node without a token keep its own operations also while authentication is on.
-    if !access.needs_token() && caller.clients().next().is_none() && caller.ensure_root().is_err() {
+    if !shared.api.access.needs_token() && !is_client && caller.ensure_root().is_err() {
         return shared.ensure_operator(credentials).await;
     }
     shared.ensure_administrator(&caller).await
 }
 
-/// Lets this node catch up if a token may be that of a client which it does not know yet.
+/// Lets this node catch up if a token may be that of a client which it does not know yet. Strangers can send such
+/// tokens, so the wait counts as a login.
 pub(super) async fn learn_of_client(shared: &Shared, token: &[u8]) {
     if let Some(service) = &shared.api.service
         && looks_like_client_token(token)
         && shared.api.access.client_with_token(token).is_none()
+        && let Ok(_place) = shared.logins.try_acquire()
     {
         tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.catch_up().boxed())
             .await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
-use aspen_model::{ReplyShare, WriteReply};
+use aspen_model::{ReplyShare, Request, WriteReply};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
@@ -24,8 +24,10 @@ pub(super) async fn write(
 ) -> Result<Response, ApiError> {
     let JsonBody { value: form, held } = body;
     let encoding = form.encoding;
-    let write = |etcd: Etcd, caller: Caller, request| async move {
+    let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
+        // A reader needs no session, and must not push those of writers out.
+        request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
         let timer = etcd.api.load.puts.begin();
         Ok(timer.end(etcd.api.kv.write(caller.stamp(request)).await)?)
     };

@@ -58,17 +58,27 @@ impl Shared {
     pub(super) fn ensure_current(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(service) = &self.api.service else { return Ok(()) };
         let mark = service.reader().auth_mark();
-        let rights_count = mark.is_enabled || caller.clients().next().is_some();
-        let is_current = !rights_count || mark.revision == caller.auth_revision;
+        let rights_apply = mark.is_enabled || caller.clients().next().is_some();
+        let is_current = !rights_apply || mark.revision == caller.auth_revision;
         if is_current { Ok(()) } else { Err(AuthError::Outdated.into()) }
     }
 
     /// Refuses what was read for a caller who was allowed to read it, if the caller is not allowed any more. The rights are
     /// looked up again only if users or roles were changed.
     pub(super) fn ensure_may_still_read(&self, caller: &mut Caller, range: &KeyRange) -> Result<(), Refusal> {
+        self.ensure_still(caller, |caller| self.ensure_may_read(caller, range))
+    }
+
+    /// Identifies a caller anew and repeats a check, if users, roles or clients were changed.
+    pub(super) fn ensure_still(
+        &self,
+        caller: &mut Caller,
+        check: impl FnOnce(&Caller) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         if self.ensure_current(caller).is_err() {
-            *caller = self.caller(caller.credentials())?;
-            self.ensure_may_read(caller, range)?;
+            let current = self.caller(caller.credentials())?;
+            check(&current)?;
+            *caller = current;
         }
         Ok(())
     }

@@ -73,6 +73,9 @@ impl SocketOwner {
     pub(super) async fn user(&self) -> io::Result<u32> {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
+            if !ends.other.0.is_loopback() && ends.other.0 != ends.own.0 {
+                return Err(io::Error::other("it comes from another machine"));
+            }
             // The table may have thousands of rows.
             tokio::task::spawn_blocking(move || ends.find_user()).await?
         };

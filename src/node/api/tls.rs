@@ -28,6 +28,9 @@ use super::HTTP_HEADER_MAX_BYTES;
 /// Pause between two reads of the files. Reading them also works where a link or a mount is replaced.
 const FILES_CHECK_INTERVAL_MS: u64 = 1_000;
 
+/// Pause between two checks of a connected client's certificate. Each one verifies a signature.
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 30_000;
+
 /// The first byte of every TLS handshake.
 const HANDSHAKE: u8 = 0x16;
 
@@ -149,12 +152,14 @@ impl Tls {
         Ok((stream, certificate))
     }
 
-    /// Ends once the files in force no longer admit a certificate.
+    /// Ends once a certificate has expired, or the files in force no longer admit it.
     pub(super) async fn withdrawn(&self, ClientCertificate { chain, .. }: &ClientCertificate) {
         let is_refused = |loaded: &Loaded| {
             loaded.verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).is_err()
         };
-        self.0.in_force.subscribe().wait_for(is_refused).await.expect("this holds the sender");
+        let (mut in_force, interval) =
+            (self.0.in_force.subscribe(), Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
+        while tokio::time::timeout(interval, in_force.wait_for(is_refused)).await.is_err() {}
     }
 }
 

@@ -49,6 +49,13 @@ impl<'de> Deserialize<'de> for ClientSetting {
                     Self { public_key, name: public_key.short(), rights: RightsForm::default() }
                 }
                 TextOr::Table(Table { name, public_key, roles, prefixes, ranges, read_only }) => {
+                    // Otherwise the removal of a client's last prefix would give it all keys.
+                    if roles.is_empty() && prefixes.is_empty() && ranges.is_empty() {
+                        let reason = format!(
+                            "client '{name}' has no roles, prefixes or ranges; prefixes = [\"\"] grants all keys"
+                        );
+                        return Err(D::Error::custom(reason));
+                    }
                     Self { public_key, name, rights: RightsForm { roles, prefixes, ranges, read_only } }
                 }
             },

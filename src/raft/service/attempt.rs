@@ -107,7 +107,7 @@ impl Retry {
     /// What a refusal says about the request as a whole.
     pub(super) fn refusal(&self, error: ClusterError) -> ClusterError {
         // These refusals describe the cluster as it is now. An earlier attempt may have been applied before the session was
-        // forgotten, the disk filled up, the node was removed or an older leader was elected.
+        // forgotten, the disk filled up, rights were changed, the node was removed or an older leader was elected.
         let says_nothing_of_earlier_ones = matches!(
             error,
             ClusterError::UnknownNode { .. }
@@ -117,6 +117,7 @@ impl Retry {
                         | KvError::NoSuchRestore { .. }
                         | KvError::Removed { .. }
                         | KvError::LeaderVersion { .. }
+                        | KvError::Auth(aspen_model::AuthError::Outdated)
                 )
         );
         if self.unknown && says_nothing_of_earlier_ones { self.outcome_unknown() } else { error }

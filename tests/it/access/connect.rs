@@ -74,11 +74,12 @@ async fn a_revoked_key_loses_its_watch_and_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tunnel_names_itself_as_each_member_and_serves_no_page_of_another_site() {
-    let cluster = Cluster::start(1, &[]).await;
+async fn a_tunnel_names_itself_as_one_member_and_serves_no_page_of_another_site() {
+    let cluster = Cluster::start(3, &[]).await;
     let tunnel = Tunnel::open(cluster.dir(), &[&cluster.nodes[0].aspen("client add admin --role root")]);
     let members = post(tunnel.addr, "", "/v3/cluster/member/list", &json!({})).ok();
-    assert_eq!(members["members"][0]["clientURLs"], json!([format!("http://{}", tunnel.addr)]));
+    let urls = members["members"].as_array().unwrap().iter().filter_map(|member| member.get("clientURLs"));
+    assert_eq!(urls.collect::<Vec<_>>(), [&json!([format!("http://{}", tunnel.addr)])]);
     let tickets = |headers| request(tunnel.addr, "GET", "/tickets", headers, b"").status;
     assert_eq!([tickets(""), tickets("sec-fetch-site: cross-site\r\nauthorization: x\r\n")], [200, 403]);
 }

@@ -1,13 +1,14 @@
 //! The rights of clients, and tokens that are replaced or revoked.
 
+use std::io::Write;
 use std::time::Instant;
 
 use serde_json::json;
 
 use super::{REVOKED_WITHIN, get, put, watch, write_secret};
-use crate::support::bearer::{begin, post, read_until, text};
+use crate::support::bearer::{begin, headers, post, read_until, text};
 use crate::support::cluster::Cluster;
-use crate::support::http::request;
+use crate::support::http::{connect, request};
 use crate::support::node::Node;
 use crate::support::tunnel::Tunnel;
 use crate::support::wait_until;
@@ -63,6 +64,13 @@ async fn keys_and_tokens_may_do_what_their_rights_allow_with_authentication_off_
         }
     }
 
+    println!("phase: the command line works for a client that is limited to a prefix");
+    let token_file = cluster.dir().join("prefix.token");
+    write_secret(&token_file, &clients[2].1);
+    for command in ["put a/k v", "lock a/lock -- true", "del a/k"] {
+        node.aspen(&format!("--token-file {} {command}", token_file.display()));
+    }
+
     println!("phase: a role that is deleted and made anew grants its former clients nothing");
     post(node.http(), admin, "/v3/auth/role/delete", &json!({"role": "a"})).ok();
     post(node.http(), admin, "/v3/auth/role/add", &json!({"name": "a"})).ok();
@@ -96,6 +104,22 @@ async fn a_revoked_token_loses_its_watches_and_its_place_in_a_queue_on_another_m
     assert!(revoked.elapsed() < REVOKED_WITHIN);
     assert_eq!(get(other, &token, "a"), 401);
     wait_until("it has left the queue", || node.value("l/2").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_administrator_cannot_finish_a_request_that_began_before() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let (headers, mut stream) =
+        (headers(&node.aspen("client add thief --role root --token")), connect(node.http()));
+    let body = json!({"name": "backdoor", "token": true}).to_string();
+    let head = "POST /clients HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue";
+    write!(stream, "{head}\r\n{headers}content-length: {}\r\n\r\n", body.len()).unwrap();
+    read_until(&mut stream, "100 Continue");
+    node.aspen("client revoke thief");
+    stream.write_all(body.as_bytes()).unwrap();
+    read_until(&mut stream, "not_admitted");
+    assert_eq!(node.aspen("client list"), "");
 }
 
 #[test]

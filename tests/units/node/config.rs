@@ -230,6 +230,9 @@ fn keys_of_clients_come_from_every_layer_and_a_wrong_one_is_named() {
     let no_point = "02".to_owned() + &"00".repeat(31);
     Given::env("ASPEN_CLIENT_KEYS", &no_point)
         .refused(&["no secret key belongs to 0200", "ASPEN_CLIENT_KEYS"]);
+    let without_rights =
+        format!("client_keys = [{{ name = 'ci', public_key = '{}', prefixes = [] }}]", keys[0]);
+    Given::file(without_rights.leak()).refused(&["has no roles, prefixes or ranges"]);
     Given::file("client_keys = 'ab'").refused(&["client_keys = \"ab\"", "public keys of clients"]);
 }
 

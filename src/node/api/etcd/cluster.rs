@@ -13,19 +13,24 @@ use crate::api::connection::Channel;
 
 impl Etcd {
     fn members(&self, caller: &Caller) -> Vec<Member> {
-        let members = self.api.cluster.status().members.into_iter();
+        let status = self.api.cluster.status();
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
         // Programs that discover members must be told an address that works from where they are.
-        let client_url = |addr: Option<std::net::SocketAddr>| match &caller.credentials().connection.channel {
-            Channel::Plain => addr.map(url),
-            Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
-            Channel::Tunnel { listen, .. } => Some(url(*listen)),
-        };
-        let members = members.map(|member| Member {
+        let client_url =
+            |id, addr: Option<std::net::SocketAddr>| match &caller.credentials().connection.channel {
+                Channel::Plain => addr.map(url),
+                Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
+                // A tunnel leads to this member only; under another's name it would make a dead member look healthy. But clients
+                // skip learners, so the tunnel of a learner must stand for the voters too.
+                Channel::Tunnel { listen, .. } => {
+                    (id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
+                }
+            };
+        let members = status.members.iter().map(|member| Member {
             id: member.node_id.0,
             name: format!("node-{}", member.node_id),
             peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
-            client_ur_ls: client_url(member.http_addr).into_iter().collect(),
+            client_ur_ls: client_url(member.node_id, member.http_addr).into_iter().collect(),
             is_learner: member.role == Role::Learner,
         });
         members.collect()

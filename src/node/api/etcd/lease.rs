@@ -78,13 +78,15 @@ pub(super) async fn revoke(
 
 pub(super) async fn keep_alive(
     etcd: Etcd,
-    caller: Caller,
+    mut caller: Caller,
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
     etcd.ensure_writer(&caller)?;
     let renewals = requests.map_ok(move |LeaseKeepAliveRequest { id }| {
+        let allowed = etcd.ensure_still(&mut caller, |caller| etcd.ensure_writer(caller));
         let etcd = etcd.clone();
         async move {
+            allowed?;
             let renewed = etcd.service()?.keep_alive(id).await?;
             let ttl = i64::try_from(renewed).unwrap_or(i64::MAX);
             Ok(LeaseKeepAliveResponse { header: etcd.header_now()?, id, ttl })

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use iroh::endpoint::{Connection, PortmapperConfig, VarInt, presets};
 use iroh::{Endpoint, RelayMap, RelayMode, SecretKey};
@@ -121,15 +122,9 @@ impl Tunnel {
 
     /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
     pub async fn run(&mut self, first_within: Duration, tell: &mut dyn FnMut(TunnelEvent)) -> TunnelError {
-        let began = Instant::now();
-        let mut member = loop {
-            match self.find(None).await {
-                Ok(member) => break member,
-                Err(TunnelError::Unreachable(_)) if began.elapsed() < first_within => {
-                    sleep(REDIAL_PAUSE).await;
-                }
-                Err(error) => return error,
-            }
+        let mut member = match self.find_first(first_within).await {
+            Ok(member) => member,
+            Err(error) => return error,
         };
         loop {
             self.current.send_replace(Some(member.connection.clone()));
@@ -193,6 +188,21 @@ impl Tunnel {
         }
     }
 
+    async fn find_first(&self, within: Duration) -> Result<Member, TunnelError> {
+        let mut reasons = format!("none answered within {} ms", within.as_millis());
+        let dialing = async {
+            loop {
+                match self.find(None).await {
+                    Err(TunnelError::Unreachable(newer)) => reasons = newer,
+                    found => return found,
+                }
+                sleep(REDIAL_PAUSE).await;
+            }
+        };
+        let found = timeout(within, dialing).await;
+        found.unwrap_or(Err(TunnelError::Unreachable(reasons)))
+    }
+
     /// Dials until a member is found that does better than the one in use.
     async fn find_better(
         &self,
@@ -236,7 +246,16 @@ impl Tunnel {
             (peer.node_id, Member::dial(&self.endpoint, peer, hello).await)
         });
         let (mut dials, mut without_leader) = (dials.collect::<FuturesUnordered<_>>(), None);
-        while let Some((node_id, dialed)) = dials.next().await {
+        loop {
+            // An election can end long before the dial to the dead leader does.
+            let elected = OptionFuture::from(without_leader.as_ref().map(recovery));
+            let (node_id, dialed) = tokio::select! {
+                Some(()) = elected => break,
+                next = dials.next() => match next {
+                    Some(next) => next,
+                    None => break,
+                },
+            };
             match dialed {
                 Ok(member) if member.trouble().is_none() => return Ok(member),
                 Ok(member) => without_leader = Some(member),

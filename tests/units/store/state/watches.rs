@@ -136,3 +136,20 @@ async fn a_watch_whose_changes_are_gone_says_so_and_one_at_the_compacted_revisio
     let News::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else { panic!() };
     assert_eq!((events.len(), events[0].r#type(), revision_of(&events[0])), (1, EventType::Delete, 7));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_with_the_id_of_an_ended_one_gets_none_of_its_events() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let (mut stream, mut witness) = (state.reader().watch(), state.reader().watch());
+    stream.add(1, watched(KeyRange::all()), None);
+    witness.add(1, watched(KeyRange::all()), None);
+    puts(&mut state, 1, 3).await;
+    // Once the witness has the events, they are in the other inbox too.
+    drain(&mut witness, &mut BTreeMap::new()).await;
+    stream.remove(1);
+    stream.add(1, watched(KeyRange::key("other")), None);
+    let mut told = BTreeMap::new();
+    drain(&mut stream, &mut told).await;
+    assert_eq!(told, BTreeMap::new());
+}
