@@ -146,7 +146,7 @@ tests:
       - expr: *firing
         eval_time: 15m
         exp_samples:
-          - {labels: '{alertname="AspenRequestsRefused"}', value: 1}
+          - {labels: '{alertname="AspenRequestsFail"}', value: 1}
 
   - name: writes are slow
     interval: 1m

@@ -78,11 +78,11 @@ groups:
           description: >-
             Run `aspen status`, and look for nodes without a leader and for stalled disks. If all are well, have the
             clients read large ranges in pages, or give them longer timeouts.
-      - alert: AspenRequestsRefused
+      - alert: AspenRequestsFail
         # A request that the API refuses for overload is not counted as a write or a read. Probes are left out, and so are
         # gRPC calls (routes with a dot), whose HTTP status is 200 even if they are refused.
         expr: >-
-          sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics|.*[.].*)", status="503"}[5m]))
+          1 - sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics|.*[.].*)", status!="503"}[5m]))
           / sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics|.*[.].*)"}[5m])) > 0.05
         for: 10m
         labels: {severity: critical}

@@ -31,6 +31,8 @@ def members_connections_and_activity_are_shown(person, node, other, _):
     script = "return import('/console/activity.js').then(({combine}) => combine(arguments[0]))"
     combined = person.driver.execute_script(script, [[sample(2, 30, 1), sample(4, 9, 9)], [sample(2, 10, 5)]])
     assert combined == [sample(2, 40, 2)], combined
+    with_slow_clock = person.driver.execute_script(script, [[sample(900_000, 30, 1)], [sample(2_000, 10, 5)]])
+    assert with_slow_clock == [sample(900_000, 40, 2)], with_slow_clock
 
 
 def failures_are_explained(person, node, second, third):

@@ -25,6 +25,10 @@ def keys_change_live_and_have_a_history(person, node, other, _):
     person.see("services/api/paris 10.0.2.7:8080", ".keys")
     person.see("put config/log-level info", ".events")
     person.photograph("changes")
+    with person.in_another_tab():
+        other.put("features/new-checkout", "50%")
+    person.see("features/new-checkout 50%", ".keys")
+    person.see("Changes may be missing", ".events")
 
     person.driver.refresh()
     person.click("config/log-level")
@@ -61,6 +65,10 @@ def conflicting_edit_overwrites_nothing(person, node, other, _):
     person.open(node.url, "#keys?key=motd")
     person.see_value("first")
     person.fill("Value", "mine")
+    for label in ["features/dark-mode", "Load version 1", "Close"]:
+        person.click(label)
+        person.answer("Cancel")
+        person.see_value("mine")
     other.put("motd", "theirs")
     person.see("changed while you were editing. Its value is now: theirs")
     person.click("Save")
@@ -81,6 +89,11 @@ def conflicting_edit_overwrites_nothing(person, node, other, _):
     person.fill("Key", "motd" + Keys.ENTER)
     person.see("exists already", "dialog")
     assert node.get("motd") == b"still needed"
+    person.answer("Cancel")
+    person.fill("Value", "unwanted")
+    person.click("features/dark-mode")
+    person.answer("Discard")
+    person.see_value("on")
 
 
 def binary_and_hostile_keys_stay_data(person, node, *_):

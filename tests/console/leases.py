@@ -1,7 +1,7 @@
 """The pages of leases, and of locks and elections."""
 
 # A JavaScript number would round this id.
-LEASE = 0x7EDC_BA98_7654_3211
+LEASE = 0xFEDC_BA98_7654_3211
 
 
 def large_lease_ids_stay_exact(person, node, *_):
@@ -15,6 +15,13 @@ def large_lease_ids_stay_exact(person, node, *_):
     person.fill("Value", "busy")
     person.click("Save")
     person.see("v2 busy")
+    assert node.call(f"/leases/{LEASE}")["keys"] == ["workers/1"]
+    person.fill("Value", "back")
+    node.call("/write", {"delete": {"key": "workers/1"}})
+    person.click("Keep my edit")
+    person.see_no("Save", "[aria-busy]")
+    person.click("Save")
+    person.see("v1 back")
     assert node.call(f"/leases/{LEASE}")["keys"] == ["workers/1"]
     person.click(f"{LEASE:x}")
     person.click(f"Revoke {LEASE:x}")
@@ -41,3 +48,6 @@ def locks_and_elections_show_their_queues(person, node, *_):
         person.click(f"Evict {lease}")
         person.answer("Evict")
         person.see("leader 1 paris")
+        node.put("schedule/note", "older")
+        node.put("schedule/1", "", lease=1)
+        person.see_match("schedule Lock .* blocking key schedule/note .* waiting #1 1")

@@ -56,6 +56,15 @@ class Person:
         self.origins.add(f"{origin}/")
         self.driver.get(f"{origin}/{page}")
 
+    @contextmanager
+    def in_another_tab(self):
+        console = self.driver.current_window_handle
+        tab = self.driver.execute_cdp_cmd("Target.createTarget", {"url": "about:blank"})
+        until("the console to be hidden", lambda: self.driver.execute_script("return document.hidden"))
+        yield
+        self.driver.execute_cdp_cmd("Target.closeTarget", tab)
+        self.driver.switch_to.window(console)
+
     def visit(self, title):
         self.click(title)
         self.see(title, "h1")

@@ -4,6 +4,9 @@ import { get, mapLimited } from "./api.js";
 import { h, update } from "./dom.js";
 import { plot } from "./plot.js";
 
+/** Two sampling intervals. If the latest samples of two nodes are further apart, their clocks differ. */
+const SAMPLE_LAG_MAX_MS = 4_000;
+
 export function activityPlots(signal) {
   const plots = [
     plot("Puts", "/s", { puts_per_s: "" }),
@@ -28,8 +31,18 @@ export function activityPlots(signal) {
   return { view: h("div", { class: "plots" }, plots.map(({ view }) => view), caption), refresh };
 }
 
+/** Shifts the samples of nodes with slow clocks, which would otherwise hold all plots in the past. */
+function aligned(nodes) {
+  const newest = Math.max(...nodes.map((samples) => samples.at(-1).at_ms));
+  return nodes.map((samples) => {
+    const lag = newest - samples.at(-1).at_ms;
+    return lag > SAMPLE_LAG_MAX_MS ? samples.map((sample) => ({ ...sample, at_ms: sample.at_ms + lag })) : samples;
+  });
+}
+
 /** Sums the samples of the nodes by their time. Latencies are weighted by the number of requests. */
-export function combine(nodes) {
+export function combine(reported) {
+  const nodes = aligned(reported);
   // A moment that some node has not sampled yet would look like a drop.
   const end = Math.min(...nodes.map((samples) => samples.at(-1).at_ms));
   const moments = Map.groupBy(nodes.flat().filter(({ at_ms }) => at_ms <= end), ({ at_ms }) => at_ms);

@@ -9,7 +9,8 @@ const CHARACTER = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][
 
 const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
 
-function decode(bytes) {
+/** Returns null for bytes that are not UTF-8. */
+export function decode(bytes) {
   try {
     return decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
   } catch {

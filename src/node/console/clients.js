@@ -1,6 +1,7 @@
 // The programs and machines that are admitted by a token or a key.
 
 import { get, post, remove } from "./api.js";
+import { decode, escaped, fromText, unescaped } from "./bytes.js";
 import { ask, confirm, inform } from "./dialogs.js";
 import { h } from "./dom.js";
 import { dateTime } from "./format.js";
@@ -24,10 +25,11 @@ export function clientsPage({ signal }) {
 
 function cells(client) {
   const { roles, prefixes, ranges, read_only } = client.rights;
+  const shown = (text) => escaped(fromText(text));
   const rights = [
     ...roles.map((role) => `role ${role}`),
-    ...prefixes.map((prefix) => (prefix ? `prefix ${prefix}` : "all keys")),
-    ...ranges.map(([start, end]) => `from ${start} until ${end}`),
+    ...prefixes.map((prefix) => (prefix ? `prefix ${shown(prefix)}` : "all keys")),
+    ...ranges.map(([start, end]) => `from ${shown(start)} until ${shown(end)}`),
   ];
   const chips = rights.map((text) => h("span", { class: "chip" }, text));
   return [h("strong", {}, client.name), row(chips, read_only && badge("read-only")), credential(client)];
@@ -46,7 +48,9 @@ function create(refresh) {
     field("Role", "role", { required: false, hint: "The role root may administer the cluster." }),
     checkbox("Read-only", { name: "readOnly" }),
   ];
-  ask("New client", fields, "Create", async ({ name, by, prefix, role, readOnly }) => {
+  ask("New client", fields, "Create", async ({ name, by, prefix: typed, role, readOnly }) => {
+    const prefix = decode(unescaped(typed));
+    if (prefix === null) throw new Error("A client's prefix must be UTF-8. Grant other bytes through a role.");
     const rights = { prefixes: prefix ? [prefix] : [], roles: role ? [role] : [], read_only: Boolean(readOnly) };
     const { token, ticket } = await post("/clients", { name, rights, token: by === "token" });
     const advice = token ? "Give this token to the program." : "Run this on the client's machine within an hour.";

@@ -11,12 +11,17 @@ import { deleteIfUnchanged, follow, putIfUnchanged, readKey } from "./store.js";
 import { valueEditor } from "./value-editor.js";
 import { button, cardTitle, code, leaseLink, muted, notice, problem, row, toast } from "./widgets.js";
 
+/** Returns the `view`, and `confirmDiscard`, which asks before it runs an action that would lose an unsaved edit. */
 export function keyDetail(key, signal, onClose) {
   // `base` is the version that the text in the editor started from. Both are undefined for an absent key.
   let base, current;
+  // The lease to save with. An edit keeps it if the key is deleted, so that saving does not make the key permanent.
+  let lease;
+  // The value last loaded from the history, which does not count as an edit.
+  let loaded;
   let knownRevision = 0;
   const editor = valueEditor();
-  const versions = keyHistory(editor.set);
+  const versions = keyHistory((value) => confirmDiscard(() => editor.set((loaded = value))));
   const [facts, conflict] = [h("div", {}, muted("Loading…")), h("div")];
   const deleteButton = button("Delete", () => askToDelete(current), { class: "danger", disabled: true });
 
@@ -33,12 +38,19 @@ export function keyDetail(key, signal, onClose) {
 
   function keepMine() {
     base = current;
+    if (current) lease = current.lease;
     update(conflict);
   }
 
   function takeTheirs() {
     editor.set(current?.value ?? "");
+    lease = loaded = undefined;
     keepMine();
+  }
+
+  function confirmDiscard(action) {
+    if (editor.holds(base?.value ?? "") || (loaded !== undefined && editor.holds(loaded))) action();
+    else confirm("Discard your edit?", ["Your change to ", code(escaped(key)), " is not saved."], "Discard", action);
   }
 
   async function load() {
@@ -48,7 +60,7 @@ export function keyDetail(key, signal, onClose) {
   }
 
   async function save() {
-    const isSaved = await putIfUnchanged(key, base, editor.get());
+    const isSaved = await putIfUnchanged(key, base, editor.get(), lease);
     toast(isSaved ? "Saved" : "Not saved, because the key has changed");
     await load();
   }
@@ -59,10 +71,11 @@ export function keyDetail(key, signal, onClose) {
     onInterrupted: (error) => error.status > 0 && update(facts, problem(error)),
   });
   const buttons = [deleteButton, h("button", { class: "primary", title: "Ctrl+Enter" }, "Save")];
-  return h("section", { class: "card detail", tabindex: -1, "aria-label": "Selected key" },
+  const view = h("section", { class: "card detail", tabindex: -1, "aria-label": "Selected key" },
     cardTitle(code(escaped(key)), button("Close", onClose, { class: "quiet" })),
     h("div", { class: "padded" }, form([facts, editor.view, conflict], buttons, save)),
     versions.view);
+  return { view, confirmDiscard };
 }
 
 function factList({ version, mod_revision, create_revision, value, lease }) {

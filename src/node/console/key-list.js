@@ -9,6 +9,9 @@ import { badge, button, card, cardTitle, code, empty, muted, pager, problem } fr
 const PAGE_MAX_KEYS = 50;
 const FEED_MAX_COUNT = 12;
 
+/** Stands in the feed for revisions that no watch reported, such as those while the tab was hidden. */
+const GAP = Symbol("gap");
+
 /** A busy prefix is drawn at most this often. */
 const DRAW_INTERVAL_MS = 100;
 
@@ -41,7 +44,7 @@ export class KeyList {
   #changes = [];
   #isPaused = false;
   #isStale = false;
-  #prefix; #page; #selected; #error; #following; #timer; #signal; #onSelect;
+  #prefix; #page; #revision; #selected; #error; #following; #timer; #signal; #onSelect;
 
   constructor(signal, onSelect) {
     this.#signal = signal;
@@ -69,6 +72,8 @@ export class KeyList {
       load: async () => {
         const reply = await readPrefix(this.#prefix, { start, limit: PAGE_MAX_KEYS });
         if (following !== this.#following) return reply.revision;
+        if (this.#page && reply.revision > this.#revision && this.#changes[0] !== GAP) this.#changes.unshift(GAP);
+        this.#revision = reply.revision;
         if (start !== this.#page?.start) this.view.querySelector("ul")?.scrollTo(0, 0);
         [this.#starts, this.#page, this.#error] = [starts, new Page(start, reply), null];
         this.#isStale = "staleness" in reply;
@@ -86,6 +91,7 @@ export class KeyList {
 
   #apply(changes) {
     if (!changes.length) return;
+    this.#revision = changes.at(-1).revision;
     changes.forEach((change) => this.#page.apply(change));
     const newest = changes.slice(-FEED_MAX_COUNT).reverse().map((change) => ({ ...change, at: Date.now() }));
     this.#changes = [...newest, ...this.#changes].slice(0, FEED_MAX_COUNT);
@@ -148,7 +154,10 @@ export class KeyList {
   }
 }
 
-const feedEntry = ({ key, kv, revision, at }) =>
+const feedEntry = (change) =>
+  change === GAP ? h("li", {}, badge("gap"), h("div", {}, muted("Changes may be missing here."))) : changeEntry(change);
+
+const changeEntry = ({ key, kv, revision, at }) =>
   h("li", {},
     kv ? badge("put", "good") : badge("delete", "bad"),
     h("div", {}, code(escaped(key)), kv && h("code", { class: "muted" }, preview(kv.value))),

@@ -18,7 +18,7 @@ const SUGGESTION_READ_MAX_KEYS = 100;
 
 export function keysPage({ signal, parameters }) {
   let [prefix, key] = ["prefix", "key"].map((name) => unescaped(parameters.get(name) ?? ""));
-  let typing, selection;
+  let typing, selection, detail;
   const [suggestions, side] = [h("div", { class: "row" }), h("div", { class: "side" })];
   const list = new KeyList(signal, select);
   const remember = () => history.replaceState(null, "", address("keys", { prefix: escaped(prefix), key: escaped(key) }));
@@ -26,11 +26,17 @@ export function keysPage({ signal, parameters }) {
   function showSide() {
     selection?.abort();
     selection = new AbortController();
-    side.replaceChildren(key ? keyDetail(key, AbortSignal.any([signal, selection.signal]), () => select("")) : list.feed);
+    detail = key ? keyDetail(key, AbortSignal.any([signal, selection.signal]), () => select("")) : null;
+    side.replaceChildren(detail?.view ?? list.feed);
     list.mark(key);
   }
 
   function select(selected) {
+    if (detail) detail.confirmDiscard(() => showKey(selected));
+    else showKey(selected);
+  }
+
+  function showKey(selected) {
     const previous = list.view.querySelector("[aria-current]");
     key = selected;
     remember();

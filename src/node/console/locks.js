@@ -27,10 +27,12 @@ async function candidates(prefix) {
   return { kvs: (await readLeases(ids)).flatMap(({ id, keys }) => keys.map((key) => ({ key, lease: id }))), more: false };
 }
 
+/** A participant waits for every older key under `NAME/`, so those keys are places too. */
 async function readQueue(name) {
   const { kvs, more } = await readPrefix(`${name}/`, {});
-  const places = kvs.filter((kv) => isQueued(kv) && queueName(kv) === name);
-  return { name, more, places: places.sort((left, right) => left.create_revision - right.create_revision) };
+  const places = kvs.map((kv) => ({ ...kv, isParticipant: isQueued(kv) && queueName(kv) === name }));
+  places.sort((left, right) => left.create_revision - right.create_revision);
+  return { name, more, places: places.slice(0, places.findLastIndex((place) => place.isParticipant) + 1) };
 }
 
 export function locksPage({ signal }) {
@@ -53,15 +55,25 @@ export function locksPage({ signal }) {
   return [heading("Locks and elections", "See who holds a lock or leads, and who is next."), row(search), view];
 }
 
+const blockingRow = ({ key, lease, value, create_revision }) => [
+  row(badge("blocking key", "warn"), code(escaped(key))),
+  lease ? leaseLink(lease) : muted("–"),
+  code(preview(value)),
+  `rev. ${count(create_revision)}`,
+  "",
+];
+
 function queueCard({ name, places }, refresh) {
-  const isElection = places.some(({ value }) => value);
-  const rows = places.slice(0, SHOWN_PLACES_MAX_COUNT).map(({ lease, value, create_revision }, index) => [
+  const isElection = places.some(({ isParticipant, value }) => isParticipant && value);
+  const participantRow = ({ lease, value, create_revision }, index) => [
     index ? badge(`waiting #${index}`) : badge(isElection ? "leader" : "holder", "good"),
     leaseLink(lease),
     value ? code(preview(value)) : muted("–"),
     `rev. ${count(create_revision)}`,
     rowButton("Evict", leaseId(lease), () => evict(name, lease, refresh), "danger"),
-  ]);
+  ];
+  const rows = places.slice(0, SHOWN_PLACES_MAX_COUNT)
+    .map((place, index) => (place.isParticipant ? participantRow(place, index) : blockingRow(place)));
   const section = card(
     cardTitle(code(escaped(name)), badge(isElection ? "Election" : "Lock")),
     table(["Place", "Lease", "Value", "Queued at", ""], rows),

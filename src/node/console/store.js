@@ -35,9 +35,9 @@ async function ifUnchanged(key, seen, operation) {
   return (await post("/write", { encoding, txn: { compare, success: [operation], failure: [] } })).succeeded;
 }
 
-/** The key keeps its lease. Returns false if somebody else changed the key first. */
-export const putIfUnchanged = (key, seen, value) =>
-  ifUnchanged(key, seen, { put: { key: btoa(key), value: btoa(value), lease: seen?.lease || undefined } });
+/** Returns false if somebody else changed the key first. */
+export const putIfUnchanged = (key, seen, value, lease) =>
+  ifUnchanged(key, seen, { put: { key: btoa(key), value: btoa(value), lease: lease || undefined } });
 
 export const deleteIfUnchanged = (seen) => ifUnchanged(seen.key, seen, { delete: { key: btoa(seen.key) } });
 
