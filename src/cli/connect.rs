@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aspen_model::{PublicKey, TicketId};
+use aspen_node::api::ClientPort;
 use aspen_node::identity::{Identity, IdentityError};
 use aspen_node::transport::tunnel::{ClientTicket, ParseClientTicketError, Tunnel, TunnelError, TunnelEvent};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::ConnectArgs;
@@ -100,7 +100,7 @@ pub(super) async fn run(
     recall_members(&dir, &mut ticket);
     aspen_node::open_files::raise_limit();
     let not_opened = |source| ConnectError::Listen { addr: args.listen, source };
-    let listener = TcpListener::bind(args.listen).await.map_err(not_opened)?;
+    let listener = ClientPort::listen(args.listen).map_err(not_opened)?;
     let url = format!("http://{}", listener.local_addr().map_err(not_opened)?);
     let failed = |source| ConnectError::Tunnel { source, key: identity.public_key() };
     let mut tunnel = Tunnel::open(identity.secret_key().clone(), ticket, listener).await.map_err(failed)?;

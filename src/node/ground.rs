@@ -18,6 +18,7 @@ use super::error::NodeError;
 use super::identity::Identity;
 use super::join::{ComeIn, ComeInError};
 use crate::access::{Access, Configured};
+use crate::api::ClientPort;
 use crate::api::{Tls, TlsPaths};
 use crate::config::secret_file::SecretFileError;
 use crate::config::{Bootstrap, Config, NetworkProfile, Paths, PeerSetting, Relay};
@@ -77,7 +78,7 @@ impl Ground {
         let book = book(&config, &metadata)?;
         let (access, tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
 
-        let listener = TcpListener::bind(config.http_addr).await;
+        let listener = ClientPort::listen(config.http_addr);
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
         let http_addr =
             listener.local_addr().map_err(|source| NodeError::Http { addr: config.http_addr, source })?;

@@ -22,7 +22,6 @@ use aspen_store::metadata::METADATA_FILE;
 use aspen_store::state_disk::STATE_FILE;
 use async_trait::async_trait;
 use hiqlite::{Client, LogSync, Node, NodeConfig, RaftConfig};
-use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +34,7 @@ use super::supervisor::{Part, PartResult, Supervision};
 use super::systemd::Systemd;
 use super::{Banner, Surroundings, stop_timeout, systemd};
 use crate::access::Access;
+use crate::api::ClientPort;
 use crate::api::{self, ApiState, PeerError, PeerExchange};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
 use crate::transport;
@@ -98,7 +98,7 @@ pub(super) async fn run(
     let management = management.map_err(NodeError::Hiqlite)?;
 
     let http = |source| NodeError::Http { addr: config.http_addr, source };
-    let listener = TcpListener::bind(config.http_addr).await.map_err(http)?;
+    let listener = ClientPort::listen(config.http_addr).map_err(http)?;
     let http_addr = listener.local_addr().map_err(http)?;
 
     let parts_stop = CancellationToken::new();
@@ -148,7 +148,7 @@ pub(super) async fn run(
         render_iroh_metrics: Arc::new(String::new),
         access,
     };
-    parts.http(api::ClientPort::new(listener, port_tls).0, api::Api::new(state), drained.clone());
+    parts.http(ClientPort::new(listener, port_tls).0, api::Api::new(state), drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {
