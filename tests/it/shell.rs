@@ -141,7 +141,10 @@ fn tab_completes_commands_flags_and_keys_level_by_level() {
     // The first level is found behind a directory that is larger than a page.
     let listed = screen.answers("get \t\te\t", "escaped");
     assert!(listed.contains("app/  ") && !listed.contains("many"), "{listed:?}");
-    assert!(listed.matches(r"evil\x1b]0;title\x07").count() >= 2 && !listed.contains("\x1b]0"), "{listed:?}");
+    assert!(
+        listed.matches(r"evil\x1b]0\;title\x07").count() >= 2 && !listed.contains("\x1b]0"),
+        "{listed:?}"
+    );
     // All listed keys begin with 0, which must not be inserted.
     let listed = screen.answers("del app/many/\t\t119", "deleted 1 key");
     assert!(listed.contains("089") && !listed.contains("090") && listed.contains("(and more)"), "{listed:?}");

@@ -17,7 +17,7 @@ use crate::transport::gate::STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::transport::handshake::REFUSED;
 use crate::transport::link::{Lane, LinkError};
 use crate::transport::protocol::{
-    ALPN_JOIN, ALPNS, Forwarded, Hello, HelloProtocol, RaftRpcProtocol, Refusal,
+    ALPN_CLIENT, ALPN_JOIN, ALPNS, Forwarded, Hello, HelloProtocol, RaftRpcProtocol, Refusal,
 };
 use crate::transport::rollback::SetBack;
 
@@ -46,12 +46,13 @@ async fn a_strangers_key_gets_nothing_and_is_counted() {
 }
 
 #[tokio::test]
-async fn a_strangers_key_opens_no_protocol_but_that_of_tickets() {
+async fn a_strangers_key_opens_no_protocol_but_those_of_tickets() {
     let (recorder, figures) = recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let stranger = Caller::start(Identity::of(2)).await;
-    let closed_doors = ALPNS.into_iter().filter(|alpn| *alpn != ALPN_JOIN);
+    let with_tickets = [ALPN_JOIN, ALPN_CLIENT];
+    let closed_doors = ALPNS.into_iter().filter(|alpn| !with_tickets.contains(alpn));
     for (count, alpn) in (1..).zip(closed_doors) {
         let connection = stranger.connect_for(&node, alpn).await;
         assert_eq!(send_raw(&connection, &read_index()).await, b"");
@@ -59,9 +60,11 @@ async fn a_strangers_key_opens_no_protocol_but_that_of_tickets() {
         assert_eq!(counted(&figures, "aspen_transport_rejected_total"), count);
     }
     // There it is asked for a ticket, and served nothing else.
-    let connection = stranger.connect_for(&node, ALPN_JOIN).await;
-    assert_eq!(send_raw(&connection, &read_index()).await, b"");
-    closed(&connection).await;
+    for alpn in with_tickets {
+        let connection = stranger.connect_for(&node, alpn).await;
+        assert_eq!(send_raw(&connection, &read_index()).await, b"");
+        closed(&connection).await;
+    }
     assert_eq!(node.service.asked(), 0);
 }
 
