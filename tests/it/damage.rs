@@ -280,7 +280,7 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
     }
     cluster.nodes[leader].put("last", "key");
     // No other snapshot takes the place of the damaged one. The leader checks it once the node is back.
-    cluster.nodes[leader].aspen("node snapshot");
+    cluster.nodes[leader].aspen(&format!("node snapshot {}", leader + 1));
     crate::support::eventually("the newest snapshot is made", async || {
         let status = cluster.nodes[leader].status().await;
         status.snapshot_index.is_some_and(|snapshot| status.last_log_index < Some(snapshot + 20))
