@@ -154,7 +154,7 @@ impl Connector {
     /// Opens one connection. The caller limits the time of the handshake.
     ///
     /// # Errors
-    /// Those of TCP and TLS.
+    /// The TCP connection or the TLS handshake failed.
     pub async fn open(
         &self,
         address: &Address,

@@ -1,4 +1,4 @@
-//! Who may use a cluster, and from where: tunnels, rights, tokens, certificates and the audit log.
+//! Access to a cluster: tunnels, rights, tokens, certificates and the audit log.
 
 mod audit;
 mod connect;

@@ -18,7 +18,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "
 /// Pause between two checks of the token of a stream or of a request that waits.
 const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// What a request shows of its sender, and what it wants of the node.
+/// The evidence that a request carries about its sender, and its demands on the node.
 #[derive(Clone)]
 pub(super) struct Credentials {
     token: Option<Vec<u8>>,

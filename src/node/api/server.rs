@@ -104,7 +104,7 @@ impl ClientPort {
     }
 }
 
-/// What the tasks of all connections share.
+/// The state that the tasks of all connections share.
 struct Server {
     api: Api,
     tls: Option<Tls>,

@@ -40,7 +40,7 @@ impl KvService {
     /// Runs an operation and records it.
     ///
     /// # Errors
-    /// Those of the operation.
+    /// The operation failed.
     pub async fn audited<T, E: Display>(
         &self,
         user: &str,
