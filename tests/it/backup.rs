@@ -251,10 +251,18 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
 /// Begins to restore, and gives the process once some of the chunks are in the log.
 async fn begin_to_restore(cluster: &Cluster, leader: usize, file: &Path) -> Child {
     let last = async || cluster.nodes[leader].status().await.last_log_index.unwrap_or_default();
-    let before = last().await;
+    let client = cluster.nodes[leader].client();
+    let begun_count = async || {
+        let records = client.audit(100).await.unwrap().records;
+        records.iter().filter(|record| record.action == "restore begin" && record.outcome == "done").count()
+    };
+    let begun_before = begun_count().await;
     let mut command = aspen(cluster, &["restore", path(file), "--replace"]);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("some chunks are staged", async || last().await > before + 4).await;
+    // Audit records are log entries too. Only the entries after the last of them are chunks.
+    eventually("the restore has begun", async || begun_count().await > begun_before).await;
+    let begun_at = last().await;
+    eventually("some chunks are staged", async || last().await >= begun_at + 2).await;
     child
 }
 
