@@ -55,7 +55,7 @@ fn main() -> ExitCode {
         }
         return say(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }
-    match run(flags, loaded) {
+    let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Each error's sentence includes that of its cause.
@@ -65,7 +65,9 @@ fn main() -> ExitCode {
             let code = if error.downcast_ref().is_some_and(is_gone) { REFUSED } else { FAILED };
             ExitCode::from(code)
         }
-    }
+    };
+    telemetry::flush();
+    exit
 }
 
 fn load(flags: &Flags) -> anyhow::Result<Loaded> {

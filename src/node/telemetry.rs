@@ -5,6 +5,7 @@
 
 mod journal;
 pub mod recent;
+mod stderr;
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -22,6 +23,8 @@ use tracing_subscriber::{Layer, Registry, reload};
 
 use self::journal::Journal;
 use self::recent::RecentProblems;
+use self::stderr::Stderr;
+pub use self::stderr::flush;
 
 /// What is logged unless settings say otherwise: everything of Aspen's that an operator should know,
 /// and of libraries what is wrong. openraft warns of each lost connection again and again, which the
@@ -51,6 +54,9 @@ pub enum TelemetryError {
         /// What is wrong with it.
         source: ParseError,
     },
+    /// The system gives no thread.
+    #[error("the thread that writes the log cannot be started: {0}")]
+    Thread(#[from] io::Error),
     /// The process has a log already.
     #[error("logs are set up already: {0}")]
     AlreadyInstalled(#[from] TryInitError),
@@ -159,7 +165,7 @@ pub fn init(
 ) -> Result<LogControl, TelemetryError> {
     let (layer, handle) = reload::Layer::new(filter_of(filter)?);
     let problems = RecentProblems::default();
-    let (output, journal) = output(format, journal_stream);
+    let (output, journal) = output(format, journal_stream)?;
     subscriber(layer, output, problems.clone()).try_init()?;
     Ok(LogControl::new(handle, filter, journal, problems))
 }
@@ -179,20 +185,20 @@ fn subscriber(
     tracing_subscriber::registry().with(filter).with(output).with(problems)
 }
 
-fn output(format: LogFormat, journal_stream: Option<&str>) -> (Output, Option<Journal>) {
-    let text = || {
-        let stderr = io::stderr();
-        tracing_subscriber::fmt::layer().with_ansi(stderr.is_terminal()).with_writer(io::stderr).boxed()
-    };
-    match format {
-        LogFormat::Json => (tracing_subscriber::fmt::layer().json().with_writer(io::stderr).boxed(), None),
-        LogFormat::Auto if journal_stream.is_some_and(leads_to_stderr) => match journal::open() {
-            Ok((layer, journal)) => (layer.boxed(), Some(journal)),
-            // A sandbox may hide the journal's socket; its stream still takes text.
-            Err(_) => (text(), None),
-        },
-        LogFormat::Text | LogFormat::Auto => (text(), None),
+fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output, Option<Journal>)> {
+    // A sandbox may hide the journal's socket; its stream still takes text.
+    if format == LogFormat::Auto
+        && journal_stream.is_some_and(leads_to_stderr)
+        && let Ok((layer, journal)) = journal::open()
+    {
+        return Ok((layer.boxed(), Some(journal)));
     }
+    let lines = tracing_subscriber::fmt::layer().with_writer(Stderr::start()?);
+    let output = match format {
+        LogFormat::Json => lines.json().boxed(),
+        LogFormat::Text | LogFormat::Auto => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+    };
+    Ok((output, None))
 }
 
 /// Whether stderr still is the stream that systemd opened, and was not led elsewhere since.
@@ -236,7 +242,7 @@ mod tests {
     #[test]
     fn the_filter_is_not_asked_for_what_it_never_lets_through() {
         let (filter, _handle) = reload::Layer::new(parse_filter(DEFAULT_FILTER).unwrap());
-        let (output, _) = output(LogFormat::Text, None);
+        let (output, _) = output(LogFormat::Text, None).unwrap();
         let subscriber = subscriber(filter, output, RecentProblems::default());
         assert_eq!(subscriber.max_level_hint(), Some(LevelFilter::INFO));
     }

@@ -1,5 +1,7 @@
 //! Disks that hang under real nodes: nothing else hangs with them.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -107,4 +109,26 @@ async fn leader_whose_disk_hangs_is_replaced_and_goes_on_answering() {
     let newest = nodes[1].status().await.revision;
     eventually("node 1 has caught up", async || nodes[0].status().await.revision >= newest).await;
     assert_eq!(nodes[0].value("before").as_deref(), Some("written"));
+}
+
+#[test]
+fn a_node_serves_while_nobody_reads_its_log_and_says_how_many_lines_it_dropped() {
+    /// Each request logs a line. These are more than a pipe and the node's queue hold.
+    const REQUESTS: usize = 5_000;
+
+    let dir = TempDir::new().unwrap();
+    let pipe = dir.path().join("pipe");
+    let script = r#"mkfifo "$0" && exec "$@" 2<>"$0""#;
+    let mut node = Node::new(1, dir.path(), &["--log-filter", "warn,aspen_node::api::guard=debug"])
+        .with_launcher(&["sh", "-c", script, pipe.to_str().unwrap()]);
+    node.start_serving();
+    for _ in 0..REQUESTS {
+        assert_eq!(node.get("/livez").status, 200);
+    }
+    node.put("key", "value");
+
+    let mut lines = BufReader::new(File::open(pipe).unwrap()).lines();
+    let reader = thread::spawn(move || lines.any(|line| line.unwrap().contains("log lines were dropped")));
+    wait_until("the log reports its gap", || reader.is_finished());
+    assert!(reader.join().unwrap(), "the log ended without the report");
 }
