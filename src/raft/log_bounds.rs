@@ -14,7 +14,8 @@ use aspen_store::types::TypeConfig;
 use openraft::errors::Fatal;
 use tokio::time::MissedTickBehavior;
 
-use super::{RaftHandle, observe};
+use super::RaftHandle;
+use super::observe::{self, Metrics};
 use crate::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 
 /// Bytes of applied requests after which a snapshot is made, by default. The log that is kept is checked at
@@ -56,6 +57,25 @@ pub async fn keep_bounded(
             None => {}
             Some(Need::Snapshot) => raft.trigger().snapshot().await?,
             Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
+        }
+    }
+}
+
+/// Makes a snapshot that covers an index, and returns the snapshot's last index. The caller bounds the time.
+///
+/// # Errors
+/// Raft has stopped.
+pub async fn snapshot_up_to(raft: &RaftHandle, index: Option<u64>) -> Result<Option<u64>, Fatal<TypeConfig>> {
+    let last_of = |metrics: &Metrics| metrics.snapshot.as_ref().map(|last| last.index());
+    let mut covered = observe::look(raft, last_of);
+    loop {
+        // openraft ignores this while it builds an older snapshot, so it is repeated after that one.
+        raft.trigger().snapshot().await?;
+        let has_moved = |metrics: &Metrics| last_of(metrics) != covered || covered >= index;
+        let metrics = raft.wait(None).metrics(has_moved, "a snapshot is made").await;
+        covered = last_of(&metrics.map_err(|_| Fatal::Stopped)?);
+        if covered >= index {
+            return Ok(covered);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! When nodes make snapshots, what is in them, and what of the log they make dispensable.
 
+use std::time::Duration;
+
 use aspen_raft::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
+use aspen_raft::log_bounds::snapshot_up_to;
 use openraft::ServerState;
 
 use crate::router::storage::Storage;
@@ -18,7 +21,7 @@ in_memory!(
     no_snapshot_is_made_before_its_time,
     the_log_keeps_some_entries_behind_a_snapshot,
 );
-on_disk!(a_snapshot_outlives_a_restart);
+on_disk!(a_snapshot_outlives_a_restart, a_snapshot_that_is_asked_for_during_another_one_follows_it);
 
 fn every(storage: Storage, entries: u64) -> AspenRouter {
     AspenRouter::with(RouterSettings { snapshot_every_entries: entries, ..RouterSettings::new(storage) })
@@ -91,6 +94,19 @@ async fn writes_go_on_while_a_snapshot_is_made(storage: Storage) {
     assert!(index(made.snapshot) >= began_at);
     assert!(index(made.snapshot) <= Some(last));
     router.assert_same_state(&[1, 2, 3], last).await;
+}
+
+async fn a_snapshot_that_is_asked_for_during_another_one_follows_it(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1], &[]).await;
+    for number in 0..20 {
+        let large = router.put(number.to_string(), vec![0; 900 * 1024]);
+        crate::router::commit(router.raft(1), large).await;
+    }
+    router.raft(1).trigger().snapshot().await.unwrap();
+    let last = Some(router.write(1, 1).await);
+    let made = tokio::time::timeout(Duration::from_secs(60), snapshot_up_to(router.raft(1), last)).await;
+    assert_eq!(made.expect("no second snapshot was made").unwrap(), last);
 }
 
 /// A snapshot stands for the log in front of it, so it holds the membership that was in it.

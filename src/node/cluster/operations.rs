@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aspen_model::{AgentError, ClusterError, Election, FilesCompacted, LogFilterSet, NodeId, SnapshotMade};
 use aspen_raft::RaftHandle;
+use aspen_raft::log_bounds::snapshot_up_to;
 use aspen_raft::observe::{self, Metrics};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -18,12 +19,9 @@ pub(super) async fn snapshot(parts: &AgentParts, bound: Duration) -> Result<Snap
     const WHAT: &str = "a snapshot";
     let node_id = parts.node_id();
     let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
-    let covered = |metrics: &Metrics| metrics.snapshot.as_ref().map(|log_id| log_id.index());
-    let begun = parts.raft.trigger().snapshot().await;
-    begun.map_err(|fatal| failed(node_id, WHAT, fatal))?;
-    let made = watch(&parts.raft, bound, |metrics| covered(metrics) >= applied).await;
-    let metrics = made.ok_or_else(|| not_done(node_id, WHAT, bound))?;
-    Ok(SnapshotMade { node_id, snapshot_index: covered(&metrics) })
+    let made = tokio::time::timeout(bound, snapshot_up_to(&parts.raft, applied)).await;
+    let made = made.map_err(|_| not_done(node_id, WHAT, bound))?;
+    Ok(SnapshotMade { node_id, snapshot_index: made.map_err(|fatal| failed(node_id, WHAT, fatal))? })
 }
 
 /// Copies the state into a file without free pages.

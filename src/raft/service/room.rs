@@ -17,6 +17,7 @@ use aspen_store::space::Fullness;
 use tokio::time::MissedTickBehavior;
 
 use super::{KvService, ServiceParts};
+use crate::log_bounds::snapshot_up_to;
 use crate::observe;
 
 /// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
@@ -64,18 +65,9 @@ async fn give_back(parts: &ServiceParts) {
         tracing::debug!("no snapshot is made to shorten the log: {reason}");
         return;
     }
-    let applied = parts.reader.applied_index();
-    // Raft has ended where it takes no request; its actor says why.
-    if parts.raft.trigger().snapshot().await.is_err() {
-        return;
-    }
-    let bound = Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS);
-    let raft = parts.raft.wait(Some(bound));
-    let made = raft.metrics(
-        |metrics| metrics.snapshot.as_ref().map(|last| last.index()) >= applied,
-        "a snapshot covers all that is applied",
-    );
-    if made.await.is_ok() {
+    let made = snapshot_up_to(&parts.raft, parts.reader.applied_index());
+    // If Raft has ended, its actor says why.
+    if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS), made).await {
         purge_log(parts).await;
     }
 }
