@@ -207,7 +207,7 @@ pub enum Command {
     /// Replace all keys by those of a backup, at one revision
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Copy a running etcd, with its leases, and follow it until the programs have switched over
+    /// Copy a running etcd, with its leases, and follow it until interrupted
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Put the nodes at --addr under load, and measure them
@@ -221,7 +221,8 @@ is a display. The address holds no secret: the console asks for the token.";
 
 const WATCH_HELP: &str = "\
 The command gets ASPEN_EVENT (put or delete), ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION, and runs for one
-change after the other. A watch goes on where it was when a node fails.
+change after the other. A variable is not set if it would have a zero byte or more than 127 KiB.
+A watch goes on where it was when a node fails. Without --timeout it waits for a cluster that is down.
 
 Examples:
   aspen watch --prefix config/
@@ -230,8 +231,9 @@ Examples:
 
 const LOCK_HELP: &str = "\
 The lock ends with the command, or a while after this machine is gone (--ttl). Clients of etcd that lock the
-same name wait for each other and for this one. If the lock cannot be kept, the command gets SIGTERM before
-others can have the lock, and SIGKILL when they can.
+same name wait for each other and for this one. If the lock cannot be kept, the command and its descendants get
+SIGTERM before others can have the lock, and SIGKILL when they can. If aspen itself is killed, only the
+command gets SIGTERM. --timeout limits each request, not the wait for the lock.
 
 Example:
   aspen lock backups -- /usr/local/bin/nightly-backup";
@@ -256,6 +258,7 @@ Examples:
 const IMPORT_HELP: &str = "\
 The cluster at --addr must be empty. It gets all keys as of one revision, then each change as it comes. Revisions
 are this cluster's own: programs that keep some, as the API server of Kubernetes does, are started anew.
+To move the programs, stop them, interrupt this command, and then start them on this cluster.
 
 Example:
   aspen import http://old:2379";

@@ -122,6 +122,9 @@ pub(super) async fn run(
         TunnelEvent::Unreachable(reasons) => {
             terminal.note(&format!("no member can be reached ({reasons}); still trying"));
         }
+        TunnelEvent::Full(count) => {
+            terminal.note(&format!("all {count} connections are in use; new ones wait until some close"));
+        }
         TunnelEvent::Members(members) => {
             if let Err(error) = save_members(&dir, &members) {
                 terminal.note(&format!("the members cannot be saved in {}: {error}", dir.display()));

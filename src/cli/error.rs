@@ -18,6 +18,9 @@ use super::connect::ConnectError;
 const TOKEN_ACTION: &str =
     "name the file that holds the node's token with --token-file FILE, or in the variable ASPEN_TOKEN_FILE";
 
+/// The advice while authentication is on. This program does not log in with a password.
+const USER_ACTION: &str = "name a file with a token with --token-file FILE: the node's token, one of `aspen client add NAME --token`, or a user's from POST /v3/auth/authenticate";
+
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
@@ -111,7 +114,7 @@ pub(super) enum CliError {
     Interrupted,
     #[error("{} cannot be run: {source}", program.display())]
     Program { program: PathBuf, source: io::Error },
-    #[error("'{name}' can be held no longer, so the command was stopped: {source}")]
+    #[error("'{name}' can be held no longer: {source}")]
     Lost { name: String, source: Box<ClientError> },
     #[error("{url} cannot be copied: {reason}")]
     OldStore { url: String, reason: String },
@@ -119,6 +122,12 @@ pub(super) enum CliError {
         "all changes up to revision {revision} of {url} are here, and later ones may be missing: {source}"
     )]
     Behind { url: String, revision: u64, source: Box<CliError> },
+    #[error("the key that begins with {start} cannot be copied: {source}")]
+    Uncopyable { start: String, source: KvError },
+    #[error(
+        "a key was changed both in the old store and in this cluster, so the import stopped and overwrote nothing"
+    )]
+    ChangedInBoth,
     #[error("the cluster holds keys already, and nothing was copied")]
     NotEmpty,
     #[error("{url} is a member of the cluster that the keys are to be copied to, and nothing was copied")]
@@ -145,6 +154,7 @@ impl CliError {
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } => Exit::Refused,
+            Self::Uncopyable { .. } | Self::ChangedInBoth => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
             Self::BadTransfer { .. } => Exit::Unavailable,
             Self::Bench(_) => Exit::Unavailable,
@@ -162,8 +172,10 @@ impl CliError {
         let (code, action) = match self {
             Self::Client(ClientError::Refused { error, outcome_unknown: None, .. }) => {
                 let mut body = ErrorBody::clone(error);
-                if body.code == "unauthorized" {
-                    body.action = TOKEN_ACTION.to_owned();
+                match body.code.as_str() {
+                    "unauthorized" => body.action = TOKEN_ACTION.to_owned(),
+                    "unauthenticated" => body.action = USER_ACTION.to_owned(),
+                    _ => {}
                 }
                 return body;
             }
@@ -216,6 +228,17 @@ impl CliError {
                 "old_store",
                 "check that it runs and listens there for clients, without users; then empty this cluster and run it again",
             ),
+            Self::Uncopyable { source, .. } => (
+                source.code(),
+                "change or delete that key in the old store, empty this cluster, and run it again",
+            ),
+            Self::ChangedInBoth => (
+                "changed_in_both",
+                "see what was not copied with `etcdctl watch --prefix '' --rev REVISION` on the old store; keys that expired there can be ignored",
+            ),
+            Self::Behind { source, .. } if matches!(**source, Self::ChangedInBoth) => {
+                return ErrorBody { message: self.to_string(), ..source.body() };
+            }
             Self::Behind { .. } => (
                 "behind",
                 "if the old store is at a higher revision, stop the programs that write there, empty this cluster, and run it again",

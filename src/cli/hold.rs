@@ -1,15 +1,16 @@
 //! Locks and elections: one client at a time holds a name.
 
+mod job;
+
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use aspen_client::{Held, KvClient};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::Instant;
 
+use self::job::Job;
 use super::args::{ElectArgs, LockArgs};
 use super::error::{CliError, Exit};
 use super::kv::bytes;
@@ -38,8 +39,8 @@ pub(super) async fn lock(
         _ = stop.recv() => return Ok(stop_waiting(terminal, Signal::TERM, args.ttl)),
     };
     let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
-    let mut child = match Command::new(program).args(arguments).kill_on_drop(true).spawn() {
-        Ok(child) => child,
+    let mut job = match Job::start(program, arguments) {
+        Ok(job) => job,
         Err(source) => {
             held.release().await.ok();
             return Err(CliError::Program { program: program.into(), source });
@@ -48,14 +49,15 @@ pub(super) async fn lock(
     let stop_timeout = STOP_TIMEOUT.min(Duration::from_secs(args.ttl) / STOP_PART_OF_TTL);
     let status = loop {
         tokio::select! {
-            status = child.wait() => break status?,
+            status = job.wait() => break status?,
             source = held.lost_but_for(stop_timeout) => {
-                end_by(&mut child, held.ends_at()).await?;
+                job.end_by(held.ends_at()).await?;
+                terminal.note("the command was stopped");
                 return Err(CliError::Lost { name: readable(&name), source: source.into() });
             }
             // The terminal has told the command too.
             _ = interrupt.recv() => {}
-            _ = stop.recv() => tell(&child, Signal::TERM),
+            _ = stop.recv() => job.signal(Signal::TERM),
         }
     };
     let reason = tokio::select! {
@@ -85,22 +87,6 @@ fn exit_of(status: ExitStatus) -> Exit {
         Some(0) => Exit::Done,
         code => Exit::Command(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
     }
-}
-
-fn tell(child: &Child, signal: Signal) {
-    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    if let Some(pid) = pid {
-        kill_process(pid, signal).ok();
-    }
-}
-
-/// Tells a command to end, and kills it if it still runs at the given time.
-async fn end_by(child: &mut Child, at: Instant) -> Result<(), CliError> {
-    tell(child, Signal::TERM);
-    if tokio::time::timeout_at(at, child.wait()).await.is_err() {
-        child.kill().await?;
-    }
-    Ok(())
 }
 
 /// Leads until it is interrupted, or loses the leadership.

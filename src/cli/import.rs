@@ -1,15 +1,17 @@
-//! Copies a running etcd: all keys as of one revision, with their leases, and then whatever changes there, until the
-//! programs have switched over.
+//! Copies a running etcd: all keys as of one revision, with their leases, and then whatever changes there, until it is
+//! interrupted. It never overwrites a key that somebody else has written in the new cluster.
 
 mod leases;
 mod old;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use aspen_client::KvClient;
+use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::{
-    ClusterId, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest, next_key,
+    ClusterId, Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, Request, RequestOp, Revision,
+    TxnRequest, next_key,
 };
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -19,7 +21,7 @@ use self::leases::Leases;
 use self::old::{Old, OldEvent, OldKey};
 use super::args::ImportArgs;
 use super::error::{CliError, Exit};
-use super::output::Terminal;
+use super::output::{Terminal, readable};
 
 /// Operations of one write, and bytes of keys and values after which it gets no more.
 const WRITE_MAX_OPS: usize = 100;
@@ -31,6 +33,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Attempts to copy keys again whose leases ended here.
 const MENDS_MAX_COUNT: usize = 10;
 
+/// Bytes of a key that an error shows.
+const SHOWN_KEY_MAX_BYTES: usize = 80;
+
 /// A copy under way.
 struct Import<'c> {
     old: &'c Old,
@@ -40,6 +45,8 @@ struct Import<'c> {
     read_at: u64,
     changes: Vec<Change>,
     changes_bytes: usize,
+    /// The revision of the new cluster at which this import last wrote each key.
+    written_at: HashMap<Bytes, i64>,
 }
 
 /// A change that is yet to be written.
@@ -64,8 +71,15 @@ pub(super) async fn import(
     if own_id == Some(old.page(&KeyRange::all(), 0).await?.header.cluster_id) {
         return Err(CliError::SameCluster { url: old.url });
     }
-    let mut copy =
-        Import { old: &old, new: client, leases: &leases, read_at: 0, changes: Vec::new(), changes_bytes: 0 };
+    let mut copy = Import {
+        old: &old,
+        new: client,
+        leases: &leases,
+        read_at: 0,
+        changes: Vec::new(),
+        changes_bytes: 0,
+        written_at: HashMap::new(),
+    };
     let mut revision = leases.kept_during(client, copy.all()).await?;
     terminal.note(&format!("all keys are here as of revision {revision} of {}", old.url));
     if args.once {
@@ -119,15 +133,21 @@ impl Import<'_> {
             self.leases.grant(self.new, lease, ttl_s).await?;
         }
         let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
-        self.add(put.key.len() + put.value.len(), Change { key, lease, op: put.into() }).await
+        Request::new(put.clone()).validate().map_err(|source| CliError::Uncopyable {
+            start: readable(&key[..key.len().min(SHOWN_KEY_MAX_BYTES)]),
+            source,
+        })?;
+        self.add(put.value.len(), Change { key, lease, op: put.into() }).await
     }
 
     async fn delete(&mut self, key: Bytes) -> Result<(), CliError> {
         let op = DeleteRangeRequest::from(KeyRange::key(key.clone())).into();
-        self.add(key.len(), Change { key, lease: 0, op }).await
+        self.add(0, Change { key, lease: 0, op }).await
     }
 
-    async fn add(&mut self, bytes: usize, change: Change) -> Result<(), CliError> {
+    async fn add(&mut self, value_bytes: usize, change: Change) -> Result<(), CliError> {
+        // The key is in the comparison too.
+        let bytes = 2 * change.key.len() + value_bytes;
         self.leases.attach(&change.key, change.lease);
         if self.changes.len() == WRITE_MAX_OPS || self.changes_bytes + bytes > WRITE_MAX_BYTES {
             self.write().await?;
@@ -146,7 +166,8 @@ impl Import<'_> {
             return Ok(());
         }
         let success = changes.iter().map(|change| change.op.clone()).collect();
-        match self.new.txn(TxnRequest { success, ..TxnRequest::default() }).await {
+        let compare = changes.iter().map(|change| self.unchanged_by_others(&change.key)).collect();
+        match self.new.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
             Err(error) if error.code() == "lease_not_found" => {
                 for Change { key, lease, .. } in changes {
                     self.leases.note_end(lease);
@@ -154,8 +175,20 @@ impl Import<'_> {
                 }
                 Ok(())
             }
-            written => Ok(written.map(drop)?),
+            Err(error) => Err(error.into()),
+            Ok(reply) if !reply.succeeded() => Err(CliError::ChangedInBoth),
+            Ok(reply) => {
+                let revision = i64::from(Revision::from(reply.revision));
+                self.written_at.extend(changes.into_iter().map(|change| (change.key, revision)));
+                Ok(())
+            }
         }
+    }
+
+    /// Holds if a key is as this import left it, or is gone, as after the end of its lease.
+    fn unchanged_by_others(&self, key: &Bytes) -> Compare {
+        let written_at = self.written_at.get(key).copied().unwrap_or(0);
+        Compare::new(key.clone(), CompareResult::Less, TargetUnion::ModRevision(written_at + 1))
     }
 
     /// Copies keys again that are gone here because their leases ended before they were renewed.
@@ -184,9 +217,8 @@ impl Import<'_> {
     async fn follow(&mut self, revision: &mut u64, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
         let mut watch = self.old.watch(*revision + 1).await?;
         let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        terminal.note(
-            "changes follow. Stop the programs, point them at this cluster, start them, then interrupt this",
-        );
+        terminal
+            .note("changes follow. Stop the programs, interrupt this, and then start them on this cluster");
         loop {
             tokio::select! {
                 events = watch.next(self.old) => *revision = self.take(events?).await?,

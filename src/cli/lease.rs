@@ -7,12 +7,14 @@ use data_encoding::BASE64;
 
 use super::args::LeaseCommand;
 use super::error::{CliError, Exit};
+use super::outage::Outage;
 use super::output::{Terminal, readable};
 
 pub(super) async fn lease(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
+    outage: Outage,
     command: LeaseCommand,
 ) -> Result<Exit, CliError> {
     match command {
@@ -20,16 +22,7 @@ pub(super) async fn lease(
             let granted = client.grant_lease(ttl, None).await?;
             if json { terminal.json(&granted)? } else { terminal.line(&format!("{:x}", granted.lease))? }
         }
-        LeaseCommand::KeepAlive { id } => loop {
-            let renewed = client.renew_lease(id).await?;
-            if json {
-                terminal.json(&renewed)?;
-            } else {
-                terminal.line(&format!("lease {id:x} lives for {} s from now on", renewed.ttl_s))?;
-            }
-            terminal.flush()?;
-            tokio::time::sleep(Duration::from_secs(renewed.ttl_s) / 3).await;
-        },
+        LeaseCommand::KeepAlive { id } => return keep_alive(client, terminal, json, outage, id).await,
         LeaseCommand::Show { id } => {
             let lease = client.lease(id).await?;
             if json {
@@ -60,4 +53,30 @@ pub(super) async fn lease(
         }
     }
     Ok(Exit::Done)
+}
+
+async fn keep_alive(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    mut outage: Outage,
+    id: u64,
+) -> Result<Exit, CliError> {
+    let mut renewed = client.renew_lease(id).await?;
+    loop {
+        if json {
+            terminal.json(&renewed)?;
+        } else {
+            terminal.line(&format!("lease {id:x} lives for {} s from now on", renewed.ttl_s))?;
+        }
+        terminal.flush()?;
+        tokio::time::sleep(Duration::from_secs(renewed.ttl_s) / 3).await;
+        renewed = loop {
+            match client.renew_lease(id).await {
+                Ok(renewed) => break renewed,
+                Err(error) => outage.pause(terminal, error).await?,
+            }
+        };
+        outage.end();
+    }
 }

@@ -18,6 +18,7 @@ mod import;
 mod kv;
 mod lease;
 mod nodes;
+mod outage;
 mod output;
 mod restore;
 mod shell;
@@ -38,6 +39,7 @@ use std::pin::Pin;
 
 use self::advice::Reach;
 use self::error::CliError;
+use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
@@ -99,7 +101,7 @@ async fn dispatch(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let Cli { globals, command } = cli;
-    let json = globals.json;
+    let (json, outage) = (globals.json, Outage::new(globals.timeout));
     let addresses = globals.addresses();
     let tls_files = globals.tls_files();
     let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
@@ -112,10 +114,10 @@ async fn dispatch(
         Command::Range(args) => kv::range(client, terminal, json, args).await,
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
-        Command::Watch(args) => watch::watch(client, terminal, json, args).await,
+        Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
         Command::Lock(args) => hold::lock(client, terminal, args).await,
         Command::Elect(args) => hold::elect(client, terminal, json, args).await,
-        Command::Lease(command) => lease::lease(client, terminal, json, command).await,
+        Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
         Command::Client(command) => access::client(client, terminal, json, command).await,
         Command::Audit { limit } => access::audit(client, terminal, json, limit).await,

@@ -1,8 +1,6 @@
 //! The streams that a command reads from and prints to, and how bytes look there.
 
-use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStringExt;
 
 use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorForm, FormError, KeyValueForm};
@@ -116,11 +114,6 @@ impl<T> Encoded<T> {
 
 pub(super) fn encoded_kv(kv: &KeyValue) -> Result<Encoded<KeyValueForm>, FormError> {
     Encoded::new(|encoding| KeyValueForm::new(kv, encoding, &"kv"))
-}
-
-/// Bytes for the environment of a command. What stands behind a zero byte is left out, as no variable can have one.
-pub(super) fn os_string(bytes: &[u8]) -> OsString {
-    OsString::from_vec(bytes.split(|byte| *byte == 0).next().unwrap_or_default().to_vec())
 }
 
 /// Bytes as a person can read them, on one line.

@@ -118,8 +118,8 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// The key with which this client waited for a lock or an office is gone.
-    #[error("the key {} was deleted before its turn came, most likely because its lease ended", .key.escape_ascii())]
+    /// The key with which this client held or waited for a lock or a leadership is gone.
+    #[error("the key {} was deleted, by another client or because its lease ended", .key.escape_ascii())]
     OutOfQueue {
         /// The key.
         key: Bytes,

@@ -19,6 +19,9 @@ use super::{ClientError, KvClient, to_json};
 /// Renewals of a lease within its time to live.
 const RENEWALS_PER_TTL: u32 = 3;
 
+/// Pause before a failed renewal, or a failed look at the held key, is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
 /// A lease that this client keeps, with the key that it holds by it.
 pub struct Held {
     client: KvClient,
@@ -107,7 +110,7 @@ impl KvClient {
         tokio::select! {
             // A lease that may have ended counts more than a turn that has come.
             biased;
-            lost = held.lost() => Err(lost),
+            lost = held.renew(Duration::ZERO) => Err(lost),
             turn = self.await_turn(&name, key, created) => turn.map(|()| held),
         }
     }
@@ -122,6 +125,17 @@ impl KvClient {
         match self.get(own.clone()).await? {
             Some(kv) if kv.create_revision == i64::from(created) => Ok(()),
             _ => Err(ClientError::OutOfQueue { key: own }),
+        }
+    }
+
+    /// Waits until the key that was created at a revision is deleted.
+    async fn await_end_of(&self, key: &Bytes, created: Revision) -> Result<(), ClientError> {
+        loop {
+            let read = self.range(KeyRange::key(key.clone())).await?;
+            if read.range.kvs.first().is_none_or(|kv| kv.create_revision != i64::from(created)) {
+                return Ok(());
+            }
+            self.await_deletion(key.clone(), read.revision).await?;
         }
     }
 
@@ -157,14 +171,31 @@ impl Held {
         self.ends_at
     }
 
-    /// Renews the lease for as long as that succeeds. Returns why it is lost. It can be dropped at any time.
+    /// Renews the lease until that fails or the key is deleted, and returns the reason. It can be dropped at any time.
     pub async fn lost(&mut self) -> ClientError {
         self.lost_but_for(Duration::ZERO).await
     }
 
     /// Does the same as [`Held::lost`], but gives up while so much of the lease's time is left, in which the caller can
-    /// stop what needs the lease. Where the cluster says that the lease has ended, nothing is left.
+    /// stop what needs the lease. Where the cluster says that the lease or the key is gone, nothing is left.
     pub async fn lost_but_for(&mut self, left: Duration) -> ClientError {
+        let (client, key, created) = (self.client.clone(), self.key.clone(), self.created);
+        let deleted = async {
+            // Only the renewals decide whether an outage has lasted too long.
+            while client.await_end_of(&key, created).await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            error = self.renew(left) => error,
+            () = Box::pin(deleted) => {
+                self.ends_at = Instant::now();
+                ClientError::OutOfQueue { key: self.key.clone() }
+            }
+        }
+    }
+
+    async fn renew(&mut self, left: Duration) -> ClientError {
         let ttl = Duration::from_secs(self.lease.ttl_s);
         let mut renew_at = self.ends_at - ttl + ttl / RENEWALS_PER_TTL;
         loop {
@@ -190,7 +221,7 @@ impl Held {
                     return error;
                 }
                 Ok(Err(error)) if !error.is_unavailable() || Instant::now() >= until => return error,
-                Ok(Err(_)) => renew_at = Instant::now() + Duration::from_millis(200),
+                Ok(Err(_)) => renew_at = Instant::now() + RETRY_PAUSE,
             }
         }
     }

@@ -39,6 +39,7 @@ pub struct Watch {
     form: WatchForm,
     /// The last revision of which all changes were told; none before the first answer of a watch from now on.
     seen: Option<Revision>,
+    has_begun: bool,
     body: Option<(Address, Incoming)>,
     input: BytesMut,
     ready: VecDeque<Told>,
@@ -72,7 +73,7 @@ impl KvClient {
         let form = WatchForm { key, prefix, encoding, ..WatchForm::default() };
         let seen = from.map(|from| Revision(from.0.saturating_sub(1)));
         let (client, input, ready) = (self.clone(), BytesMut::new(), VecDeque::new());
-        Ok(Watch { client, form, seen, body: None, input, ready })
+        Ok(Watch { client, form, seen, has_begun: false, body: None, input, ready })
     }
 
     /// Waits until a key, which was there at a revision, is deleted.
@@ -91,10 +92,16 @@ impl KvClient {
 }
 
 impl Watch {
+    /// Whether a member has ever accepted this watch.
+    pub fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
     ///
     /// # Errors
-    /// Where changes are compacted that it has not told, and where no member answers within the client's timeout.
+    /// Where changes are compacted that it has not told, and where no member answers within the client's timeout. After
+    /// an outage, another call goes on without a gap.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         loop {
             match self.ready.pop_front() {
@@ -116,6 +123,7 @@ impl Watch {
             }
             if self.body.is_none() {
                 self.body = Some(self.open().await?);
+                self.has_begun = true;
                 self.input.clear();
             }
             let (_, body) = self.body.as_mut().expect("it was just opened");

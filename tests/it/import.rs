@@ -22,8 +22,8 @@ use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
 use crate::support::{eventually, wait_until};
 
-/// The lease of all keys but the last one.
-const LEASE: u64 = 5;
+/// The lease of all keys but the last one. etcd allows negative ids.
+const LEASE: i64 = -5;
 const TTL: Duration = Duration::from_secs(2);
 
 /// Keys with a lease. They fill more than one write of the import.
@@ -181,7 +181,7 @@ async fn import_keeps_leases_while_it_lasts_and_ends_with_the_last_change() {
     }
 
     println!("a lease that ends here before all is copied");
-    client.revoke_lease(LEASE).await.unwrap();
+    client.revoke_lease(LEASE.cast_unsigned()).await.unwrap();
     assert!(!is_there("k000").await);
     old.shared.second_page.notify_one();
     import.follows().await;
@@ -190,7 +190,7 @@ async fn import_keeps_leases_while_it_lasts_and_ends_with_the_last_change() {
     }
 
     println!("a lease that ends here while changes follow");
-    client.revoke_lease(LEASE).await.unwrap();
+    client.revoke_lease(LEASE.cast_unsigned()).await.unwrap();
     eventually("its keys are copied again", async || is_there("k000").await).await;
 
     println!("changes that are not told yet when the import is interrupted");
@@ -228,4 +228,20 @@ async fn import_of_a_cluster_into_itself_is_refused() {
     let (status, said) = Import::start(node.http(), node).ended();
     assert_eq!(status.code(), Some(4), "{said}");
     assert!(said.contains("is a member of the cluster"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_stops_rather_than_delete_a_key_that_a_program_has_written_here() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, old) = (&cluster.nodes[0], Old::start().await);
+    old.shared.second_page.notify_one();
+    let import = Import::start(old.address, node);
+    import.follows().await;
+    node.put("last", "newer");
+    old.tell(json!({"events": [{"kv": {"key": text("other"), "mod_revision": "201"}}]}));
+    old.tell(json!({"events": [{"type": "DELETE", "kv": {"key": text("last"), "mod_revision": LAST}}]}));
+    let (status, said) = import.ended();
+    assert_eq!(status.code(), Some(4), "{said}");
+    assert!(said.contains("up to revision 201") && said.contains("overwrote nothing"), "{said}");
+    assert_eq!(node.value("last").as_deref(), Some("newer"));
 }

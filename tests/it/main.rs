@@ -28,6 +28,7 @@ mod http_docs;
 mod import;
 mod life;
 mod load;
+mod long_commands;
 mod recover;
 mod relay;
 mod revocation;

@@ -109,9 +109,12 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> 
     BASE64.decode(text.as_bytes()).map(Bytes::from).map_err(serde::de::Error::custom)
 }
 
+/// Reads a number of 64 bits. The id of a lease may be negative.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     match Value::deserialize(deserializer)? {
-        Value::String(text) => text.parse().map_err(serde::de::Error::custom),
+        Value::String(text) => {
+            text.parse().or_else(|_| text.parse().map(i64::cast_unsigned)).map_err(serde::de::Error::custom)
+        }
         other => Ok(other.as_u64().unwrap_or(0)),
     }
 }
@@ -141,7 +144,8 @@ impl Old {
 
     /// The time to live with which a lease was granted, in seconds; 0 if it has ended.
     pub(super) async fn lease_ttl_s(&self, lease: u64) -> Result<u64, CliError> {
-        let lease: OldLease = self.ask("lease/timetolive", json!({ "ID": lease.to_string() })).await?;
+        let lease: OldLease =
+            self.ask("lease/timetolive", json!({ "ID": lease.cast_signed().to_string() })).await?;
         Ok(lease.granted_ttl)
     }
 

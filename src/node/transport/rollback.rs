@@ -1,4 +1,4 @@
-//! Recognizing members whose data directory was rolled back (`storage::rollback`): each node tells all others how
+//! Recognizing members whose data directory was rolled back (`aspen_store::rollback`): each node tells all others how
 //! far it has got on disk, and remembers what they tell.
 //!
 //! # Invariants

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{assert_closed, get, put, watch, write_secret};
 use crate::support::bearer::post;
 use crate::support::cluster::{Cluster, client_of};
-use crate::support::http::request;
+use crate::support::http::{connect, request};
 use crate::support::tunnel::{Tunnel, keygen};
 use crate::support::writers::{Load, check};
 use crate::support::{PATIENCE, wait_until};
@@ -125,4 +125,15 @@ async fn a_stranger_without_a_whole_hello_is_closed_and_none_of_its_streams_is_s
         assert!(answer.is_err(), "{answer:?}");
         assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_tunnel_says_so_and_serves_again_when_connections_close() {
+    aspen_node::open_files::raise_limit();
+    let cluster = Cluster::start(1, &[]).await;
+    let tunnel = Tunnel::open(cluster.dir(), &[&cluster.nodes[0].aspen("client add app")]);
+    let silent: Vec<_> = (0..1_023).map(|_| connect(tunnel.addr)).collect();
+    wait_until("the tunnel reports it", || tunnel.log().contains("all 1023 connections"));
+    drop(silent);
+    assert_eq!(put(tunnel.addr, "", "a"), 200);
 }

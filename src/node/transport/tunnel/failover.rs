@@ -46,6 +46,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a new local connection waits for a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);
 
+/// Local connections at a time: the streams that a node allows, less the tunnel's own.
+const CONNECTIONS_MAX_COUNT: usize = WIRE_STREAMS_MAX_COUNT as usize - 1;
+
+/// Pause between two reports that the tunnel is full.
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Bytes that are copied at a time.
 const COPY_BUFFER_BYTES: usize = 32 * 1024;
 
@@ -58,6 +64,8 @@ pub enum TunnelEvent {
     Lost(NodeId, String),
     /// No member can be reached, for these reasons. The tunnel keeps trying.
     Unreachable(String),
+    /// This many local connections are open, and further ones wait.
+    Full(usize),
     /// The members or their addresses have changed. The ticket has no secret.
     Members(ClientTicket),
 }
@@ -83,6 +91,8 @@ pub struct Tunnel {
     listen: SocketAddr,
     /// The connection that new local connections use.
     current: watch::Sender<Option<Connection>>,
+    /// One permit for each further local connection.
+    places: Arc<Semaphore>,
     _accepting: AbortOnDropHandle<()>,
 }
 
@@ -116,8 +126,9 @@ impl Tunnel {
         let endpoint =
             Box::pin(endpoint.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
         let (current, used) = watch::channel(None);
-        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, used)));
-        Ok(Self { endpoint, ticket, listen, current, _accepting })
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
+        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
+        Ok(Self { endpoint, ticket, listen, current, places, _accepting })
     }
 
     /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
@@ -159,7 +170,12 @@ impl Tunnel {
 
     async fn await_trouble(&mut self, member: &Member, tell: &mut dyn FnMut(TunnelEvent)) -> Trouble {
         let (mut addresses, mut moved_at) = (self.addresses(), None::<Instant>);
+        let mut report_at = Instant::now();
         loop {
+            if self.places.available_permits() == 0 && Instant::now() >= report_at {
+                tell(TunnelEvent::Full(CONNECTIONS_MAX_COUNT));
+                report_at = Instant::now() + FULL_REPORT_INTERVAL;
+            }
             let before = std::mem::replace(&mut addresses, self.addresses());
             if !before.is_subset(&addresses) {
                 moved_at = Some(Instant::now());
@@ -297,15 +313,14 @@ fn leave(member: Member) {
     }
 }
 
-/// Accepts as many local connections at a time as a node allows streams. Further ones wait in the kernel's queue.
-async fn accept(listener: TcpListener, current: watch::Receiver<Option<Connection>>) {
-    let places = Arc::new(Semaphore::new(WIRE_STREAMS_MAX_COUNT as usize - 1));
+/// Carries one local connection for each place. Further ones wait.
+async fn accept(listener: TcpListener, places: Arc<Semaphore>, current: watch::Receiver<Option<Connection>>) {
     loop {
-        let place = places.clone().acquire_owned().await.expect("nobody closes the semaphore");
         let Ok((local, _)) = listener.accept().await else {
             sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
             continue;
         };
+        let place = places.clone().acquire_owned().await.expect("nobody closes the semaphore");
         let current = current.clone();
         tokio::spawn(async move {
             carry(local, current).await;
