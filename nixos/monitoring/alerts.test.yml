@@ -136,12 +136,12 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenReadsFail"}', value: 1}
 
-  - name: a tenth of the HTTP requests are refused for overload
+  - name: HTTP and gRPC requests are refused for overload, 4% of all requests each
     interval: 1m
     input_series:
       - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="200"}', values: 0+90x20}
-      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="503"}', values: 0+10x20}
-      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/etcdserverpb.KV/Put", status="200"}', values: 0+1000x20}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/write", status="503"}', values: 0+4x20}
+      - {series: 'aspen_http_requests_total{job="aspen", instance="a", route="/etcdserverpb.KV/Put", status="429"}', values: 0+4x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 15m

@@ -79,18 +79,17 @@ groups:
             Run `aspen status`, and look for nodes without a leader and for stalled disks. If all are well, have the
             clients read large ranges in pages, or give them longer timeouts.
       - alert: AspenRequestsFail
-        # A request that the API refuses for overload is not counted as a write or a read. Probes are left out, and so are
-        # gRPC calls (routes with a dot), whose HTTP status is 200 even if they are refused.
+        # A request that the API refuses for overload is not counted as a write or a read. Probes are left out.
         expr: >-
-          1 - sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics|.*[.].*)", status!="503"}[5m]))
-          / sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics|.*[.].*)"}[5m])) > 0.05
+          1 - sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics)", status!~"429|503"}[5m]))
+          / sum by (job) (rate(aspen_http_requests_total{route!~"/(health|livez|readyz|.*metrics)"}[5m])) > 0.05
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the HTTP requests to {{ $labels.job }} are refused."
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} are refused."
           description: >-
             Run `aspen status`. If all nodes serve, they are overloaded: have the clients send fewer requests at a time,
-            or spread them over the nodes.
+            or spread them over the nodes. Clients of etcd also get status 429 if a request or its reply is too large.
       - alert: AspenWritesSlow
         expr: histogram_quantile(0.99, rate(aspen_put_seconds_bucket[5m])) > 1
         for: 10m

@@ -61,7 +61,9 @@ impl fmt::Display for Banner {
                 ticket.display()
             )
         } else {
-            writeln!(f, "\nTry:")?;
+            let with =
+                if *has_tls { ", with the certificates that this node needs (docs/access.md)" } else { "" };
+            writeln!(f, "\nTry{with}:")?;
             writeln!(f, "  aspen --addr {addr} put greeting hello")?;
             writeln!(f, "  aspen --addr {addr} get greeting")?;
             writeln!(f, "  curl -s {url}/health")

@@ -136,9 +136,12 @@ impl LeaseClock {
         expired.collect()
     }
 
-    /// The ids of all leases.
+    /// The ids of all leases, in the order in which they expire by this node's clock. etcd lists them so.
     pub fn ids(&self) -> Vec<i64> {
-        self.lock().iter().filter(|(_, held)| held.lives()).map(|(id, _)| *id).collect()
+        let end = |(id, held): (&i64, &Held)| held.lives().then(|| (held.renewed_at + held.ttl, *id));
+        let mut ends: Vec<_> = self.lock().iter().filter_map(end).collect();
+        ends.sort_unstable();
+        ends.into_iter().map(|(_, id)| id).collect()
     }
 
     /// The ids of all leases, including expired leases that are not revoked yet.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, request};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{PATIENCE, bearer, eventually};
 
 /// Calls a method of etcd in its JSON form.
 fn call(node: &Node, method: &str, body: &Value) -> Answer {
@@ -240,4 +240,53 @@ async fn token_of_a_node_is_the_password_of_its_first_administrator() {
     };
     assert_eq!(add("content-type: application/json\r\n"), 401);
     assert_eq!(add(&format!("authorization: {token}\r\ncontent-type: application/json\r\n")), 200);
+}
+
+#[test]
+fn a_put_right_after_the_first_start_waits_for_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &["--bootstrap", "manual"]);
+    node.start();
+    let put = json!({ "key": text("key") });
+    assert_eq!(refusal(&call(&node, "kv/put", &put)).0, "etcdserver: no leader", "the wait has an end");
+
+    let mut early = bearer::begin(node.http(), "", "POST", "/v3/kv/put", &put);
+    node.post("/init", &json!({})).ok();
+    bearer::read_until(&mut early, r#""revision":"2""#);
+}
+
+#[test]
+fn a_refused_grpc_call_is_counted_as_a_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
+    let (route, without_key) = ("/etcdserverpb.KV/Put", [0; 5]);
+    assert_eq!(request(node.http(), "POST", route, "", &without_key).status, 200);
+    assert_eq!(node.figure(&format!(r#"aspen_http_requests_total{{route="{route}",status="400"}}"#)), 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_liveness_probe_of_etcd_passes_without_a_quorum() {
+    let mut cluster = Cluster::start(2, &[]).await;
+    cluster.nodes[1].kill();
+    let survivor = &cluster.nodes[0];
+    eventually("the survivor misses its quorum", async || survivor.get("/health").status == 503).await;
+    assert_eq!(survivor.get("/health?exclude=NOSPACE&serializable=true").ok()["health"], "true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_are_listed_by_expiry_and_a_watch_from_a_negative_revision_is_refused() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    for (id, ttl_s) in [(2, 9_000_000_000_u64), (3, 600), (1, 600)] {
+        call(node, "lease/grant", &json!({"ID": id, "TTL": ttl_s})).ok();
+    }
+    let listed = call(node, "lease/leases", &json!({})).ok();
+    assert_eq!(listed["leases"], json!([{"ID": "3"}, {"ID": "1"}, {"ID": "2"}]));
+
+    let create = json!({"create_request": {"key": text("key"), "start_revision": -1}});
+    bearer::read_until(
+        &mut bearer::begin(node.http(), "", "POST", "/v3/watch", &create),
+        "has been compacted",
+    );
 }

@@ -29,7 +29,7 @@ use aspen_raft::service::KvService;
 use tokio::time::Instant;
 
 pub(super) use self::gateway::refused as refused_as_json;
-pub(super) use self::grpc::refused;
+pub(super) use self::grpc::{counted_status, refused};
 pub(super) use self::method::{Kind, Methods, run};
 pub(super) use self::status::Refusal;
 use super::Shared;

@@ -103,7 +103,7 @@ fn note(
     start: Instant,
     response: &mut Response,
 ) {
-    let (status, elapsed) = (response.status().as_u16(), start.elapsed());
+    let (status, elapsed) = (etcd::counted_status(response).as_u16(), start.elapsed());
     // Errors get an id, so that an operator finds them in the log. Other answers have one only if the request brought it.
     let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));

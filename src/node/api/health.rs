@@ -6,7 +6,7 @@ use aspen_model::NodeState;
 use aspen_model::json::HealthForm;
 use axum::Json;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use serde_json::json;
 
@@ -16,10 +16,14 @@ use super::etcd::ETCD_VERSION;
 /// The text format of Prometheus.
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The node and the cluster in brief; 503 where it cannot serve.
-pub(super) async fn health(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
-    let health = HealthForm::from(&shared.api.cluster.status());
-    (serving(health.healthy), Json(health))
+/// The node and the cluster in brief; 503 where it cannot serve. Liveness probes of etcd ask with `serializable=true`,
+/// which needs no quorum.
+pub(super) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
+    let form = HealthForm::from(&shared.api.cluster.status());
+    let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
+    let passes =
+        form.healthy || (is_local && matches!(form.state, NodeState::NoLeader | NodeState::Recovering));
+    (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
 }
 
 /// The process lives: nothing else is asked.

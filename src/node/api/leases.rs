@@ -47,7 +47,9 @@ pub(super) async fn list(
 ) -> Result<Json<LeasesForm>, ApiError> {
     let (etcd, caller) = begin(shared, &sender)?;
     etcd.ensure_all_keys(&caller, Access::Read)?;
-    let leases = etcd.service()?.leases().await?;
+    let mut leases = etcd.service()?.leases().await?;
+    // This order does not change with renewals, so the console can show it in pages.
+    leases.sort_unstable();
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
 }
 
@@ -89,6 +91,7 @@ pub(super) async fn renew(
     let (etcd, caller) = begin(shared, &sender)?;
     etcd.ensure_writer(&caller)?;
     let id = lease_id(id)?;
+    etcd.ensure_may_use_lease(&caller, id).await?;
     match etcd.service()?.keep_alive(id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
         ttl_s => Ok(Json(LeaseForm { lease: id.cast_unsigned(), ttl_s })),

@@ -5,10 +5,12 @@
 //!   again once it is done: this node may have lagged behind a change of rights when the read began.
 //! - A client has its own rights, whether authentication is on or off.
 
+use std::collections::BTreeSet;
+
 use aspen_model::json::RightsForm;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
-use aspen_model::{AuthError, Client, KeyRange, Request, TxnRequest};
+use aspen_model::{AuthError, Client, KeyRange, PutRequest, Request, TxnRequest, next_key};
 use aspen_store::auth::{Access, AuthView, covers};
 
 use super::Shared;
@@ -123,20 +125,43 @@ impl Shared {
         if caller.user().is_none() && caller.clients().next().is_none() {
             return caller.ensure_user();
         }
+        let mut leases = BTreeSet::new();
         match &request.op {
-            Some(Op::Put(put)) => self.ensure_may_write(caller, &KeyRange::key(put.key.clone()), put.prev_kv),
-            Some(Op::DeleteRange(delete)) => self.ensure_may_write(caller, &delete.range(), delete.prev_kv),
-            Some(Op::Txn(txn)) => self.ensure_may_run(caller, txn),
-            Some(Op::Compaction(_) | Op::HistoryPurge(_)) => self.ensure_all_keys(caller, Access::Write),
-            Some(Op::LeaseGrant(_)) => self.ensure_writer(caller),
+            Some(Op::Put(put)) => self.ensure_may_put(caller, put, &mut leases)?,
+            Some(Op::DeleteRange(delete)) => {
+                self.ensure_may_write(caller, &delete.range(), delete.prev_kv)?;
+            }
+            Some(Op::Txn(txn)) => self.ensure_may_run(caller, txn, &mut leases)?,
+            Some(Op::Compaction(_) | Op::HistoryPurge(_)) => self.ensure_all_keys(caller, Access::Write)?,
+            Some(Op::LeaseGrant(_)) => self.ensure_writer(caller)?,
             Some(Op::LeaseRevoke(revoke)) => {
                 self.ensure_writer(caller)?;
-                let lease = Box::pin(self.service()?.lease(revoke.id, true)).await?;
-                let mut keys = lease.into_iter().flat_map(|lease| lease.keys);
-                keys.try_for_each(|key| self.ensure_may_write(caller, &KeyRange::key(key), false))
+                // A revocation deletes keys, so this node must know all of them.
+                Box::pin(self.service()?.catch_up()).await?;
+                leases.insert(revoke.id);
             }
-            _ => caller.ensure_root(),
+            _ => caller.ensure_root()?,
         }
+        for lease in leases {
+            self.ensure_may_use_lease(caller, lease).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a caller who may not write all keys of a lease, as far as this node knows them.
+    pub(super) async fn ensure_may_use_lease(&self, caller: &Caller, lease: i64) -> Result<(), Refusal> {
+        let ensure = |range| self.ensure_may(caller, &range, Access::Write);
+        if ensure(KeyRange::all()).is_ok() {
+            return Ok(());
+        }
+        let keys = Box::pin(self.service()?.known_keys_of_lease(lease)).await?;
+        // The keys are sorted, and usually one permission covers them all.
+        if let [first, .., last] = &keys[..]
+            && ensure(KeyRange { key: first.clone(), range_end: next_key(last) }).is_ok()
+        {
+            return Ok(());
+        }
+        keys.into_iter().map(KeyRange::key).try_for_each(ensure)
     }
 
     fn ensure_may_write(&self, caller: &Caller, range: &KeyRange, reads: bool) -> Result<(), Refusal> {
@@ -144,17 +169,31 @@ impl Shared {
         if reads { self.ensure_may_read(caller, range) } else { Ok(()) }
     }
 
-    fn ensure_may_run(&self, caller: &Caller, txn: &TxnRequest) -> Result<(), Refusal> {
+    /// Checks the key of a put, and adds its lease to those that are yet to be checked.
+    fn ensure_may_put(
+        &self,
+        caller: &Caller,
+        put: &PutRequest,
+        leases: &mut BTreeSet<i64>,
+    ) -> Result<(), Refusal> {
+        leases.extend((put.lease != 0).then_some(put.lease));
+        self.ensure_may_write(caller, &KeyRange::key(put.key.clone()), put.prev_kv)
+    }
+
+    fn ensure_may_run(
+        &self,
+        caller: &Caller,
+        txn: &TxnRequest,
+        leases: &mut BTreeSet<i64>,
+    ) -> Result<(), Refusal> {
         txn.compare.iter().try_for_each(|compare| self.ensure_may_read(caller, &compare.range()))?;
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
             Some(OneOf::RequestRange(range)) => self.ensure_may_read(caller, &range.range()),
-            Some(OneOf::RequestPut(put)) => {
-                self.ensure_may_write(caller, &KeyRange::key(put.key.clone()), put.prev_kv)
-            }
+            Some(OneOf::RequestPut(put)) => self.ensure_may_put(caller, put, leases),
             Some(OneOf::RequestDeleteRange(delete)) => {
                 self.ensure_may_write(caller, &delete.range(), delete.prev_kv)
             }
-            Some(OneOf::RequestTxn(txn)) => self.ensure_may_run(caller, txn),
+            Some(OneOf::RequestTxn(txn)) => self.ensure_may_run(caller, txn, leases),
             None => Ok(()),
         })
     }

@@ -108,9 +108,16 @@ impl KvService {
             return Ok(Some(LeaseView { time, keys: Vec::new() }));
         }
         self.await_linearizable(until).await?;
-        let keys = self.unless_disk_hangs(until, self.keys_of_lease(id)).await;
-        let keys = keys.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))??;
-        Ok(Some(LeaseView { time, keys }))
+        Ok(Some(LeaseView { time, keys: self.known_keys_of_lease(id).await? }))
+    }
+
+    /// The keys of a lease as far as this node has applied the log.
+    ///
+    /// # Errors
+    /// [`KvError`], if the disk fails or hangs.
+    pub async fn known_keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, KvError> {
+        let keys = self.unless_disk_hangs(deadline(), self.keys_of_lease(id)).await;
+        keys.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?
     }
 
     /// The keys that are attached to a lease in this node's state.

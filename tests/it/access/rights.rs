@@ -156,3 +156,28 @@ fn two_tokens_are_valid_while_one_replaces_the_other() {
     read_until(&mut of_new, "mod_revision");
     assert!(!node.log().contains(&old) && !node.log().contains(&new));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_of_use_only_to_those_who_may_write_all_its_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let token = node.aspen("client add app --token --prefix a --prefix c");
+    for (lease, keys, is_allowed) in [(1, ["a1", "a2", "c1"], true), (2, ["a3", "b", "c2"], false)] {
+        node.post("/v3/lease/grant", &json!({"ID": lease, "TTL": 600})).ok();
+        for key in keys {
+            node.post("/v3/kv/put", &json!({"key": text(key), "lease": lease})).ok();
+        }
+        let put = json!({"key": text("a"), "lease": lease});
+        for (path, body) in [
+            ("/v3/kv/txn", json!({"success": [{"request_put": put}]})),
+            ("/v3/kv/put", put),
+            (&format!("/leases/{lease}/renew"), json!({})),
+            ("/v3/lease/keepalive", json!({"ID": lease})),
+            ("/v3/lease/revoke", json!({"ID": lease})),
+        ] {
+            let answer = post(node.http(), &token, path, &body).body;
+            let found = (answer.contains("error"), answer.contains("denied"));
+            assert_eq!(found, (!is_allowed, !is_allowed), "{path} of lease {lease}: {answer}");
+        }
+    }
+}

@@ -14,57 +14,55 @@ use futures::{StreamExt, stream};
 use serde_json::json;
 use tonic::Status;
 
-use super::method::{Method, Streaming, Unary, begin, run};
+use super::method::{Handler, Messages, Method, begin, run_unary};
 use super::status::http_code;
 use super::{Credentials, Etcd, Refusal, json};
-use crate::api::body::{BodyBudget, RawBody};
+use crate::api::body::RawBody;
 use crate::api::reply;
 
-pub(super) async fn unary(
+pub(super) async fn serve(
     etcd: Etcd,
     method: &Arc<Method>,
-    call: &Unary,
     sender: &Credentials,
-    request: Request,
+    mut request: Request,
 ) -> Response {
-    let (messages, held) = match messages(&etcd, method, request).await {
-        Ok(messages) => messages,
-        Err(refused) => return refused,
-    };
-    let answered = async {
-        let [message] = <[Bytes; 1]>::try_from(messages).map_err(|_| {
-            Status::invalid_argument("the body has several JSON messages; send one per request")
-        })?;
-        let (answer, share) = run(&etcd, sender, message, call).await?;
-        drop(held);
-        let (method, reply_bytes) = (method.clone(), answer.message().len());
-        let write = move || json::encode(&method.response, answer.message()).to_string().into_bytes();
-        Ok::<_, Refusal>(reply::json(reply::write_out(reply_bytes, write).await?, share))
-    };
-    answered.await.unwrap_or_else(refused)
+    match RawBody::take(&mut request, &etcd, method.max_bytes(limits::HTTP_BODY_MAX_BYTES)).await {
+        Ok(body) => answer(etcd, method.clone(), sender, body).await.unwrap_or_else(refused),
+        Err(error) => error.into_response(),
+    }
 }
 
-/// The body holds all requests, and each response is a line.
-pub(super) async fn streaming(
+async fn answer(
     etcd: Etcd,
-    method: &Arc<Method>,
-    call: &Streaming,
+    method: Arc<Method>,
     sender: &Credentials,
-    request: Request,
-) -> Response {
-    let (messages, held) = match messages(&etcd, method, request).await {
-        Ok(messages) => messages,
-        Err(refused) => return refused,
-    };
-    // Requests that wait for their turn take memory, which is given back after the last one.
-    let requests = stream::unfold((messages.into_iter(), held), |(mut messages, held)| async move {
-        Some((Ok(messages.next()?), (messages, held)))
-    });
-    let responses = match begin(etcd, sender, requests.boxed(), call).await {
-        Ok(responses) => responses,
-        Err(refusal) => return refused(refusal),
-    };
-    let method = method.clone();
+    body: RawBody,
+) -> Result<Response, Refusal> {
+    let RawBody { bytes, held } = body;
+    let messages = json::decode(&method.request, &bytes).map_err(Status::invalid_argument)?;
+    drop(bytes);
+    match &method.handler {
+        Handler::Unary(call) => {
+            let [message] = <[Bytes; 1]>::try_from(messages).map_err(|_| {
+                Status::invalid_argument("the body has several JSON messages; send one per request")
+            })?;
+            let (answer, share) = run_unary(&etcd, sender, message, call).await?;
+            drop(held);
+            let reply_bytes = answer.message().len();
+            let write = move || json::encode(&method.response, answer.message()).to_string().into_bytes();
+            Ok(reply::json(reply::write_out(reply_bytes, write).await?, share))
+        }
+        Handler::Streaming(call) => {
+            // The body holds all requests. Their memory is given back after the last one.
+            let requests = stream::unfold((messages.into_iter(), held), |(mut messages, held)| async move {
+                Some((Ok(messages.next()?), (messages, held)))
+            });
+            Ok(as_lines(begin(etcd, sender, requests.boxed(), call).await?, method))
+        }
+    }
+}
+
+fn as_lines(responses: Messages<Bytes>, method: Arc<Method>) -> Response {
     let lines = responses.map(move |message| {
         let line = match message {
             Ok(message) => json!({ "result": json::encode(&method.response, &message) }),
@@ -73,18 +71,6 @@ pub(super) async fn streaming(
         Ok::<_, Infallible>(format!("{line}\n"))
     });
     ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response()
-}
-
-/// Reads the messages of a request's body.
-async fn messages(
-    etcd: &Etcd,
-    method: &Method,
-    mut request: Request,
-) -> Result<(Vec<Bytes>, BodyBudget), Response> {
-    let body = RawBody::take(&mut request, etcd, method.max_bytes(limits::HTTP_BODY_MAX_BYTES)).await;
-    let RawBody { bytes, held } = body.map_err(IntoResponse::into_response)?;
-    let messages = json::decode(&method.request, &bytes);
-    Ok((messages.map_err(|reason| refused(Status::invalid_argument(reason).into()))?, held))
 }
 
 fn error_form(status: &Status) -> serde_json::Value {

@@ -8,19 +8,20 @@ use std::convert::Infallible;
 use aspen_model::limits;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
+use tonic::{Code, Status};
 use tower::service_fn;
 
-use super::method::{Method, Streaming, Unary, begin, run};
+use super::method::{Method, Streaming, Unary, begin, run_unary};
+use super::status::http_code;
 use super::{Credentials, Etcd, Refusal};
 use crate::api::body::RawBody;
 use crate::api::reply;
@@ -81,7 +82,7 @@ pub(super) async fn unary(
             _ => decompress(bytes, max_bytes).boxed().await?,
         };
         held.cover(&etcd, message.len())?;
-        run(&etcd, sender, message, call).await
+        run_unary(&etcd, sender, message, call).await
     };
     let (Framed(answer), share) = match answered.await {
         Ok(answered) => answered,
@@ -128,6 +129,13 @@ pub(super) async fn streaming(
 /// A response that has a status and no message.
 pub(in crate::api) fn refused(refusal: Refusal) -> Response {
     Status::from(refusal).into_http::<Body>()
+}
+
+/// The status by which a response is counted. gRPC refuses with status 200, so a refusal counts with the status that
+/// the JSON gateway would send.
+pub(in crate::api) fn counted_status(response: &Response) -> StatusCode {
+    let code = response.headers().get(Status::GRPC_STATUS);
+    code.map_or(response.status(), |code| http_code(Code::from_bytes(code.as_bytes())))
 }
 
 /// Passes encoded messages through tonic as they are.

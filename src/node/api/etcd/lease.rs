@@ -84,9 +84,10 @@ pub(super) async fn keep_alive(
     etcd.ensure_writer(&caller)?;
     let renewals = requests.map_ok(move |LeaseKeepAliveRequest { id }| {
         let allowed = etcd.ensure_still(&mut caller, |caller| etcd.ensure_writer(caller));
-        let etcd = etcd.clone();
+        let (etcd, caller) = (etcd.clone(), caller.clone());
         async move {
             allowed?;
+            etcd.ensure_may_use_lease(&caller, id).await?;
             let renewed = etcd.service()?.keep_alive(id).await?;
             let ttl = i64::try_from(renewed).unwrap_or(i64::MAX);
             Ok(LeaseKeepAliveResponse { header: etcd.header_now()?, id, ttl })

@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use aspen_model::ReplyShare;
+use aspen_model::{KvError, ReplyShare};
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use prost::{Message, Name};
 use tonic::Status;
 
 use super::grpc::Framed;
-use super::{Caller, Credentials, Etcd, Refusal, gateway, grpc};
+use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS, Refusal, gateway, grpc};
 use crate::api::streams::until;
 
 /// Longest request of a user who logs in: a name and a password of a kilobyte, also if each character is escaped. It is
@@ -57,10 +58,10 @@ pub(super) struct Method {
     pub(super) request: String,
     /// The full name of the response's message.
     pub(super) response: String,
-    handler: Handler,
+    pub(super) handler: Handler,
 }
 
-enum Handler {
+pub(super) enum Handler {
     Unary(Unary),
     Streaming(Streaming),
 }
@@ -91,18 +92,13 @@ impl Route {
 
     pub(in crate::api) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
         let method = &self.method;
-        // The others are boxed, so that the future of a put or a get stays small.
+        // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
         match (self.encoding, &method.handler) {
             (Encoding::Grpc, Handler::Unary(call)) => grpc::unary(etcd, method, call, sender, request).await,
             (Encoding::Grpc, Handler::Streaming(call)) => {
                 grpc::streaming(etcd, call, sender, request).boxed().await
             }
-            (Encoding::Json, Handler::Unary(call)) => {
-                gateway::unary(etcd, method, call, sender, request).boxed().await
-            }
-            (Encoding::Json, Handler::Streaming(call)) => {
-                gateway::streaming(etcd, method, call, sender, request).boxed().await
-            }
+            (Encoding::Json, _) => gateway::serve(etcd, method, sender, request).boxed().await,
         }
     }
 }
@@ -221,6 +217,25 @@ where
             answer => return answer,
         }
         etcd.catch_up().boxed().await?;
+    }
+}
+
+/// Runs a call of an etcd client, which waits a moment for the cluster to be founded. etcd answers only once it has a
+/// cluster, so scripts send their first request right after its start.
+pub(super) async fn run_unary(
+    etcd: &Etcd,
+    sender: &Credentials,
+    message: Bytes,
+    call: &Unary,
+) -> Result<(Framed, ReplyShare), Refusal> {
+    let mut waited_ms = 0;
+    loop {
+        match run(etcd, sender, message.clone(), call).await {
+            Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
+        waited_ms += LEADER_POLL_INTERVAL_MS;
     }
 }
 

@@ -160,6 +160,9 @@ impl Session {
                 let denied = Status::from(denied);
                 Some(format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message()))
             }
+            Ok(()) if create.start_revision < 0 => {
+                Some("etcdserver: mvcc: required revision has been compacted".to_owned())
+            }
             Ok(()) if range.is_empty() => Some("mvcc: watcher range is empty".to_owned()),
             Ok(()) if self.watches.contains_key(&watch_id) => {
                 Some("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
