@@ -10,17 +10,17 @@ with subtest("the timer makes backups"):
     source.succeed(f"rm -f {DIRECTORY}/*")
     wait(source, f"ls {DIRECTORY}/aspen-*.backup")
 
-with subtest("each of them is whole, and nobody else can read it"):
-    source.succeed(f"for file in {DIRECTORY}/*.backup; do aspen backup --check $file || exit 1; done")
-    source.succeed(f"test \"$(stat --format=%a {DIRECTORY})\" = 700")
-    source.succeed(f"test -z \"$(find {DIRECTORY} -type f -perm /077)\"")
-
 with subtest("no more are kept than shall be"):
     first = source.succeed(f"ls {DIRECTORY} | head -n 1").strip()
     wait(source, f"! test -e {DIRECTORY}/{first}")
     source.succeed("systemctl stop aspen-backup.timer")
-    wait(source, "! systemctl is-active aspen-backup.service")
+    wait(source, "systemctl show --value --property=ActiveState aspen-backup.service | grep -x inactive")
     assert len(source.succeed(f"ls {DIRECTORY}").split()) == 2
+
+with subtest("each of them is whole, and nobody else can read it"):
+    source.succeed(f"for file in {DIRECTORY}/*.backup; do aspen backup --check $file || exit 1; done")
+    source.succeed(f"test \"$(stat --format=%a {DIRECTORY})\" = 700")
+    source.succeed(f"test -z \"$(find {DIRECTORY} -type f -perm /077)\"")
 
 with subtest("a fresh machine has all of it after a restore"):
     expected = json.loads(content(source))

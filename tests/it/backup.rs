@@ -256,13 +256,13 @@ async fn begin_to_restore(cluster: &Cluster, leader: usize, file: &Path) -> Chil
         let records = client.audit(100).await.unwrap().records;
         records.iter().filter(|record| record.action == "restore begin" && record.outcome == "done").count()
     };
-    let begun_before = begun_count().await;
+    let (begun_before, last_before) = (begun_count().await, last().await);
     let mut command = aspen(cluster, &["restore", path(file), "--replace"]);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // Audit records are log entries too. Only the entries after the last of them are chunks.
+    // A begin is not sent again after a failure, so the test must not disturb it.
     eventually("the restore has begun", async || begun_count().await > begun_before).await;
-    let begun_at = last().await;
-    eventually("some chunks are staged", async || last().await >= begun_at + 2).await;
+    // The refused begin and the accepted one take six entries with their audit records.
+    eventually("some chunks are staged", async || last().await > last_before + 7).await;
     child
 }
 

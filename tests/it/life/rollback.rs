@@ -90,6 +90,12 @@ fn write_after_a_copy(member: &Node, leader: &Node, earlier: &Path) {
     member.signal("CONT");
     leader.put("written", "after the copy");
     assert_eq!(member.value("written").as_deref(), Some("after the copy"));
+    // The put may have been committed with the other follower alone.
+    wait_until("the leader has all acknowledgements", || {
+        let seen = cluster(leader);
+        let members = seen["members"].as_array().expect("members are a list");
+        members.iter().all(|member| member["matched_index"] == seen["last_log_index"])
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
