@@ -54,8 +54,8 @@ find_program() {
 find_crate() {
   local root="$TARGET/tools"
   if [[ ! -x $root/bin/$1 ]]; then
-    CARGO_TARGET_DIR="$root/build" timeout "$TOOL_BUILD_TIMEOUT_S" \
-      cargo install "$2@$3" --locked --root "$root" >/dev/null 2>&1 || return 1
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$root/build" timeout "$TOOL_BUILD_TIMEOUT_S" \
+      cargo install "$2@$3" --debug --locked --root "$root" >/dev/null 2>&1 || return 1
     rm -rf "$root/build"
   fi
   echo "$root/bin/$1"
@@ -78,7 +78,7 @@ python_scenarios() {
     PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop \
       "$@" "$WORK/$(basename "$scenario")" || code=1
   done
-  for scenario in tests/hosts/*.py tests/nat/*.py; do
+  for scenario in tests/{hosts,kubernetes,nat,support/python}/*.py; do
     "$@" "$scenario" || code=1
   done
   return "$code"

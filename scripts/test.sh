@@ -38,6 +38,7 @@ declare -A ABOUT=(
   [console]='every page of the web console in Chromium'
   [etcd-clients]='test suites of four etcd clients, 5 min'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
+  [kubernetes]='a control plane on three nodes that are killed, 1 min'
   [rustdoc]='documentation of the crates for their users'
   [rustdoc-private]='the same for those who change them'
 )
@@ -109,6 +110,16 @@ skip() {
   printf 'skip          %s: %s\n' "$1" "$2"
 }
 
+# step_if_possible NAME: runs scripts/test-NAME.sh, or skips it with the reason that its --check gives.
+step_if_possible() {
+  local reason
+  if is_selected "$1" && ! reason="$("scripts/test-$1.sh" --check 2>&1)"; then
+    skip "$1" "${reason##*$'\n'}"
+  else
+    step "$1" "scripts/test-$1.sh"
+  fi
+}
+
 stop() {
   printf 'FAIL  %s\n' "$1" >&2
   exit 1
@@ -132,7 +143,7 @@ in_simulation() {
 }
 
 # The tested programs are built behind that of the next version, whose place they take.
-all_tests() { build_next_version && cargo test --locked "${TESTED_BUILD[@]}"; }
+all_tests() { build_next_version && cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}"; }
 
 # A build without the feature has no warnings, and says what it lacks. Cargo repeats the warnings of what it has built.
 refuses_hiqlite() {
@@ -158,8 +169,8 @@ find_cargo_deny() {
     CARGO_DENY=cargo-deny
   elif [[ -x $root/bin/cargo-deny ]]; then
     CARGO_DENY="$root/bin/cargo-deny"
-  elif CARGO_TARGET_DIR="$root/build" timeout "$CARGO_DENY_BUILD_TIMEOUT_S" \
-    cargo install "cargo-deny@$CARGO_DENY_VERSION" --locked --root "$root" >"$LOGS/deny" 2>&1; then
+  elif CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$root/build" timeout "$CARGO_DENY_BUILD_TIMEOUT_S" \
+    cargo install "cargo-deny@$CARGO_DENY_VERSION" --debug --locked --root "$root" >"$LOGS/deny" 2>&1; then
     CARGO_DENY="$root/bin/cargo-deny"
     rm -rf "$root/build"
   else
@@ -211,17 +222,10 @@ for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
 done
 step documents scripts/check-docs.sh
 step monitoring scripts/check-monitoring.sh
-if is_selected console && ! no_browser="$(scripts/test-console.sh --check 2>&1)"; then
-  skip console "${no_browser##*$'\n'}"
-else
-  step console scripts/test-console.sh
-fi
+step_if_possible console
 step etcd-clients scripts/etcd-clients.sh
-if is_selected nat && ! no_nat="$(scripts/test-nat.sh --check 2>&1)"; then
-  skip nat "$no_nat"
-else
-  step nat scripts/test-nat.sh
-fi
+step_if_possible nat
+step_if_possible kubernetes
 
 # The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
 hosts_scenarios="$(scripts/test-hosts.sh --list)"

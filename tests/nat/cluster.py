@@ -63,6 +63,5 @@ class Cluster:
         return any((member["node_id"], member["role"]) == (node_id, "leader") for member in members)
 
     def kill(self, node_id: int) -> None:
-        self.nodes[node_id].assert_running()
-        self.nodes[node_id].kill()
+        self.nodes[node_id].crash()
         del self.living[node_id]

@@ -1,10 +1,8 @@
-"""The scenario of scripts/test-nat.sh, which runs it in new namespaces. The optional argument is a kube-apiserver."""
+"""The scenario of scripts/test-nat.sh, which runs it in new namespaces."""
 
-import contextlib
 import itertools
 import json
-import os
-import sys
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -13,6 +11,7 @@ from cluster import Cluster
 from host import PATIENCE_S, Host, Program, wait_for
 from network import Network
 from programs import TUNNEL, Etcdctl, Kubernetes, stored
+from scenario import phase, run
 
 # Acknowledged writes of each program before the leader dies, and again afterwards.
 WRITES_COUNT = 20
@@ -58,16 +57,6 @@ class Writer(threading.Thread):
         assert not self.is_alive(), f"the writes of {self.name} fail"
 
 
-@contextlib.contextmanager
-def phase(name: str):
-    began, outcome = time.monotonic(), "FAIL"
-    try:
-        yield
-        outcome = "ok"
-    finally:
-        print(f"{outcome:<4} {time.monotonic() - began:5.1f} s  {name}")
-
-
 def member_in_use(tunnel: Program, cluster: Cluster) -> int:
     lines = wait_for("the tunnel", lambda: tunnel.assert_running() or tunnel.lines())
     node_id = json.loads(lines[-1])["node_id"]
@@ -109,7 +98,7 @@ def revoke(cluster: Cluster, client: Host, tunnel: Program, etcdctl: Etcdctl) ->
     assert tunnel.returncode == EXIT_REFUSED, f"`aspen connect` exited with {tunnel.returncode}"
 
 
-def play(kube_apiserver: str | None = None) -> None:
+def play() -> None:
     with phase("the client has no route to the voters, and both routers drop unsolicited packets"):
         network = Network()
         network.assert_isolation()
@@ -120,11 +109,11 @@ def play(kube_apiserver: str | None = None) -> None:
         tunnel = network.client.start("connect", f"{CONNECT} --timeout 60")
         wait_for("the tunnel's member to lead", lambda: lead_from_member_in_use(tunnel, cluster))
     programs = [etcdctl := Etcdctl(network.client)]
-    if kube_apiserver:
+    if shutil.which("kube-apiserver"):
         with phase("kube-apiserver starts through the tunnel"):
-            programs.append(Kubernetes(network.client, kube_apiserver))
+            programs.append(Kubernetes(network.client))
     else:
-        print("skip  kube-apiserver: it is not on the PATH or in KUBE_APISERVER, and micromamba did not install it")
+        print("skip  kube-apiserver: it is not on the PATH, and micromamba did not install it")
     with phase("the programs write and watch"):
         writers = [Writer(program) for program in programs]
         for writer in writers:
@@ -148,13 +137,4 @@ def play(kube_apiserver: str | None = None) -> None:
 
 
 if __name__ == "__main__":
-    # The kernel ends all processes of a namespace with its first one. Nothing else here cleans up.
-    if os.getpid() != 1:
-        sys.exit("this changes the network that it runs in; use scripts/test-nat.sh")
-    os.chdir(Path.home())
-    try:
-        play(*sys.argv[1:])
-    except Exception:
-        for log in sorted(Path().glob("*.log")):
-            print(f"--- {log}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
-        raise
+    run(play)

@@ -35,6 +35,11 @@ class Program(subprocess.Popen):
     def assert_running(self) -> None:
         assert self.poll() is None, f"{self.name} has exited with {self.returncode}"
 
+    def crash(self) -> None:
+        self.assert_running()
+        self.kill()
+        self.wait(PATIENCE_S)
+
 
 class Host:
     def __init__(self, pid: int):

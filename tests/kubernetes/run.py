@@ -1,0 +1,154 @@
+"""The scenario of scripts/test-kubernetes.sh. No kubelet runs, so pods are created and stay pending."""
+
+import json
+import os
+from pathlib import Path
+
+from api_server import ApiServer
+from host import Host, wait_for
+from scenario import phase, run
+
+PORTS = {1: 4610, 2: 4620, 3: 4630}
+ADDRESSES = ",".join(f"http://127.0.0.1:{port}" for port in PORTS.values())
+# The machine that runs the test may have little room left.
+DISK_RESERVE_BYTES = 32 * 1024 * 1024
+NAMESPACE = "/api/v1/namespaces/shop"
+# Without its cache the API server passes these pages and watches on to the store.
+API_SERVER_FLAGS = (
+    f"--etcd-servers {ADDRESSES} --watch-cache-sizes configmaps#0 --event-ttl 5s --advertise-address 192.0.2.1"
+)
+OBJECTS_COUNT = 120
+PAGE_SIZE = 50
+
+
+class Cluster:
+    def __init__(self, host: Host):
+        self.host, self.nodes = host, {}
+        settings = f"storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
+        for node_id, port in PORTS.items():
+            key = host.run(f"aspen-node keygen --out node{node_id}.key")
+            settings += f'[[peers]]\nnode_id = {node_id}\npublic_key = "{key}"\naddresses = ["127.0.0.1:{port}"]\n'
+        Path("aspen.toml").write_text(settings)
+        self.start(*PORTS)
+
+    def start(self, *node_ids: int) -> None:
+        for node_id in node_ids:
+            name, address = f"node{node_id}", f"127.0.0.1:{PORTS[node_id]}"
+            self.nodes[node_id] = self.host.start(
+                name,
+                f"aspen-node --config aspen.toml --bootstrap static --node-id {node_id} --data-dir {name}"
+                f" --secret-key-file {name}.key --http-addr {address} --iroh-addr {address}",
+            )
+        for port in PORTS.values():
+            wait_for("the nodes to serve", lambda: self.host.succeeds(f"aspen --addr 127.0.0.1:{port} put ready yes"))
+
+    def leader(self) -> int | None:
+        members = json.loads(self.host.run(f"aspen --addr {ADDRESSES} --json member list"))
+        return next((member["node_id"] for member in members if member["role"] == "leader"), None)
+
+
+class ControlPlane:
+    def __init__(self, host: Host):
+        self.host = host
+        self.server = ApiServer(host, API_SERVER_FLAGS)
+        self.server.write_kubeconfig(Path(".kube/config"))
+        # With an election it would end itself when the test stops the API server.
+        self.manager = host.start(
+            "manager", "kube-controller-manager --kubeconfig .kube/config --secure-port 0 --leader-elect=false"
+        )
+
+    def read(self, path: str) -> dict:
+        self.manager.assert_running()
+        return json.loads(wait_for(path, lambda: self.server.request(f"{NAMESPACE}/{path}")))
+
+    def versions(self, kind: str) -> dict[str, str]:
+        return versions_of(self.read(kind))
+
+    def create(self, kind: str, name: str, **fields) -> None:
+        """Tries until the object exists. An attempt that failed may have created it."""
+        path, created = f"{NAMESPACE}/{kind}", {"metadata": {"name": name}, **fields}
+        wait_for(name, lambda: self.server.request(path, created) or self.server.request(f"{path}/{name}"))
+
+    def scale(self, replicas: int) -> None:
+        wait_for("kubectl scale", lambda: self.host.succeeds(f"kubectl -n shop scale deploy/web --replicas {replicas}"))
+
+    def await_pods(self, count: int) -> None:
+        wait_for(f"{count} pods", lambda: len(self.versions("pods")) == count)
+
+
+def versions_of(listed: dict) -> dict[str, str]:
+    return {item["metadata"]["name"]: item["metadata"]["resourceVersion"] for item in listed["items"]}
+
+
+def list_in_pages(plane: ControlPlane) -> str:
+    """Returns the path of the last page."""
+    for number in range(OBJECTS_COUNT):
+        plane.create("configmaps", f"item-{number:03}")
+    before = plane.versions("configmaps")
+    page = plane.read(f"configmaps?limit={PAGE_SIZE}")
+    assert page["metadata"]["remainingItemCount"] == len(before) - PAGE_SIZE, page["metadata"]
+    plane.host.run("kubectl -n shop delete configmap item-100")
+    plane.create("configmaps", "late")
+    listed = list(versions_of(page).items())
+    while token := page["metadata"].get("continue"):
+        path = f"configmaps?limit={PAGE_SIZE}&continue={token}"
+        page = plane.read(path)
+        listed += versions_of(page).items()
+    assert listed == sorted(before.items()), f"the pages have {listed}, and the namespace had {before}"
+    return path
+
+
+def kill_leader_while_scaling(cluster: Cluster, plane: ControlPlane) -> None:
+    watch = plane.host.start("watch", "kubectl -n shop get pods --watch --output name")
+    wait_for("the watch's first lines", watch.lines)
+    leader = wait_for("a leader", cluster.leader)
+    plane.scale(60)
+    cluster.nodes[leader].crash()
+    plane.await_pods(60)
+    plane.scale(70)
+    plane.await_pods(70)
+    pods = {f"pod/{name}" for name in plane.versions("pods")}
+    wait_for("the watch to show all pods", lambda: watch.assert_running() or pods <= set(watch.lines()))
+    cluster.start(leader)
+
+
+def play() -> None:
+    host = Host(os.getpid())
+    with phase("the API server and the controller manager start on three nodes"):
+        cluster, plane = Cluster(host), ControlPlane(host)
+    with phase("the controllers fill a new namespace, and create the pods of a deployment"):
+        host.run("kubectl create namespace shop")
+        plane.read("serviceaccounts/default")
+        plane.read("configmaps/kube-root-ca.crt")
+        host.run("kubectl -n shop create deployment web --image web --replicas 3")
+        plane.await_pods(3)
+    with phase("all pages of a list are of one revision, although objects change between them"):
+        old_page = list_in_pages(plane)
+    with phase("an update of an outdated object is a conflict"):
+        outdated = json.dumps(plane.read("configmaps/late"))
+        host.run("kubectl -n shop label configmap late changed=yes")
+        refused = host.attempt("kubectl replace --filename -", outdated)
+        assert "(Conflict)" in refused.stderr, refused
+    with phase("a deployment grows and `get --watch` goes on while the leader is killed"):
+        plane.create("events", "brief", involvedObject={"namespace": "shop"})
+        kill_leader_while_scaling(cluster, plane)
+    with phase("an event of the old leader's time expires"):
+        wait_for("the event to expire", lambda: "brief" not in plane.versions("events"))
+    with phase("the objects are the same after SIGKILL of the API server and of all nodes"):
+        before = plane.versions("configmaps")
+        for program in (plane.server.program, *cluster.nodes.values()):
+            program.crash()
+        cluster.start(*PORTS)
+        plane.server.flags += " --etcd-compaction-interval 3s"
+        plane.server.start()
+        assert plane.versions("configmaps") == before
+    with phase("the API server compacts the history, and an old page expires"):
+        read_page = f"kubectl get --raw {NAMESPACE}/{old_page}"
+        wait_for("the page to expire", lambda: "(Expired)" in host.attempt(read_page).stderr)
+    with phase("the controllers delete a namespace with all its objects"):
+        host.run("kubectl delete namespace shop")
+        assert plane.versions("pods") == plane.versions("configmaps") == {}
+
+
+if __name__ == "__main__":
+    run(play)

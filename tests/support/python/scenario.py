@@ -1,0 +1,30 @@
+"""Runs a scenario in the namespaces of scripts/isolated.sh, and prints a line for each of its phases."""
+
+import contextlib
+import os
+import sys
+import time
+from pathlib import Path
+
+
+@contextlib.contextmanager
+def phase(name: str):
+    began, outcome = time.monotonic(), "FAIL"
+    try:
+        yield
+        outcome = "ok"
+    finally:
+        print(f"{outcome:<4} {time.monotonic() - began:5.1f} s  {name}")
+
+
+def run(play) -> None:
+    # The kernel ends all processes of a namespace with its first one. Nothing else here cleans up.
+    if os.getpid() != 1:
+        sys.exit("this changes the network that it runs in; start it by its script in scripts/")
+    os.chdir(Path.home())
+    try:
+        play()
+    except Exception:
+        for log in sorted(Path().glob("*.log")):
+            print(f"--- {log}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
+        raise
