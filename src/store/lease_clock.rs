@@ -138,8 +138,10 @@ impl LeaseClock {
 
     /// The ids of all leases, in the order in which they expire by this node's clock. etcd lists them so.
     pub fn ids(&self) -> Vec<i64> {
-        let end = |(id, held): (&i64, &Held)| held.lives().then(|| (held.renewed_at + held.ttl, *id));
-        let mut ends: Vec<_> = self.lock().iter().filter_map(end).collect();
+        let now = Instant::now();
+        let left = |held: &Held| held.ttl.saturating_sub(now.duration_since(held.renewed_at));
+        let mut ends: Vec<_> =
+            self.lock().iter().filter(|(_, held)| held.lives()).map(|(id, held)| (left(held), *id)).collect();
         ends.sort_unstable();
         ends.into_iter().map(|(_, id)| id).collect()
     }
