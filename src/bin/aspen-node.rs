@@ -58,6 +58,8 @@ fn main() -> ExitCode {
     let exit = match run(flags, loaded) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
+            // A full queue would drop the next line.
+            telemetry::flush();
             // Each error's sentence includes that of its cause.
             tracing::error!("the node ends: {error}");
             // The next start would make an empty directory, and perhaps an empty cluster.

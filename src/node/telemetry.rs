@@ -5,7 +5,7 @@
 
 mod journal;
 pub mod recent;
-mod stderr;
+mod writer;
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -23,8 +23,8 @@ use tracing_subscriber::{Layer, Registry, reload};
 
 use self::journal::Journal;
 use self::recent::RecentProblems;
-use self::stderr::Stderr;
-pub use self::stderr::flush;
+use self::writer::Writer;
+pub use self::writer::flush;
 
 /// What is logged unless settings say otherwise: everything of Aspen's that an operator should know,
 /// and of libraries what is wrong. openraft warns of each lost connection again and again, which the
@@ -186,14 +186,15 @@ fn subscriber(
 }
 
 fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output, Option<Journal>)> {
+    let writer = Writer::start()?;
     // A sandbox may hide the journal's socket; its stream still takes text.
     if format == LogFormat::Auto
         && journal_stream.is_some_and(leads_to_stderr)
-        && let Ok((layer, journal)) = journal::open()
+        && let Ok(journal) = Journal::open(writer.clone())
     {
-        return Ok((layer.boxed(), Some(journal)));
+        return Ok((journal.clone().boxed(), Some(journal)));
     }
-    let lines = tracing_subscriber::fmt::layer().with_writer(Stderr::start()?);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let output = match format {
         LogFormat::Json => lines.json().boxed(),
         LogFormat::Text | LogFormat::Auto => lines.with_ansi(io::stderr().is_terminal()).boxed(),

@@ -2,6 +2,8 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,7 +15,7 @@ use crate::support::cluster::Cluster;
 use crate::support::disk::FreezableDisk;
 use crate::support::http::Answer;
 use crate::support::node::Node;
-use crate::support::{eventually, wait_until};
+use crate::support::{PATIENCE, eventually, skipped, wait_until};
 
 /// Longer than a disk may hang before it counts as stalled.
 const FROZEN_FOR: Duration = Duration::from_secs(8);
@@ -26,6 +28,11 @@ const PROBE_MAX: Duration = Duration::from_millis(1_000);
 
 /// Writers and readers at a time: more than the runtime has threads.
 const AT_ONCE: usize = 16;
+
+/// Requests that log a line each. They are more than a pipe or a socket and the node's queue hold.
+const LOGGED_REQUESTS: usize = 5_000;
+
+const LOG_EACH_REQUEST: [&str; 2] = ["--log-filter", "warn,aspen_node::api::guard=debug"];
 
 fn write(node: &Node, key: &str, bytes: usize) -> Option<Answer> {
     let body = json!({ "put": { "key": key, "value": "x".repeat(bytes) } });
@@ -111,24 +118,56 @@ async fn leader_whose_disk_hangs_is_replaced_and_goes_on_answering() {
     assert_eq!(nodes[0].value("before").as_deref(), Some("written"));
 }
 
-#[test]
-fn a_node_serves_while_nobody_reads_its_log_and_says_how_many_lines_it_dropped() {
-    /// Each request logs a line. These are more than a pipe and the node's queue hold.
-    const REQUESTS: usize = 5_000;
-
-    let dir = TempDir::new().unwrap();
-    let pipe = dir.path().join("pipe");
-    let script = r#"mkfifo "$0" && exec "$@" 2<>"$0""#;
-    let mut node = Node::new(1, dir.path(), &["--log-filter", "warn,aspen_node::api::guard=debug"])
-        .with_launcher(&["sh", "-c", script, pipe.to_str().unwrap()]);
+fn start_and_overfill_log(node: &mut Node) {
     node.start_serving();
-    for _ in 0..REQUESTS {
+    for _ in 0..LOGGED_REQUESTS {
         assert_eq!(node.get("/livez").status, 200);
     }
     node.put("key", "value");
+}
+
+#[test]
+fn a_node_serves_while_nobody_reads_its_log_and_says_how_many_lines_it_dropped() {
+    let dir = TempDir::new().unwrap();
+    let pipe = dir.path().join("pipe");
+    let script = r#"mkfifo "$0" && exec "$@" 2<>"$0""#;
+    let mut node = Node::new(1, dir.path(), &LOG_EACH_REQUEST).with_launcher(&[
+        "sh",
+        "-c",
+        script,
+        pipe.to_str().unwrap(),
+    ]);
+    start_and_overfill_log(&mut node);
 
     let mut lines = BufReader::new(File::open(pipe).unwrap()).lines();
     let reader = thread::spawn(move || lines.any(|line| line.unwrap().contains("log lines were dropped")));
     wait_until("the log reports its gap", || reader.is_finished());
     assert!(reader.join().unwrap(), "the log ended without the report");
+}
+
+#[test]
+fn a_node_serves_while_journald_hangs() {
+    if !Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ran| ran.status.success()) {
+        return skipped("a_node_serves_while_journald_hangs", "no mount namespace can be made");
+    }
+    let dir = TempDir::new().unwrap();
+    let run = dir.path().join("run");
+    std::fs::create_dir_all(run.join("systemd/journal")).unwrap();
+    let journal = UnixDatagram::bind(run.join("systemd/journal/socket")).unwrap();
+    // Only the node sees this directory as /run.
+    let script =
+        r#"mount --bind "$0" /run && exec env JOURNAL_STREAM=$(stat -Lc %d:%i /proc/self/fd/2) "$@""#;
+    let mut node = Node::new(1, dir.path(), &LOG_EACH_REQUEST)
+        .with_flags(["--log-format", "auto"])
+        .with_launcher(&["unshare", "--mount", "sh", "-c", script, run.to_str().unwrap()]);
+    start_and_overfill_log(&mut node);
+
+    journal.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut lines = std::iter::from_fn(|| {
+        let mut line = [0; 4_096];
+        let length = journal.recv(&mut line).ok()?;
+        Some(String::from_utf8_lossy(&line[..length]).into_owned())
+    });
+    assert!(lines.any(|line| line.contains("ASPEN_ROUTE") && line.contains("/livez")), "fields arrive");
+    assert!(lines.any(|line| line.contains("log lines were dropped")));
 }

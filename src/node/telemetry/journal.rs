@@ -2,50 +2,109 @@
 //!
 //! A line's own fields are there as `ASPEN_PEER`, `ASPEN_REQUEST_ID` and so on; every line also has
 //! `ASPEN_NODE_ID` and `ASPEN_TERM` once they are known. These names must stay stable.
+//!
+//! `tracing-journald` blocks while journald does not read. So each event is copied, and the writer's thread sends it.
 
-use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::{fmt, io};
 
-use tracing_subscriber::reload;
+use tracing::field::{Field, Value, Visit};
+use tracing::{Event, Metadata, Subscriber};
+use tracing_subscriber::layer::{Context, Layered};
+use tracing_subscriber::{Layer, Registry};
 
-use super::Filtered;
+use super::writer::Writer;
 
 /// In front of the name of each field.
 const PREFIX: &str = "ASPEN";
 
-/// What writes to the journal.
-pub(super) type JournalLayer = reload::Layer<tracing_journald::Layer, Filtered>;
+/// The fields that all lines have, once they are known.
+type Common = Option<[(&'static str, u64); 2]>;
 
-/// Changes the fields that all lines have.
+/// Writes to the journal. Clones share everything.
 #[derive(Clone)]
-pub(super) struct Journal(reload::Handle<tracing_journald::Layer, Filtered>);
+pub(super) struct Journal {
+    writer: Arc<Writer>,
+    common: Arc<Mutex<Common>>,
+    /// Only the writer's thread takes this lock.
+    socket: Arc<Mutex<Socket>>,
+}
 
-impl std::fmt::Debug for Journal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Journal")
     }
 }
 
-/// Opens the journal.
-///
-/// # Errors
-/// Where nobody listens at its socket, or a sandbox hides it.
-pub(super) fn open() -> io::Result<(JournalLayer, Journal)> {
-    let (layer, handle) = reload::Layer::new(plain()?);
-    Ok((layer, Journal(handle)))
-}
-
 impl Journal {
+    /// Opens the journal.
+    ///
+    /// # Errors
+    /// Where nobody listens at its socket, or a sandbox hides it.
+    pub(super) fn open(writer: Arc<Writer>) -> io::Result<Self> {
+        Ok(Self { writer, common: Arc::default(), socket: Arc::new(Mutex::new(Socket::open(None)?)) })
+    }
+
     pub(super) fn name_node(&self, node_id: u64, term: u64) {
-        let fields = [("NODE_ID", node_id), ("TERM", term)];
-        let fields = fields.map(|(name, value)| (format!("{PREFIX}_{name}"), value.to_string()));
-        // The fields of a layer cannot be changed, but the layer can.
-        let renamed = plain().map(|layer| self.0.reload(layer.with_custom_fields(fields)));
-        if !matches!(renamed, Ok(Ok(()))) {
-            tracing::debug!("lines in the journal do not say of which node and term they are");
-        }
+        *lock(&self.common) = Some([("NODE_ID", node_id), ("TERM", term)]);
     }
 }
 
-fn plain() -> io::Result<tracing_journald::Layer> {
-    Ok(tracing_journald::layer()?.with_field_prefix(Some(PREFIX.to_owned())))
+impl<S: Subscriber> Layer<S> for Journal {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let metadata = event.metadata();
+        let mut line =
+            Line { metadata, common: *lock(&self.common), values: vec![None; metadata.fields().len()] };
+        event.record(&mut line);
+        let socket = self.socket.clone();
+        self.writer.line(move || lock(&socket).send(&line));
+    }
+}
+
+/// A copy of an event.
+struct Line {
+    metadata: &'static Metadata<'static>,
+    common: Common,
+    /// One for each field of the metadata.
+    values: Vec<Option<String>>,
+}
+
+impl Visit for Line {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.values[field.index()] = Some(value.to_owned());
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.values[field.index()] = Some(format!("{value:?}"));
+    }
+}
+
+struct Socket {
+    subscriber: Layered<tracing_journald::Layer, Registry>,
+    common: Common,
+}
+
+impl Socket {
+    fn open(common: Common) -> io::Result<Self> {
+        let fields =
+            common.iter().flatten().map(|(name, value)| (format!("{PREFIX}_{name}"), value.to_string()));
+        let layer =
+            tracing_journald::layer()?.with_field_prefix(Some(PREFIX.to_owned())).with_custom_fields(fields);
+        Ok(Self { subscriber: layer.with_subscriber(Registry::default()), common })
+    }
+
+    fn send(&mut self, line: &Line) {
+        // The fields of a layer cannot be changed, so it is replaced.
+        if line.common != self.common
+            && let Ok(renamed) = Self::open(line.common)
+        {
+            *self = renamed;
+        }
+        let values: Vec<_> = line.values.iter().map(|value| Some(value as &dyn Value)).collect();
+        self.subscriber.event(&Event::new(line.metadata, &line.metadata.fields().value_set_all(&values)));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
 }

@@ -1,0 +1,152 @@
+//! Writes log lines on a thread of their own, so that a full pipe or a hanging journald does not stop the node.
+//!
+//! A caller waits for its line, so a crash loses none while the output is fast. Callers only queue their lines while it is
+//! slow or stalled. Lines that do not fit into the queue are counted and dropped.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::{Duration, Instant};
+
+/// Time that all callers together wait for their lines in a second. It is far below an election timeout.
+const WAIT_PER_SECOND: Duration = Duration::from_millis(200);
+
+/// Time for the queued lines when the process ends.
+const FLUSH_WAIT: Duration = Duration::from_secs(3);
+
+/// Pause between two attempts of a flush to get into a full queue.
+const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Lines that wait for a stalled output.
+const QUEUE_MAX_LINES: usize = 4_096;
+
+/// The queue of this process's log.
+static QUEUE: OnceLock<SyncSender<Line>> = OnceLock::new();
+
+/// Waits a few seconds at most until the queued lines are written.
+pub fn flush() {
+    let Some(queue) = QUEUE.get() else { return };
+    let deadline = Instant::now() + FLUSH_WAIT;
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        if let Some(written) = enqueue(queue, || {}) {
+            written.recv_timeout(left).ok();
+            return;
+        }
+        std::thread::sleep(FLUSH_RETRY_INTERVAL);
+    }
+}
+
+struct Line {
+    write: Box<dyn FnOnce() + Send>,
+    written: SyncSender<()>,
+}
+
+/// Returns a receiver that is told when the line is written; none if the queue is full.
+fn enqueue(queue: &SyncSender<Line>, write: impl FnOnce() + Send + 'static) -> Option<Receiver<()>> {
+    let (written, wait) = sync_channel(1);
+    queue.try_send(Line { write: Box::new(write), written }).ok().map(|()| wait)
+}
+
+#[derive(Default)]
+struct Backlog {
+    is_stalled: AtomicBool,
+    dropped_lines: AtomicU64,
+}
+
+/// The time that callers have waited in the current second.
+struct Waited {
+    since: Instant,
+    time: Duration,
+}
+
+/// The callers' end of the thread. As a [`Write`] it leads to stderr, and each write is one line.
+pub(super) struct Writer {
+    queue: SyncSender<Line>,
+    backlog: Arc<Backlog>,
+    waited: Mutex<Waited>,
+}
+
+impl Writer {
+    pub(super) fn start() -> io::Result<Arc<Self>> {
+        let (queue, lines) = sync_channel(QUEUE_MAX_LINES);
+        QUEUE.get_or_init(|| queue.clone());
+        let backlog = Arc::<Backlog>::default();
+        let waited = Mutex::new(Waited { since: Instant::now(), time: Duration::ZERO });
+        let writer = Self { queue, backlog: backlog.clone(), waited };
+        std::thread::Builder::new().name("aspen-lines".to_owned()).spawn(move || drain(&lines, &backlog))?;
+        Ok(Arc::new(writer))
+    }
+
+    /// Has the thread run a function that writes one line.
+    pub(super) fn line(&self, write: impl FnOnce() + Send + 'static) {
+        let Some(written) = enqueue(&self.queue, write) else {
+            self.backlog.dropped_lines.fetch_add(1, Relaxed);
+            return;
+        };
+        if self.backlog.is_stalled.load(Relaxed) {
+            return;
+        }
+        let (began, left) = (Instant::now(), WAIT_PER_SECOND.saturating_sub(self.waited().time));
+        if written.recv_timeout(left).is_err() {
+            self.backlog.is_stalled.store(true, Relaxed);
+        }
+        self.waited().time += began.elapsed();
+    }
+
+    fn waited(&self) -> MutexGuard<'_, Waited> {
+        let mut waited = self.waited.lock().expect("no code panics while it holds this lock");
+        if waited.since.elapsed() >= Duration::from_secs(1) {
+            *waited = Waited { since: Instant::now(), time: Duration::ZERO };
+        }
+        waited
+    }
+}
+
+impl Write for &Writer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let line = bytes.to_vec();
+        // A failure of stderr cannot be reported anywhere.
+        self.line(move || drop(io::stderr().write_all(&line)));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn drain(lines: &Receiver<Line>, backlog: &Backlog) {
+    for first in lines {
+        for Line { write, written } in std::iter::once(first).chain(lines.try_iter()) {
+            write();
+            written.send(()).ok();
+        }
+        let dropped = backlog.dropped_lines.swap(0, Relaxed);
+        if dropped > 0 {
+            // This line is queued like any other, and this thread must not wait for itself.
+            backlog.is_stalled.store(true, Relaxed);
+            tracing::warn!(
+                "{dropped} log lines were dropped because nobody read them: check the log's reader and its disk"
+            );
+        }
+        backlog.is_stalled.store(false, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_do_not_wait_for_each_line_of_a_slow_output() {
+        let (writer, written) = (Writer::start().unwrap(), Arc::new(AtomicU64::new(0)));
+        for written in std::iter::repeat_n(written.clone(), 40) {
+            writer.line(move || {
+                std::thread::sleep(WAIT_PER_SECOND / 3);
+                written.fetch_add(1, Relaxed);
+            });
+        }
+        assert!(written.load(Relaxed) < 30);
+    }
+}
