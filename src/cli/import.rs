@@ -11,7 +11,7 @@ use aspen_client::KvClient;
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::{
     ClusterId, Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, Request, RequestOp, Revision,
-    TxnRequest, next_key,
+    TxnRequest, next_key, request_op,
 };
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -45,8 +45,16 @@ struct Import<'c> {
     read_at: u64,
     changes: Vec<Change>,
     changes_bytes: usize,
-    /// The revision of the new cluster at which this import last wrote each key.
-    written_at: HashMap<Bytes, i64>,
+    /// How this import last wrote each key.
+    written: HashMap<Bytes, Written>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Written {
+    /// The revision of the new cluster.
+    revision: i64,
+    /// The key was set without a lease, so it cannot disappear by itself.
+    lasts: bool,
 }
 
 /// A change that is yet to be written.
@@ -78,7 +86,7 @@ pub(super) async fn import(
         read_at: 0,
         changes: Vec::new(),
         changes_bytes: 0,
-        written_at: HashMap::new(),
+        written: HashMap::new(),
     };
     let mut revision = leases.kept_during(client, copy.all()).await?;
     terminal.note(&format!("all keys are here as of revision {revision} of {}", old.url));
@@ -179,16 +187,21 @@ impl Import<'_> {
             Ok(reply) if !reply.succeeded() => Err(CliError::ChangedInBoth),
             Ok(reply) => {
                 let revision = i64::from(Revision::from(reply.revision));
-                self.written_at.extend(changes.into_iter().map(|change| (change.key, revision)));
+                for Change { key, lease, op } in changes {
+                    let lasts = lease == 0 && matches!(op.request, Some(request_op::Request::RequestPut(_)));
+                    self.written.insert(key, Written { revision, lasts });
+                }
                 Ok(())
             }
         }
     }
 
-    /// Holds if a key is as this import left it, or is gone, as after the end of its lease.
+    /// Holds if a key is as this import left it. A key with a lease may also be gone.
     fn unchanged_by_others(&self, key: &Bytes) -> Compare {
-        let written_at = self.written_at.get(key).copied().unwrap_or(0);
-        Compare::new(key.clone(), CompareResult::Less, TargetUnion::ModRevision(written_at + 1))
+        let Written { revision, lasts } = self.written.get(key).copied().unwrap_or_default();
+        let (result, operand) =
+            if lasts { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
+        Compare::new(key.clone(), result, TargetUnion::ModRevision(operand))
     }
 
     /// Copies keys again that are gone here because their leases ended before they were renewed.

@@ -230,18 +230,24 @@ async fn import_of_a_cluster_into_itself_is_refused() {
     assert!(said.contains("is a member of the cluster"), "{said}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn import_stops_rather_than_delete_a_key_that_a_program_has_written_here() {
+/// Changes a key here by a command, and then in the old store by an event. Returns its value after the import has stopped.
+async fn after_conflict(command: &str, event: &str) -> Option<String> {
     let cluster = Cluster::start(1, &[]).await;
     let (node, old) = (&cluster.nodes[0], Old::start().await);
     old.shared.second_page.notify_one();
     let import = Import::start(old.address, node);
     import.follows().await;
-    node.put("last", "newer");
+    node.aspen(command);
     old.tell(json!({"events": [{"kv": {"key": text("other"), "mod_revision": "201"}}]}));
-    old.tell(json!({"events": [{"type": "DELETE", "kv": {"key": text("last"), "mod_revision": LAST}}]}));
+    old.tell(json!({"events": [{"type": event, "kv": {"key": text("last"), "mod_revision": LAST}}]}));
     let (status, said) = import.ended();
     assert_eq!(status.code(), Some(4), "{said}");
     assert!(said.contains("up to revision 201") && said.contains("overwrote nothing"), "{said}");
-    assert_eq!(node.value("last").as_deref(), Some("newer"));
+    node.value("last")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_stops_rather_than_undo_what_a_program_has_written_here() {
+    assert_eq!(after_conflict("put last newer", "DELETE").await.as_deref(), Some("newer"));
+    assert_eq!(after_conflict("del last", "PUT").await, None);
 }

@@ -75,6 +75,13 @@ fn a_lock_whose_key_is_deleted_kills_a_grandchild_that_ignores_sigterm() {
 }
 
 #[test]
+fn a_lost_lock_stops_a_process_whose_parent_has_ended() {
+    assert_stopped("echo $(sleep 300 >&2 & echo $!); sleep 300", |node, _| {
+        node.aspen("del --prefix job/");
+    });
+}
+
+#[test]
 fn a_lock_passes_sigterm_on_to_a_grandchild() {
     assert_stopped("sleep 300 & echo $!; wait", |_, lock| lock.signal(Signal::TERM));
 }

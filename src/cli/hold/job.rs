@@ -1,6 +1,7 @@
 //! A command under a lock, together with the processes that it starts.
 //!
-//! They are found by their parents in `/proc`. A process group of their own would take the terminal away from them.
+//! They are found in `/proc`, by their parents or by a variable that they inherit. A process group
+//! of their own would take the terminal away from them.
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitStatus;
@@ -14,8 +15,16 @@ use tokio::time::Instant;
 /// Pause between two looks at processes that were told to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The variable that marks the processes of a job, also after their parents have ended.
+const MARK: &str = "UNDER_ASPEN_LOCK";
+
+/// Rounds of SIGKILL. A process can start another one between being found and being killed.
+const KILLS_MAX_COUNT: usize = 10;
+
 pub(super) struct Job {
     child: Child,
+    /// The variable with its value, as `/proc` shows it.
+    mark: String,
     /// The processes that were sent a signal. They stay known when their parents end.
     signalled: Vec<Process>,
 }
@@ -29,7 +38,9 @@ impl Job {
         unsafe {
             command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
         }
-        Ok(Self { child: command.args(arguments).kill_on_drop(true).spawn()?, signalled: Vec::new() })
+        let job = format!("{}-{}", std::process::id(), aspen_model::clock::now_ms());
+        let child = command.args(arguments).env(MARK, &job).kill_on_drop(true).spawn()?;
+        Ok(Self { child, mark: format!("{MARK}={job}"), signalled: Vec::new() })
     }
 
     /// Waits for the command and for all signalled processes. It can be dropped at any time.
@@ -44,27 +55,49 @@ impl Job {
     /// Sends a signal to the command and to its descendants.
     pub(super) fn signal(&mut self, signal: Signal) {
         let command = self.child.id().map(u32::cast_signed);
-        let known =
-            self.signalled.iter().filter(|process| Some(process.id) != command && process.is_running());
-        let mut pending: Vec<i32> = known.map(|process| process.id).chain(command).collect();
-        let (mut found, mut others): (Vec<_>, Vec<_>) =
-            Process::all().partition(|process| pending.contains(&process.id));
-        while let Some(id) = pending.pop() {
-            // It may have ended meanwhile.
-            kill_process(Pid::from_raw(id).expect("no process has id 0"), signal).ok();
-            for child in others.extract_if(.., |process| process.parent == id) {
-                pending.push(child.id);
-                found.push(child);
-            }
+        let known = std::mem::take(&mut self.signalled);
+        let mut others: Vec<_> = Process::all().collect();
+        // `/proc` may hide the command.
+        if let Some(id) = command.filter(|id| others.iter().all(|process| process.id != *id)) {
+            others.push(Process { id, parent: 0, start_time: 0 });
         }
-        self.signalled = found;
+        self.signal_trees(&mut others, signal, |process| Some(process.id) == command);
+        self.signal_trees(&mut others, signal, |process| known.iter().any(|known| known.is(process)));
+        // These come last, because reading the environment of a process that is stuck can block.
+        let own_start = Process::read(std::process::id().cast_signed()).map_or(0, |own| own.start_time);
+        let mark = self.mark.clone();
+        self.signal_trees(&mut others, signal, |process| {
+            process.start_time >= own_start && process.has(&mark)
+        });
+    }
+
+    /// Takes the chosen processes and their descendants out of `others`, and sends them a signal.
+    fn signal_trees(
+        &mut self,
+        others: &mut Vec<Process>,
+        signal: Signal,
+        is_chosen: impl Fn(&Process) -> bool,
+    ) {
+        let mut pending: Vec<_> = others.extract_if(.., |process| is_chosen(process)).collect();
+        while let Some(process) = pending.pop() {
+            // It may have ended meanwhile.
+            kill_process(Pid::from_raw(process.id).expect("no process has id 0"), signal).ok();
+            pending.extend(others.extract_if(.., |child| child.parent == process.id));
+            self.signalled.push(process);
+        }
     }
 
     /// Tells all processes to end, and kills those that still run at the given time.
     pub(super) async fn end_by(&mut self, at: Instant) -> io::Result<()> {
         self.signal(Signal::TERM);
-        if tokio::time::timeout_at(at, self.wait()).await.is_err() {
+        tokio::time::timeout_at(at, self.wait()).await.ok();
+        for _ in 0..KILLS_MAX_COUNT {
             self.signal(Signal::KILL);
+            if self.signalled.is_empty() {
+                break;
+            }
+        }
+        if self.child.try_wait()?.is_none() {
             self.child.kill().await?;
         }
         Ok(())
@@ -94,6 +127,15 @@ impl Process {
     }
 
     fn is_running(&self) -> bool {
-        Self::read(self.id).is_some_and(|now| now.start_time == self.start_time)
+        Self::read(self.id).is_some_and(|now| now.is(self))
+    }
+
+    fn is(&self, other: &Self) -> bool {
+        (self.id, self.start_time) == (other.id, other.start_time)
+    }
+
+    fn has(&self, variable: &str) -> bool {
+        let all = fs::read(format!("/proc/{}/environ", self.id)).unwrap_or_default();
+        all.split(|byte| *byte == 0).any(|one| one == variable.as_bytes())
     }
 }
