@@ -1,7 +1,8 @@
 //! Decides when a snapshot is made and how far the log is purged. openraft knows only a fixed number of entries.
 //!
 //! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state waits for more
-//! entries, because each snapshot copies all of it.
+//! entries, because each snapshot copies all of it. One is also made after the state's file has shrunk, so that the old
+//! snapshot and the log give their space back too.
 //!
 //! # Invariants
 //! Looks every `SNAPSHOT_CHECK_INTERVAL_MS`. What was applied before the node started is not
@@ -48,11 +49,16 @@ pub async fn keep_bounded(
     let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut bounds = LogBounds::new(every_bytes);
+    let mut state_bytes = 0;
     loop {
         ticks.tick().await;
         let snapshot = observe::metrics(&raft).snapshot.map(|last| last.index());
         let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
-        bounds.every_entries = entries_between_snapshots(every_entries, reader.last_file_bytes());
+        let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
+        if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
+            bounds.shrunk_at = now.index;
+        }
+        bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
         match bounds.look(snapshot, now) {
             None => {}
             Some(Need::Snapshot) => raft.trigger().snapshot().await?,
@@ -105,6 +111,8 @@ struct LogBounds {
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
+    /// The applied index at which the state's file last shrank.
+    shrunk_at: Option<u64>,
     /// Where the state was when the last snapshot was seen or asked for.
     since: Applied,
     /// The same for the snapshot before.
@@ -116,6 +124,7 @@ impl LogBounds {
         Self {
             every_entries: u64::MAX,
             asked_at: None,
+            shrunk_at: None,
             every_bytes,
             snapshot: None,
             since: Applied::default(),
@@ -125,15 +134,20 @@ impl LogBounds {
 
     fn look(&mut self, snapshot: Option<u64>, now: Applied) -> Option<Need> {
         if snapshot != self.snapshot {
-            self.snapshot = snapshot;
+            // openraft has ignored requests while it built this one.
+            (self.snapshot, self.asked_at) = (snapshot, None);
             let kept = kept_entries(self.since_before, now);
             self.since = now;
             self.since_before = now;
             let upto = snapshot.and_then(|last| last.checked_sub(kept?));
             return upto.map(|upto| Need::Purge { upto });
         }
-        let entries = now.index.unwrap_or(0).saturating_sub(snapshot.max(self.asked_at).unwrap_or(0));
-        if entries >= self.every_entries || now.bytes - self.since.bytes >= self.every_bytes {
+        let covered = snapshot.max(self.asked_at);
+        let entries = now.index.unwrap_or(0).saturating_sub(covered.unwrap_or(0));
+        if covered < self.shrunk_at
+            || entries >= self.every_entries
+            || now.bytes - self.since.bytes >= self.every_bytes
+        {
             // Asked for once: one that fails is asked for again after as much.
             (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
@@ -168,6 +182,13 @@ mod tests {
         assert_eq!(bounds.look(None, at(6, 10 * MIB)), Some(Need::Snapshot));
         assert_eq!(bounds.look(None, at(7, 11 * MIB)), None, "it is under way");
         assert_eq!(bounds.look(None, at(20, 20 * MIB)), Some(Need::Snapshot), "it failed");
+    }
+
+    #[test]
+    fn a_file_that_shrank_gets_a_snapshot_even_while_an_older_one_is_built() {
+        let mut bounds = LogBounds { shrunk_at: Some(9), ..LogBounds::new(MIB) };
+        let needs = [None, None, Some(5), Some(5), Some(9), Some(9)].map(|last| bounds.look(last, at(9, 0)));
+        assert_eq!(needs, [Some(Need::Snapshot), None, None, Some(Need::Snapshot), None, None]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ mod sessions;
 #[path = "../../tests/units/store/apply/mod.rs"]
 pub(crate) mod tests;
 
-pub(crate) use leases::{Lease, keys_of_lease, lease, lease_id, lease_key};
+pub(crate) use leases::{Lease, keys_of_lease, lease, lease_id, lease_key, sample_lease};
 pub(crate) use sessions::{Answer, SessionRow};
 
 /// How far a restore raises the revision above the newer one of the store and the backup. The cluster of the

@@ -115,7 +115,11 @@ impl AuthView {
         all_clients(&self.0)
     }
 
-    fn granted(&self, roles: &[String], access: Access) -> Result<Vec<KeyRange>, StateError> {
+    /// The ranges in which these roles may do this.
+    ///
+    /// # Errors
+    /// Where the state is damaged.
+    pub fn granted(&self, roles: &[String], access: Access) -> Result<Vec<KeyRange>, StateError> {
         let mut granted = Vec::new();
         for name in roles {
             if name == ROOT {
@@ -162,7 +166,7 @@ pub fn covers(granted: &[KeyRange], range: &KeyRange) -> bool {
 }
 
 /// A range from its first key up to, and without, its end; to the last key if there is none.
-fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
+pub(crate) fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     let end = match range.bounds().1 {
         Bound::Included(_) => Some(aspen_model::next_key(&range.key)),
         Bound::Excluded(end) => Some(Bytes::copy_from_slice(end)),

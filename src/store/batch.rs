@@ -53,11 +53,6 @@ impl BatchEntry {
         }
     }
 
-    /// Whether it may put other leases in the place of all.
-    pub(crate) fn restores(&self) -> bool {
-        matches!(&self.payload, BatchPayload::Request(request) if matches!(request.op(), Op::Restore(_)))
-    }
-
     fn raises_version(&self) -> bool {
         let BatchPayload::Request(request) = &self.payload else { return false };
         matches!(request.op(), Op::Admission(admission) if matches!(admission.op, Some(admission::Op::RaiseVersion(_))))

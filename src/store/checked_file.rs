@@ -16,7 +16,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use redb::StorageBackend;
@@ -32,6 +32,10 @@ use crate::scrub::SCRUB_STEP_MAX_BYTES;
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 const UNKNOWN: u32 = 0;
+
+/// Bytes after which a file in use is synced, even within a transaction. A sync of the log waits behind all that is on its
+/// way to the disk, and a whole checkpoint has tens of megabytes.
+const UNSYNCED_MAX_BYTES: usize = 2 * 1024 * 1024;
 
 /// A storage backend that checks what it reads. Clones are the same file.
 #[derive(Clone, Debug)]
@@ -49,6 +53,7 @@ struct Checked {
     failure: OnceLock<(io::ErrorKind, String)>,
     /// Where writes and syncs are timed, once they are.
     timed: OnceLock<(Arc<Progress>, SyncedFile)>,
+    unsynced_bytes: AtomicUsize,
 }
 
 /// What one step of a scrub looked at.
@@ -71,7 +76,16 @@ impl CheckedFile {
     ) -> Self {
         let (sums, failure, timed) = (RwLock::default(), OnceLock::new(), OnceLock::new());
         let path = path.to_owned();
-        Self(Arc::new(Checked { inner, disk, path, alarm, sums, failure, timed }))
+        Self(Arc::new(Checked {
+            inner,
+            disk,
+            path,
+            alarm,
+            sums,
+            failure,
+            timed,
+            unsynced_bytes: AtomicUsize::new(0),
+        }))
     }
 
     /// Times writes and syncs from here on. One file at a time may be timed as the same one.
@@ -225,6 +239,7 @@ impl Checked {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.unsynced_bytes.store(0, Ordering::Relaxed);
         self.noted(match self.timed.get() {
             Some((progress, file)) => progress.syncs().time(*file, || self.inner.sync_data()),
             None => self.inner.sync_data(),
@@ -287,7 +302,9 @@ impl StorageBackend for CheckedFile {
         if start == 0 {
             self.0.set(offset, data.chunks_exact(BLOCK_BYTES).map(sum));
         }
-        Ok(())
+        let unsynced_bytes = self.0.unsynced_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
+        let is_in_use = self.0.timed.get().is_some();
+        if is_in_use && unsynced_bytes >= UNSYNCED_MAX_BYTES { self.0.sync() } else { Ok(()) }
     }
 
     fn close(&self) -> io::Result<()> {

@@ -30,6 +30,8 @@ pub enum LeaseChange {
     Ended {
         id: i64,
     },
+    /// A restore has replaced all leases.
+    Restored,
 }
 
 /// The leases, with the moment at which each ends.
@@ -64,22 +66,24 @@ pub struct LeaseTime {
 }
 
 impl LeaseClock {
-    /// Follows a change of the state.
-    pub(crate) fn note(&self, change: LeaseChange) {
-        let mut leases = self.lock();
-        match change {
-            LeaseChange::Granted { id, ttl_s } => {
-                leases.insert(id, Held::new(ttl_s, false));
-            }
-            LeaseChange::Ending { id } => {
-                if let Some(held) = leases.get_mut(&id) {
-                    held.is_ending = true;
+    /// Follows the changes of a batch, before its results are sent. `tables` is the state after the batch.
+    pub(crate) fn follow(&self, changes: &[LeaseChange], tables: &Tables) -> Result<(), StateError> {
+        for change in changes {
+            match *change {
+                LeaseChange::Granted { id, ttl_s } => {
+                    self.lock().insert(id, Held::new(ttl_s, false));
                 }
-            }
-            LeaseChange::Ended { id } => {
-                leases.remove(&id);
+                LeaseChange::Ending { id } => {
+                    self.lock().entry(id).and_modify(|held| held.is_ending = true);
+                }
+                LeaseChange::Ended { id } => {
+                    self.lock().remove(&id);
+                }
+                // The tables include the later changes.
+                LeaseChange::Restored => return self.replace(tables),
             }
         }
+        Ok(())
     }
 
     /// Takes the place of all leases by those of a state.

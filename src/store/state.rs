@@ -10,8 +10,8 @@ use std::io;
 use std::sync::Arc;
 
 use aspen_model::{
-    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KvError, NodeId, OutstandingTicket, PublicKey,
-    RangeRequest, RangeResponse, Revision, SecretHash,
+    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KvError, NodeId, OutstandingTicket,
+    PublicKey, RangeRequest, RangeResponse, Revision, SecretHash,
 };
 use bytes::Bytes;
 use futures::Stream;
@@ -26,7 +26,7 @@ use super::head::AuthMark;
 use super::lease_clock::LeaseClock;
 use super::snapshot::{SnapshotData, SnapshotError, SnapshotInbox};
 use super::space::Space;
-use super::state_disk::{DiskState, ShrinkError, Shrunk};
+use super::state_disk::{DiskState, ShrinkError, Shrunk, Turn};
 use super::tables::StateError;
 use super::watch::{self, WatchStream};
 use super::{admissions, apply, audit};
@@ -230,13 +230,28 @@ impl StateReader {
         self.state.leases()
     }
 
-    /// The keys that are attached to a lease, as of the newest applied state. It blocks.
+    /// The keys that are attached to a lease, as of the newest applied state. The caller limits the time.
     ///
     /// # Errors
     /// Where the state cannot be read.
-    pub fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, StateError> {
+    pub async fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, StateError> {
+        let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
+            apply::keys_of_lease(tables, id.cast_unsigned(), usize::MAX)
+        });
+        Ok(keys.await?.0)
+    }
+
+    /// A few keys of a lease, such that each other key is in exactly the same of `ranges` as one of them. The caller limits
+    /// the time.
+    ///
+    /// # Errors
+    /// Where the state cannot be read.
+    pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
         self.state
-            .look(|tables| apply::keys_of_lease(tables, id.cast_unsigned(), usize::MAX).map(|(keys, _)| keys))
+            .look_in_task(Turn::First, move |tables, _| {
+                apply::sample_lease(tables, id.cast_unsigned(), &ranges)
+            })
+            .await
     }
 
     /// The newest records of the audit log, the oldest of them first. It blocks.

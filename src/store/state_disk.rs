@@ -16,8 +16,9 @@ mod rebuild;
 mod save;
 mod scrub;
 mod shrink;
+mod snapshots;
 
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,26 +32,24 @@ use super::damage::{Damage, DamageAlarm, Place};
 use super::database::panic_message;
 use super::disk::{self, Disk, RealDisk};
 use super::head;
-use super::lease_clock::{LeaseChange, LeaseClock};
-use super::pace::PacedWriter;
+use super::lease_clock::LeaseClock;
 use super::periodic::{PeriodicWork, Trigger};
 use super::progress::Progress;
-use super::snapshot::SnapshotData;
 use super::snapshot::files::SnapshotDir;
-use super::snapshot::format;
-use super::space::Space;
 use super::state::StateMachine;
 use super::syncs::SyncedFile;
 use super::tables::{StateError, TableWriter, Tables};
 use super::watch::Watches;
 use super::{StorageError, StorageOptions, admissions, read};
-use crate::types::{Applied, LogId, SnapshotMeta, StoredMembership};
+use crate::types::{Applied, LogId, StoredMembership};
 use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
 
-use handle::{Handle, build_database, content, create_empty, open_existing, remove_leftover};
+use handle::{Handle, content, create_empty, open_existing, remove_leftover};
 use reads::Reads;
+pub(crate) use reads::Turn;
 pub(super) use rebuild::Rebuild;
-use save::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_MAX_BYTES, UNSAVED_WANTED_BYTES};
+pub(super) use save::UNSAVED_MAX_BYTES;
+use save::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
 pub(super) use scrub::TableScrub;
 pub(super) use shrink::SHRUNK_STATE_FILE;
 pub use shrink::{ShrinkError, Shrunk};
@@ -154,6 +153,7 @@ struct Store {
     saving: Mutex<Saving>,
     /// Held while the state is copied into a smaller file.
     shrinking: Mutex<()>,
+    shrink_check: Mutex<shrink::LastCheck>,
     /// Set when the store is about to be closed.
     closing: AtomicBool,
     /// Bytes of requests applied since the store was opened.
@@ -249,10 +249,7 @@ impl DiskState {
             let entries = &entries[..applied.results.len()];
             let may_admit = entries.iter().any(BatchEntry::may_admit);
             let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
-            if entries.iter().any(BatchEntry::restores) {
-                self.store.leases.replace(&writer)?;
-            }
-            self.store.note_leases(&applied.leases);
+            self.store.leases.follow(&applied.leases, &writer)?;
             self.store.publish(&writer, applied.marks, admissions);
             Ok(applied.results)
         })
@@ -269,7 +266,7 @@ impl DiskState {
             Err(StateError::NotInMemory) => Ok(Vec::new()),
             applied => {
                 let applied = applied?;
-                self.store.note_leases(&applied.leases);
+                self.store.leases.follow(&applied.leases, &writer)?;
                 self.store.publish(&writer, applied.marks, None);
                 Ok(applied.results)
             }
@@ -302,18 +299,6 @@ impl DiskState {
         self.store.log_catches_up().await;
     }
 
-    pub(crate) fn build_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        self.store.watched_io(|| {
-            let tables = self.store.saved_tables()?;
-            let file = self.store.snapshots.create_temporary()?;
-            let mut out = BufWriter::new(PacedWriter::new(file.writer(), || file.sync()));
-            let meta = format::write(&tables, &mut out)?;
-            out.flush()?;
-            drop(out);
-            self.store.snapshots.keep(meta, &file.finish()?)
-        })
-    }
-
     /// What the file took up at the last look, without another one.
     pub(crate) fn last_file_bytes(&self) -> u64 {
         self.store.file_bytes.load(Ordering::Relaxed)
@@ -324,21 +309,8 @@ impl DiskState {
         self.store.file_bytes()
     }
 
-    /// How long a snapshot would be now. It reads all of the state.
-    pub(crate) fn measure_snapshot(&self) -> io::Result<u64> {
-        self.store.watched_io(|| {
-            let mut out = Counted(0);
-            format::write(&self.store.tables(), &mut out)?;
-            Ok(out.0)
-        })
-    }
-
     pub(crate) fn is_on_disk(&self, index: u64) -> bool {
         self.store.progress.flushed().max(self.store.progress.durable()) >= Some(index)
-    }
-
-    pub(crate) fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
-        self.store.install_snapshot(meta, data)
     }
 
     #[cfg(any(test, feature = "simulated-disk"))]
@@ -362,24 +334,6 @@ impl DiskState {
         let tables = self.store.tables();
         let request = aspen_model::KeyRange::all().into();
         move || read::read(&tables, &request, &|| true).unwrap().unwrap()
-    }
-
-    /// Copies the state into a smaller file, if there is room for it beside the last reserve, and if that gives so
-    /// many bytes back. It reads all of the state first, to know how much there is to copy.
-    pub(crate) fn shrink_within(
-        &self,
-        space: &Space,
-        gain_min_bytes: u64,
-    ) -> Result<Option<Shrunk>, ShrinkError> {
-        let copy_bytes = shrink::copy_bytes(self.measure_snapshot()?);
-        if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
-            return Ok(None);
-        }
-        space.fits_now(copy_bytes).map_err(|no_room| ShrinkError::NoRoom {
-            needed_bytes: copy_bytes + no_room.kept_bytes,
-            free_bytes: no_room.free_bytes,
-        })?;
-        self.store.shrink().map(Some)
     }
 
     /// Leaves the disk as a crash would now.
@@ -453,6 +407,7 @@ impl Store {
             writer: Mutex::new(writer),
             saving: Mutex::default(),
             shrinking: Mutex::default(),
+            shrink_check: Mutex::default(),
             closing: AtomicBool::default(),
             applied_bytes: AtomicU64::default(),
         })
@@ -504,11 +459,6 @@ impl Store {
         self.saving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Before the results: who was granted a lease renews it next.
-    fn note_leases(&self, changes: &[LeaseChange]) {
-        changes.iter().for_each(|change| self.leases.note(*change));
-    }
-
     /// Shows readers what was applied.
     fn publish(&self, writer: &TableWriter, marks: Marks, admissions: Option<Tables>) {
         self.publish_tables(writer);
@@ -547,31 +497,6 @@ impl Store {
             warn!(dir = %dir.display(), %error, "no spare room is kept for when the disk is full");
         }
     }
-
-    fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
-        // Every byte is checked on the way into the new file, which has no name before it is whole.
-        let dir = disk::parent(&self.path);
-        let new_path = dir.join(NEW_STATE_FILE);
-        let built = build_database(&self.disk, &new_path, self.options, &self.alarm, meta, data);
-        let handle = built.inspect_err(|_| {
-            // What stays is removed before the next one is made.
-            remove_leftover(&*self.disk, &new_path).ok();
-        })?;
-        let new = TableWriter::on(handle.tables()?);
-        let (marks, admissions) = (Marks::load(&new)?, admissions::copy(&new)?);
-
-        let (mut saving, mut writer) = (self.saving(), self.writer());
-        self.snapshots.keep(meta.clone(), data)?;
-        self.disk.rename(&new_path, &self.path)?;
-        self.disk.sync_dir(dir)?;
-        self.replace_handle(handle);
-        self.leases.replace(&new)?;
-        *writer = new;
-        *saving = Saving::default();
-        self.publish(&writer, marks, Some(admissions));
-        self.progress.set_durable(marks.applied_index);
-        Ok(())
-    }
 }
 
 /// Does work on the state again and again. A panic of it, which may come of a damaged page, raises the alarm.
@@ -592,18 +517,4 @@ fn caught<T, E: From<StateError>>(work: impl FnOnce() -> Result<T, E>) -> Result
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         Err(StateError::database(redb::Error::Corrupted(panic_message(&*panic))).into())
     })
-}
-
-/// Counts what is written, and keeps none of it.
-struct Counted(u64);
-
-impl Write for Counted {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use aspen_model::json::RightsForm;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
-use aspen_model::{AuthError, Client, KeyRange, PutRequest, Request, TxnRequest, next_key};
+use aspen_model::{AuthError, Client, KeyRange, PutRequest, Request, TxnRequest};
 use aspen_store::auth::{Access, AuthView, covers};
 
 use super::Shared;
@@ -18,6 +18,9 @@ use super::caller::{Caller, Credentials, Who};
 use super::error::ApiError;
 use super::etcd::Refusal;
 use super::socket_owner::is_operator;
+
+/// Attempts to check a lease while the caller's rights keep changing.
+const LEASE_CHECKS_MAX_COUNT: usize = 3;
 
 impl Caller {
     /// Marks a write with the rights that allowed it, so that it is refused if they change before it is applied.
@@ -154,14 +157,29 @@ impl Shared {
         if ensure(KeyRange::all()).is_ok() {
             return Ok(());
         }
-        let keys = Box::pin(self.service()?.known_keys_of_lease(lease)).await?;
-        // The keys are sorted, and usually one permission covers them all.
-        if let [first, .., last] = &keys[..]
-            && ensure(KeyRange { key: first.clone(), range_end: next_key(last) }).is_ok()
-        {
-            return Ok(());
+        let mut granted = self.writable_ranges(caller)?;
+        for _ in 0..LEASE_CHECKS_MAX_COUNT {
+            let keys = Box::pin(self.service()?.sample_lease(lease, granted.clone())).await?;
+            keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
+            // The sample stands for all keys only under the rights for which it was taken.
+            if std::mem::replace(&mut granted, self.writable_ranges(caller)?) == granted {
+                return Ok(());
+            }
         }
-        keys.into_iter().map(KeyRange::key).try_for_each(ensure)
+        Err(AuthError::Outdated.into())
+    }
+
+    /// The ranges that a caller's user or one of its clients may write.
+    fn writable_ranges(&self, caller: &Caller) -> Result<Vec<KeyRange>, Refusal> {
+        let auth = self.service()?.reader().auth();
+        let mut granted = match &caller.who {
+            Who::User(user) => auth.granted(&user.roles, Access::Write)?,
+            _ => Vec::new(),
+        };
+        for client in caller.clients() {
+            granted.extend(auth.granted_to(client, Access::Write)?);
+        }
+        Ok(granted)
     }
 
     fn ensure_may_write(&self, caller: &Caller, range: &KeyRange, reads: bool) -> Result<(), Refusal> {

@@ -19,9 +19,13 @@ pub(super) async fn snapshot(parts: &AgentParts, bound: Duration) -> Result<Snap
     const WHAT: &str = "a snapshot";
     let node_id = parts.node_id();
     let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
-    let made = tokio::time::timeout(bound, snapshot_up_to(&parts.raft, applied)).await;
-    let made = made.map_err(|_| not_done(node_id, WHAT, bound))?;
-    Ok(SnapshotMade { node_id, snapshot_index: made.map_err(|fatal| failed(node_id, WHAT, fatal))? })
+    let making = async {
+        // Raft would put it off without a word.
+        parts.reader.ensure_room_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
+        snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))
+    };
+    let made = tokio::time::timeout(bound, making).await.map_err(|_| not_done(node_id, WHAT, bound))?;
+    Ok(SnapshotMade { node_id, snapshot_index: made? })
 }
 
 /// Copies the state into a file without free pages.

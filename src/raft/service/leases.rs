@@ -9,10 +9,9 @@
 use std::sync::{Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, limits, reply};
+use aspen_model::{KeyRange, KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, limits, reply};
 use aspen_store::encoding::encode_request;
 use aspen_store::lease_clock::{LeaseClock, LeaseTime};
-use aspen_store::runtime;
 use aspen_store::types::{Applied, LogId};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -108,24 +107,29 @@ impl KvService {
             return Ok(Some(LeaseView { time, keys: Vec::new() }));
         }
         self.await_linearizable(until).await?;
-        Ok(Some(LeaseView { time, keys: self.known_keys_of_lease(id).await? }))
+        Ok(Some(LeaseView { time, keys: self.keys_of_lease(id).await? }))
     }
 
-    /// The keys of a lease as far as this node has applied the log.
+    /// The keys of a lease that decide whether rights to some ranges cover it, as far as this node has applied the log.
     ///
     /// # Errors
     /// [`KvError`], if the disk fails or hangs.
-    pub async fn known_keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, KvError> {
-        let keys = self.unless_disk_hangs(deadline(), self.keys_of_lease(id)).await;
-        keys.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?
+    pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, KvError> {
+        self.read_in_time(self.0.parts.reader.sample_lease(id, ranges)).await
     }
 
     /// The keys that are attached to a lease in this node's state.
     pub(super) async fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, KvError> {
-        let reader = self.0.parts.reader.clone();
-        let storage = |reason: String| KvError::Storage { reason };
-        let keys = runtime::blocking(move || reader.keys_of_lease(id)).await;
-        keys.map_err(|error| storage(error.to_string()))?.map_err(|error| storage(error.to_string()))
+        self.read_in_time(self.0.parts.reader.keys_of_lease(id)).await
+    }
+
+    async fn read_in_time<T>(
+        &self,
+        read: impl Future<Output = Result<T, impl ToString>>,
+    ) -> Result<T, KvError> {
+        let found = self.unless_disk_hangs(deadline(), read).await;
+        let found = found.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?;
+        found.map_err(|error| KvError::Storage { reason: error.to_string() })
     }
 
     /// The ids of all leases.

@@ -8,13 +8,15 @@
 //! - A lease that ends takes its keys along at one revision, unless they are more than one request deletes. Then further
 //!   requests delete the rest, and no key is attached to the lease any more.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use aspen_model::{KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, limits};
+use aspen_model::{KeyRange, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, limits};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Applier, Failure, Run};
+use crate::auth;
 use crate::encoding;
 use crate::lease_clock::LeaseChange;
 use crate::read;
@@ -77,6 +79,24 @@ pub(crate) fn keys_of_lease(
         keys.push(Bytes::copy_from_slice(key));
     }
     Ok((keys, false))
+}
+
+/// One key of a lease for each part into which the starts and ends of some ranges divide all keys.
+pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
+    let spans = ranges.iter().map(auth::span);
+    let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();
+    let (prefix, mut keys) = (lease_key(id), Vec::new());
+    let mut from = prefix.to_vec();
+    while let Some(row) =
+        tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.next()
+    {
+        let (row, _) = row?;
+        let Some(key) = row.strip_prefix(&prefix[..]) else { break };
+        keys.push(Bytes::copy_from_slice(key));
+        let Some(border) = borders.iter().find(|border| **border > key) else { break };
+        from = [&prefix[..], border].concat();
+    }
+    Ok(keys)
 }
 
 impl Applier<'_> {

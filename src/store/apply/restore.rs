@@ -34,6 +34,7 @@ use crate::backup::{BackupRow, take_rows};
 use crate::blocks::Totals;
 use crate::encoding::{self, Change, Changed, Live, Previous};
 use crate::head::{self, Restored, Restoring};
+use crate::lease_clock::LeaseChange;
 use crate::tables::{StateError, Table};
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
@@ -182,6 +183,7 @@ impl Applier<'_> {
             (Table::Leases, Some(Table::StagedLeases)),
             (Table::LeaseKeys, Some(Table::StagedLeaseKeys)),
         ]);
+        self.leases.push(LeaseChange::Restored);
         self.head.keys = restoring.staged.keys;
         self.head.leases = restoring.staged_leases;
         // None of the restored changes has one before it.

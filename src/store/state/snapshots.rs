@@ -19,11 +19,14 @@ use super::Snapshot;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
 use crate::space::Space;
-use crate::state_disk::DiskState;
+use crate::state_disk::{DiskState, UNSAVED_MAX_BYTES};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// Pause between two checks whether there is room again for a snapshot that did not fit onto the disk.
 pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
+
+/// Room for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
+const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
 /// Makes a snapshot of the state as it is when it begins, while entries are applied.
 pub struct SnapshotBuilder {
@@ -109,7 +112,10 @@ pub(super) async fn fits(state: &Arc<DiskState>, space: &Arc<Space>) -> io::Resu
 }
 
 fn fits_on_disk(state: &DiskState, space: &Space) -> io::Result<()> {
-    // What waits in memory is no part of the file yet. A snapshot begins with this anyway.
+    // Raft applies nothing while it waits for this answer, so a disk with ample room is not made to save first.
+    if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
+        return Ok(());
+    }
     state.save()?;
     let most = state.file_bytes()?;
     if space.fits_now(most).is_ok() {

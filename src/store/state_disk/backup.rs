@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use aspen_model::BackupOrigin;
 
 use super::DiskState;
+use super::snapshots::Counted;
 use crate::backup::{self, BackupPieces, growing};
 use crate::pace::PacedWriter;
 
@@ -33,7 +34,7 @@ impl DiskState {
     /// How long a backup would be now. It reads all of the state.
     pub(crate) fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
         self.store.watched_io(|| {
-            let mut out = super::Counted(0);
+            let mut out = Counted(0);
             backup::write(&self.store.tables(), origin, &mut out)?;
             Ok(out.0)
         })

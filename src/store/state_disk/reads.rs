@@ -9,14 +9,14 @@
 //! task has given up.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
 use tokio::sync::oneshot;
 
 use super::{DiskState, READ_THREADS_MAX_COUNT};
-use crate::tables::StateError;
+use crate::tables::{StateError, Tables};
 use crate::{read, runtime};
 
 /// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
@@ -35,15 +35,29 @@ struct Queue {
     threads: usize,
 }
 
+/// Where a read joins the queue.
+#[derive(Clone, Copy)]
+pub(crate) enum Turn {
+    /// A short read on which the renewal of a lease depends.
+    First,
+    Last,
+}
+
 struct Read {
-    request: RangeRequest,
-    answer: oneshot::Sender<Answer>,
+    /// The task holds the other end for as long as it waits.
+    task: Weak<()>,
+    answer: Box<dyn FnOnce(&DiskState) + Send>,
+}
+
+impl Read {
+    fn is_wanted(&self) -> bool {
+        self.task.strong_count() > 0
+    }
 }
 
 impl DiskState {
     /// [`Self::read`] for a task. It takes as long as the disk, so the caller sets a limit.
     pub(crate) async fn read_in_task(self: &Arc<Self>, request: RangeRequest) -> Answer {
-        const ANSWERED: &str = "each read that is waited for is answered";
         if request.range().is_key() {
             let in_memory = self.store.tables_in_memory();
             match self.store.watched(|| read::read(&in_memory, &request, &|| true)) {
@@ -51,8 +65,26 @@ impl DiskState {
                 answer => return answer,
             }
         }
-        let (answer, mut answered) = oneshot::channel();
-        self.reads.lock().waiting.push_back(Read { request, answer });
+        self.look_in_task(Turn::Last, move |tables, is_wanted| read::read(tables, &request, is_wanted)).await
+    }
+
+    /// [`Self::look`] for a task. `read` can ask whether the task still waits.
+    pub(crate) async fn look_in_task<T: Send + 'static>(
+        self: &Arc<Self>,
+        turn: Turn,
+        read: impl FnOnce(&Tables, &dyn Fn() -> bool) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        const ANSWERED: &str = "each read that is waited for is answered";
+        let (task, (sender, mut answered)) = (Arc::new(()), oneshot::channel());
+        let answer = Box::new(move |state: &Self| {
+            let found = state.look(|tables| read(tables, &|| !sender.is_closed()));
+            sender.send(found).ok();
+        });
+        let read = Read { task: Arc::downgrade(&task), answer };
+        match turn {
+            Turn::First => self.reads.lock().waiting.push_front(read),
+            Turn::Last => self.reads.lock().waiting.push_back(read),
+        }
         self.start_reading(1);
         let help_after = Duration::from_millis(READ_HELP_AFTER_MS);
         if let Ok(answer) = tokio::time::timeout(help_after, &mut answered).await {
@@ -67,7 +99,7 @@ impl DiskState {
         let mut queue = self.reads.lock();
         if queue.threads >= READ_THREADS_MAX_COUNT {
             // All may hang, and then nobody else takes out the reads whose tasks have given up.
-            queue.waiting.retain(|read| !read.answer.is_closed());
+            queue.waiting.retain(Read::is_wanted);
         }
         if queue.threads >= threads_max_count || queue.waiting.is_empty() {
             return;
@@ -76,10 +108,9 @@ impl DiskState {
         drop(queue);
         let state = Arc::clone(self);
         runtime::hand_off(move || {
-            while let Some(Read { request, answer }) = state.reads.next() {
-                if !answer.is_closed() {
-                    let read = state.read(&request, &|| !answer.is_closed());
-                    answer.send(read).ok();
+            while let Some(read) = state.reads.next() {
+                if read.is_wanted() {
+                    (read.answer)(&state);
                 }
             }
         });
@@ -87,7 +118,7 @@ impl DiskState {
 }
 
 impl Reads {
-    /// The read that has waited for longest. The thread that gets none ends.
+    /// The next read. The thread that gets none ends.
     fn next(&self) -> Option<Read> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();

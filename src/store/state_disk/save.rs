@@ -20,7 +20,7 @@ use crate::tables::{DiskTables, StateError, Tables, Unsaved, sweep, write_change
 pub(super) const UNSAVED_WANTED_BYTES: usize = 32 * 1024 * 1024;
 
 /// Memory taken by such changes at which applying waits until they are written.
-pub(super) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
+pub(crate) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
 
 /// Time that a save waits for the log to be on disk as far as the state. It is tried again later if the disk is slower.
 pub(super) const SAVE_LOG_WAIT_MS: u64 = 1_000;
@@ -59,8 +59,13 @@ impl Store {
 
     /// Waits until what is not on disk leaves room for more.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
-        while self.writer().unsaved_bytes() >= UNSAVED_MAX_BYTES {
+        let is_full = || self.writer().unsaved_bytes() >= UNSAVED_MAX_BYTES;
+        while is_full() {
             let mut saving = self.saving();
+            // The save that held the lock may have made room.
+            if !is_full() {
+                break;
+            }
             let is_saved = self.save_in(&mut saving, Duration::from_millis(SAVE_LOG_WAIT_MS))?;
             // In the simulation nothing changes while this waits.
             if is_saved || saving.has_ended || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
@@ -90,8 +95,8 @@ impl Store {
                 return Ok(false);
             }
             let handle = self.handle();
-            // Nothing is written twice, whatever fails or panics from here on: a table that takes another one's place would
-            // take that of an empty one.
+            // Committed changes must not be written again after an error or a panic below: a restore would replace its
+            // tables a second time, by empty ones.
             saving.has_ended = true;
             if let Err(error) = handle.commit(|transaction| write_changes(transaction, changes)) {
                 saving.has_ended = false;
@@ -191,11 +196,13 @@ impl Store {
     /// Removes the rows of tables that a restore has replaced. Others who write to the disk get their turn after each step.
     pub(super) fn sweep(&self) {
         let mut pace = Pace::begin();
+        let mut saved_at = Instant::now();
         while !self.closing.load(Ordering::Relaxed) {
             if self.writer().unsaved_bytes() >= UNSAVED_WANTED_BYTES
-                && self.save(Duration::from_millis(SAVE_LOG_WAIT_MS)).is_err()
+                || saved_at.elapsed() >= self.options.checkpoint_interval
             {
-                return;
+                let Ok(_) = self.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };
+                saved_at = Instant::now();
             }
             let saving = self.saving();
             let swept = self.watched(|| match saving.has_ended || !self.handle().has_discarded()? {

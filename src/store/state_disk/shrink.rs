@@ -14,8 +14,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use bytesize::ByteSize;
@@ -23,13 +23,18 @@ use tracing::{debug, error, info, warn};
 
 use super::handle::{Handle, create_database, remove_leftover};
 use super::save::Saving;
-use super::{Store, caught};
+use super::snapshots::Counted;
+use super::{DiskState, Store, caught};
 use crate::StorageError;
 use crate::damage::{Damage, Place};
 use crate::disk;
+use crate::encoding::Change;
 use crate::head;
-use crate::pace::{COPY_STEP_BYTES, Pace};
+use crate::pace::{COPY_STEP_BYTES, Pace, PacedWriter};
+use crate::snapshot::format;
+use crate::space::Space;
 use crate::tables::{StateError, Table, Tables, Unsaved, append_rows, write_changes};
+use crate::types::LogId;
 
 /// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
 const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
@@ -118,6 +123,35 @@ impl Behind {
     }
 }
 
+/// What the last check for a mostly empty file saw.
+#[derive(Default)]
+pub(super) struct LastCheck {
+    snapshot: Option<LogId>,
+    /// How far history was purged, the number of staged keys and the file's size when the rows were last measured.
+    measured_at: Option<(Option<Change>, Option<u64>, u64)>,
+    rows_bytes: u64,
+}
+
+impl DiskState {
+    /// Copies the state into a smaller file, if there is room for it beside the last reserve, and if that gives so
+    /// many bytes back. It reads all of the state first, to know how much there is to copy.
+    pub(crate) fn shrink_within(
+        &self,
+        space: &Space,
+        gain_min_bytes: u64,
+    ) -> Result<Option<Shrunk>, ShrinkError> {
+        let copy_bytes = copy_bytes(self.measure_snapshot()?);
+        if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
+            return Ok(None);
+        }
+        space.fits_now(copy_bytes).map_err(|no_room| ShrinkError::NoRoom {
+            needed_bytes: copy_bytes + no_room.kept_bytes,
+            free_bytes: no_room.free_bytes,
+        })?;
+        self.store.shrink().map(Some)
+    }
+}
+
 impl Store {
     /// What the state's file takes up.
     pub(super) fn file_bytes(&self) -> io::Result<u64> {
@@ -126,18 +160,17 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Shrinks the file if it is far larger than the rows in it. The newest snapshot tells how much
-    /// that is: it has just these rows and nothing else.
+    /// Shrinks the file if it is far larger than the rows in it.
     pub(super) fn shrink_if_due(&self) {
-        let Some((_, snapshot)) = self.snapshots.current() else { return };
-        let due = match self.file_bytes() {
-            Ok(bytes) => is_due(bytes, snapshot.len()),
-            Err(error) => return warn!(%error, "the length of the state's file is not known"),
+        let rows_bytes = match self.watched_io(|| self.rows_bytes_if_due()) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return,
+            Err(_) if self.closing.load(Ordering::Relaxed) => return,
+            Err(error) => {
+                return warn!(%error, "the state's file could not be measured; it is tried again later");
+            }
         };
-        if !due {
-            return;
-        }
-        match self.ensure_room(snapshot.len()).and_then(|()| self.shrink()) {
+        match self.ensure_room(rows_bytes).and_then(|()| self.shrink()) {
             Ok(_) => {}
             Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => debug!(%error, "no copy was made"),
             Err(error) if self.alarm.get().is_some() => {
@@ -145,6 +178,38 @@ impl Store {
             }
             Err(error) => warn!(%error, "the state's file was not made smaller; it is tried again later"),
         }
+    }
+
+    /// The size of the rows, if the file is far larger. It reads all rows, unless a new snapshot shows that the file is full
+    /// enough, or the last measurement still holds.
+    fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
+        let mut last = self.shrink_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let (file_bytes, tables) = (self.file_bytes()?, self.tables());
+        let mut known_bytes = 0;
+        if let Some((meta, snapshot)) = self.snapshots.current()
+            && meta.last_log_id != last.snapshot
+        {
+            (last.snapshot, known_bytes) = (meta.last_log_id, snapshot.len());
+        }
+        if !is_due(file_bytes, known_bytes) {
+            return Ok(None);
+        }
+        let staged = head::load_restoring(&tables)?.map(|restoring| restoring.staged.keys);
+        let now = Some((head::load_purged(&tables)?, staged, file_bytes));
+        if last.measured_at != now {
+            (last.rows_bytes, last.measured_at) = (self.measure_with_pauses(&tables)?, now);
+        }
+        Ok(is_due(file_bytes, last.rows_bytes).then_some(last.rows_bytes))
+    }
+
+    fn measure_with_pauses(&self, tables: &Tables) -> io::Result<u64> {
+        let mut rows = Counted(0);
+        let go_on = || match self.closing.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the state is being closed")),
+            false => Ok(()),
+        };
+        format::write(tables, &mut PacedWriter::new(&mut rows, go_on))?;
+        Ok(rows.0)
     }
 
     /// Copies the state into a new file, which takes the old one's place. It blocks until then.
@@ -213,7 +278,7 @@ impl Store {
 }
 
 /// What a copy of so many bytes of rows takes at most: one of random rows takes about one and a half times as much.
-pub(super) fn copy_bytes(rows_bytes: u64) -> u64 {
+fn copy_bytes(rows_bytes: u64) -> u64 {
     rows_bytes * 2
 }
 

@@ -83,8 +83,6 @@ impl Layer {
         })
     }
 
-    // A thread that panics in here has changed one row at the most. It takes the node down.
-
     fn read(&self) -> RwLockReadGuard<'_, [Changes; Table::COUNT]> {
         self.tables.read().expect("no code panics while it holds this lock")
     }

@@ -84,3 +84,14 @@ async fn a_start_that_needs_a_snapshot_and_has_no_room_for_it_says_so_and_does_n
         error.to_string().contains("of the 0 B that are free") && error.to_string().contains("Make room")
     );
 }
+
+#[tokio::test]
+async fn applying_waits_for_no_checkpoint_when_a_snapshot_begins_on_a_roomy_disk() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    puts(&mut state, 0, 10).await;
+    let mut builder = state.try_create_snapshot_builder(false).await.unwrap();
+    assert_eq!(disk.progress.durable(), None);
+    builder.build_snapshot().await.unwrap();
+    assert_eq!(disk.progress.durable(), Some(9));
+}

@@ -119,6 +119,23 @@ fn a_file_is_due_when_it_is_large_and_mostly_empty() {
 }
 
 #[test]
+fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
+    let mut store = Store::new();
+    store.put(0..1);
+    store.state().build_snapshot().unwrap();
+    store.apply((0..70).map(|number| Request::put(name(number), vec![7; 1_000_000])).collect());
+    assert!(store.state().save().unwrap());
+    assert!(store.state().file_bytes().unwrap() > SHRINK_MIN_BYTES);
+    assert_eq!(store.state().store.rows_bytes_if_due().unwrap(), None, "the file is full");
+
+    store.state().build_snapshot().unwrap();
+    store.state().store.shrink_if_due();
+    store.put_and_delete(1, 1);
+    store.state().store.shrink_if_due();
+    assert!(store.state().file_bytes().unwrap() < SHRINK_MIN_BYTES / 8);
+}
+
+#[test]
 fn what_is_kept_for_a_copy_is_bounded() {
     let mut writer = TableWriter::default();
     writer.put(Table::Keys, b"key", &b"value"[..]);
