@@ -193,7 +193,9 @@ impl ClientError {
             Self::Unreachable { tried, .. } if tried.iter().any(Address::has_tls) => {
                 "check that the nodes run with TLS at these addresses, that their authority is trusted (--ca-cert), and that they accept this client's certificate if they ask for one (--cert)"
             }
-            Self::Unreachable { .. } => "check that the nodes run and that their addresses are right",
+            Self::Unreachable { .. } => {
+                "check that the nodes run and that their addresses are right; `aspen status` shows whether they have a quorum"
+            }
             Self::NotUnderstood { .. } => "check that the address is that of an Aspen node's HTTP API",
             Self::Busy { .. } => "send fewer writes at a time, or wait longer",
             Self::BrokenOff { .. } => "run it again; the node's log says what happened there",

@@ -63,7 +63,10 @@ impl KnownClusters {
     }
 
     fn file_of(&self, address: &Address) -> PathBuf {
-        self.dir.join(address.authority())
+        match address.authority().strip_prefix("localhost:") {
+            Some(port) => self.dir.join(format!("127.0.0.1:{port}")),
+            None => self.dir.join(address.authority()),
+        }
     }
 }
 
@@ -106,6 +109,14 @@ mod tests {
         assert_eq!(known.at(&"127.0.0.1:4600".parse().unwrap()), None);
         let files = fs::read_dir(&known.dir).unwrap().map(|file| file.unwrap().file_name());
         assert_eq!(files.collect::<Vec<_>>(), ["[::1]:4600"], "nothing unfinished is left behind");
+    }
+
+    #[test]
+    fn localhost_is_the_loopback_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let (known, cluster_id) = (KnownClusters::in_dir(dir.path()), ClusterId::random());
+        known.note(&"127.0.0.1:4600".parse().unwrap(), cluster_id).unwrap();
+        assert_eq!(known.at(&"localhost:4600".parse().unwrap()), Some(cluster_id));
     }
 
     #[test]

@@ -132,9 +132,7 @@ impl ClusterError {
     pub fn action(&self) -> &'static str {
         match self {
             Self::AlreadyInitialized { .. } => "nothing is to be done; GET /cluster shows the cluster",
-            Self::UnknownNode { .. } => {
-                "`aspen member list` shows the members; a node that is to get a vote is added with its ticket first"
-            }
+            Self::UnknownNode { .. } => "`aspen member list` shows the members and their ids",
             Self::NoVoters => "name at least one voter",
             Self::NodeIdTaken { .. } => "give the new node an id of its own",
             Self::ChangeInProgress => "wait for it to end, then try again",

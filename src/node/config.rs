@@ -109,7 +109,7 @@ pub struct Config {
     pub network_profile: NetworkProfile,
     /// Timings of consensus.
     pub raft: RaftConfig,
-    /// Settings of the databases.
+    /// Settings of the storage.
     pub storage_options: StorageOptions,
     /// Settings of the key-value store.
     pub kv: KvConfig,
@@ -221,7 +221,7 @@ pub struct RaftConfig {
     pub snapshot_every_bytes: u64,
 }
 
-/// Settings of the databases.
+/// Settings of the storage.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StorageOptions {

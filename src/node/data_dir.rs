@@ -168,7 +168,7 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create(path, |dir| RealDisk.sync_dir(dir))?;
         refuse_foreign(path)?;
-        // The lock is left to the kernel: threads may have the databases open until the process ends.
+        // The lock is left to the kernel: threads may have log and state open until the process ends.
         let _ = lock(&find(path)?, path)?.into_raw_fd();
         Ok(Self { path: path.to_owned() })
     }

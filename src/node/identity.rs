@@ -2,7 +2,7 @@
 //!
 //! The key is the node's identity on the network. It is looked for in the configured file, then among
 //! systemd's credentials, then in the data directory, where it is made on the first start. Whether it
-//! is the key that the data directory belongs to is for `storage::metadata` to say. The secret must
+//! is the key that the data directory belongs to is for `aspen_store::metadata` to say. The secret must
 //! never be logged, printed, or replaced once it stands.
 
 use std::fs::{self, File, OpenOptions};

@@ -198,8 +198,8 @@ pub(super) const KEYS: &[Key] = &[
         "storage_options.disk_reserve_bytes",
         Kind::Number,
         Default::Unset,
-        "8388608 (8 MiB) to 1099511627776 (1 TiB) bytes; where it is not set, an eighth of the disk, at \
-         most 1 GiB",
+        "8388608 (8 MiB) to 1099511627776 (1 TiB) bytes; where it is not set, an eighth of the disk, \
+         from 16 MiB to 1 GiB",
     ),
     Key::new(
         "storage_options.scrub_interval_s",

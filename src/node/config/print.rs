@@ -6,6 +6,7 @@ use figment::value::Value;
 
 use super::Loaded;
 use super::keys::KEYS;
+use crate::transport::join_ticket::JoinTicket;
 
 impl Loaded {
     /// Every setting with the layer that set it. The outcome is a configuration file with the same
@@ -44,15 +45,28 @@ impl Loaded {
 
 /// A value as TOML writes it.
 pub(super) fn toml(value: &Value) -> String {
-    toml::Value::try_from(value).map_or_else(|_| format!("{value:?}"), |value| value.to_string())
+    // TOML has no numbers from 2^63 on.
+    toml::Value::try_from(value)
+        .map_or_else(|_| serde_json::to_string(value).unwrap_or_default(), |value| value.to_string())
 }
 
 /// The same, cut to what fits into a message.
 pub(super) fn short(value: &Value) -> String {
     const MAX_CHARS: usize = 80;
-    let text = toml(value);
+    let text = JoinTicket::hide_in(&toml(value));
     match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}… ({} bytes)", &text[..end], text.len()),
         None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_shows_a_huge_number_and_hides_a_join_ticket() {
+        assert_eq!(short(&Value::from(u64::MAX)), "18446744073709551615");
+        assert_eq!(short(&Value::from("aspenjoinsecret")), "\"aspenjoin…\"");
     }
 }

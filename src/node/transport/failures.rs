@@ -36,7 +36,7 @@ pub(super) enum LinkError {
     Refused(String),
     /// A member that takes this one for a stranger.
     #[error(
-        "it turned this node away: {reason}. If other members do so as well, this node was removed from the cluster; if it alone does, it {}",
+        "it turned this node away: {reason}. If other members do so as well, this node was removed from the cluster; if it alone does, `aspen-node recover` has made a new cluster of it, which this node can join on an empty directory, or it {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },

@@ -87,7 +87,7 @@ fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
         "run `aspen init` here to start one, or `aspen member add-learner` with this node's ticket on a member"
     };
     format!(
-        "{first}. If it was a member before, its data directory is lost: remove it there (`aspen member remove {id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+        "{first}. A former member must not be added again: remove it there (`aspen member remove {id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
     )
 }
 

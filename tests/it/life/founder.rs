@@ -241,10 +241,7 @@ fn a_first_node_that_waits_for_init_makes_no_second_cluster_when_it_lost_its_dir
     std::fs::create_dir(&node.dir).expect("the directory can be made");
     node.start();
     let detail = node.get("/cluster").ok()["detail"].to_string();
-    assert!(
-        detail.contains("its data directory is lost") && detail.contains("aspen-node --join"),
-        "{detail}"
-    );
+    assert!(detail.contains("A former member must not") && detail.contains("aspen-node --join"), "{detail}");
     let refused = aspen_of(&home, &address, &["init"]);
     complaint(&refused, REFUSED, &["belongs to no cluster", &own, "a second cluster", "--force"]);
     assert_eq!(cluster_id(&node), None);
