@@ -120,6 +120,15 @@ pub enum NodeError {
         /// What is wrong.
         source: StorageError,
     },
+    /// The state was copied from another cluster.
+    #[error(
+        "the state in {0} is that of another cluster. Put this node's state.redb back, or run `aspen-node repair --data-dir {0}`, which makes it anew from the log",
+        dir.display()
+    )]
+    ForeignState {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// The log continues a state that is not there.
     #[error(
         "the state in {} {}, and the log continues it only behind entry {purged}: the state file is lost or was replaced. `aspen-node repair --data-dir {}` makes it anew where a snapshot reaches as far",

@@ -347,10 +347,10 @@ impl Parts<'_> {
     pub fn rollback(&self, transport: Transport, log: DiskLogReader) {
         let stop = self.stop.clone();
         let watch = async move {
-            match stop.run_until_cancelled(transport.keep_progress_known(log)).await {
-                None => Ok(()),
-                Some(Err(error)) => Err(error.into()),
-                Some(Ok(never)) => match never {},
+            tokio::select! {
+                () = stop.cancelled() => Ok(()),
+                Err(set_back) = transport.keep_progress_known(log) => Err(set_back.into()),
+                diverged = transport.diverged() => Err(diverged.into()),
             }
         };
         self.supervision.run(Part::vital("the progress on disk", watch));

@@ -1,5 +1,6 @@
 //! Starting Raft on what is in the data directory.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use aspen_raft::construct::{self, RaftSettings, RaftTimings, Started};
 use aspen_raft::freshness::Freshness;
 use aspen_raft::voters::Voters;
 use aspen_store::disk::RealDisk;
+use aspen_store::foreign::KnownKeys;
 use aspen_store::gap::Gap;
 use aspen_store::log_disk::{self, DiskLog, DiskLogReader, LOG_DIR};
 use aspen_store::metadata::Metadata;
@@ -17,8 +19,9 @@ use aspen_store::rollback::Reached;
 use aspen_store::scrub::Scrubber;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::space::Space;
-use aspen_store::state::StateReader;
+use aspen_store::state::{StateMachine, StateReader};
 use aspen_store::{StorageError, StorageOptions, state_disk};
+use openraft::storage::{RaftLogReader, RaftStateMachine};
 
 use super::data_dir::DataDir;
 use super::error::NodeError;
@@ -82,9 +85,12 @@ pub(super) async fn start(
     }
     state.ensure_supported().map_err(NodeError::NotSupported)?;
     let mut state = state.within(space.clone());
-    let reached = Reached::found_in(&log, &mut state).await;
-    let unknown = StorageError::io("read the state in", data_dir.path());
-    let reached = reached.map_err(|source| NodeError::Storage(unknown(source)))?;
+    let unreadable =
+        |source| NodeError::Storage(StorageError::io("read the state in", data_dir.path())(source));
+    if is_foreign(metadata, &log, &mut state).await.map_err(unreadable)? {
+        return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
+    }
+    let reached = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     transport.start_from(reached, log.reader());
     let (reader, inbox) = (state.reader(), state.inbox());
     let disk = Arc::new(Pressure::new(space, progress, reader.clone()));
@@ -93,4 +99,12 @@ pub(super) async fn start(
     let Started { raft, freshness, voters } = construct::start(&settings, network, log, state).await?;
     transport.listen_to(raft.clone());
     Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, log: log_reader })
+}
+
+async fn is_foreign(metadata: &Metadata, log: &DiskLog, state: &mut StateMachine) -> io::Result<bool> {
+    let (_, members) = state.applied_state().await?;
+    let index = members.log_id().map_or(0, |id| id.index);
+    let logged = log.reader().try_get_log_entries(index..=index).await?;
+    let snapshot = state.get_current_snapshot().await?.map(|snapshot| snapshot.meta);
+    Ok(KnownKeys::of(metadata).is_foreign(&members, logged.first(), snapshot.as_ref()))
 }

@@ -62,7 +62,7 @@ use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder
 use iroh::{Endpoint, SecretKey, TransportAddr};
 use iroh_metrics::Registry;
 use iroh_relay::server::Metrics as RelayFigures;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::agents::AgentLines;
@@ -204,6 +204,8 @@ struct Inner {
     relay_figures: OnceLock<Arc<RelayFigures>>,
     /// Tells this process from an earlier one of the same node.
     boot: u64,
+    /// Set to a leader that lacks entries which this node knows to be committed.
+    diverged: SetOnce<NodeId>,
     /// The log lines about callers whose hello was refused; strangers have one.
     refused: Mutex<BTreeMap<Option<NodeId>, SeldomLine>>,
     /// How far this node had got on disk when the process started, and the log that says how far it is now.
@@ -245,6 +247,7 @@ impl Transport {
         let unknown = endpoint.create_server_config_builder(alpns);
         let unknown = unknown.set_transport_config(quic_of_unknown(&settings.timeouts)).build();
         let mdns = settings.mdns.then(|| mdns::start(&endpoint, book.clone()));
+        let boot = metadata.boots().first().copied().unwrap_or_else(rand::random);
         Ok(Self(Arc::new(Inner {
             gate: Gate::new(),
             unknown: Arc::new(unknown),
@@ -264,7 +267,8 @@ impl Transport {
             joins: Semaphore::new(JOIN_RUNNING_MAX_COUNT),
             stranger_log,
             relay_figures: OnceLock::new(),
-            boot: rand::random(),
+            boot,
+            diverged: SetOnce::new(),
             refused: Mutex::default(),
             progress: OnceLock::new(),
             raft: OnceLock::new(),

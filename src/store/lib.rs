@@ -23,6 +23,7 @@ pub mod database;
 pub mod digest;
 pub mod disk;
 pub mod encoding;
+pub mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 #[path = "../../tests/units/store/fuzzing.rs"]
 pub mod fuzzing;
@@ -75,7 +76,7 @@ pub const CACHE_DEFAULT_BYTES: u64 = 128 * 1024 * 1024;
 /// from the log.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 
-/// What the databases are opened with.
+/// What the state is opened with.
 #[derive(Clone, Copy, Debug)]
 pub struct StorageOptions {
     /// Page cache of the state.

@@ -29,6 +29,9 @@ pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
 /// not fill a disk.
 pub const PEERS_MAX_COUNT: usize = 1_024;
 
+/// Starts whose numbers are remembered. Each hello carries them all.
+const BOOTS_MAX_COUNT: usize = 256;
+
 /// The file in a data directory. Must stay stable.
 pub const METADATA_FILE: &str = "metadata.redb";
 
@@ -61,6 +64,8 @@ const CAME_IN: &str = "came_in";
 
 /// A `u64`: how often a node was started on the directory. Must stay stable.
 const STARTS: &str = "starts";
+/// A list of `u64`, see [`Metadata::boots`]. Must stay stable.
+const BOOTS: &str = "boots";
 /// A list of `(PublicKey, Process)`: the last process of each other node, and how far it had got. Must stay stable.
 const PROCESSES: &str = "processes";
 
@@ -202,6 +207,7 @@ struct Changing {
     founding: Option<Founding>,
     came_in: bool,
     starts: u64,
+    boots: Vec<u64>,
     processes: Vec<(PublicKey, Process)>,
 }
 
@@ -305,6 +311,7 @@ impl Metadata {
             self.founding().is_some(),
             self.came_in(),
             self.starts() > 0,
+            !self.boots().is_empty(),
             !self.processes().is_empty(),
         ];
         ALWAYS_THERE + sometimes.into_iter().map(u64::from).sum::<u64>()
@@ -377,8 +384,9 @@ impl Metadata {
             table.remove(PROCESSES)?;
             Ok(())
         })?;
-        let (cluster_id, recovery, starts) = (Some(recovery.to), Some(recovery), self.starts());
-        *self.lock() = Changing { cluster_id, recovery, starts, ..Changing::default() };
+        let (cluster_id, recovery, starts, boots) =
+            (Some(recovery.to), Some(recovery), self.starts(), self.boots());
+        *self.lock() = Changing { cluster_id, recovery, starts, boots, ..Changing::default() };
         Ok(())
     }
 
@@ -462,6 +470,11 @@ impl Metadata {
         self.lock().starts
     }
 
+    /// The random numbers that were drawn at the last starts, the newest first.
+    pub fn boots(&self) -> Vec<u64> {
+        self.lock().boots.clone()
+    }
+
     /// Counts a start. It is on disk when the call returns, before any other node can hear of it.
     ///
     /// # Errors
@@ -469,8 +482,11 @@ impl Metadata {
     pub fn count_start(&self) -> Result<(), MetadataError> {
         let _writing = self.lock_writing();
         let starts = self.starts() + 1;
-        self.save(STARTS, &starts)?;
-        self.lock().starts = starts;
+        let boots: Vec<u64> =
+            [rand::random()].into_iter().chain(self.boots()).take(BOOTS_MAX_COUNT).collect();
+        self.change(|table| put(table, STARTS, &starts).and_then(|()| put(table, BOOTS, &boots)))?;
+        let mut changing = self.lock();
+        (changing.starts, changing.boots) = (starts, boots);
         Ok(())
     }
 
@@ -562,9 +578,10 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
     let came_in = stored.optional(CAME_IN)?.unwrap_or_default();
     let once_members = stored.optional(ONCE_MEMBERS)?.unwrap_or_default();
     let starts = stored.optional(STARTS)?.unwrap_or_default();
+    let boots = stored.optional(BOOTS)?.unwrap_or_default();
     let processes = stored.optional(PROCESSES)?.unwrap_or_default();
     let changing =
-        Changing { cluster_id, peers, once_members, recovery, founding, came_in, starts, processes };
+        Changing { cluster_id, peers, once_members, recovery, founding, came_in, starts, boots, processes };
     let changing = Mutex::new(changing);
     Ok(Inner { path, database, node_id, public_key, incarnation, writing: Mutex::default(), changing })
 }

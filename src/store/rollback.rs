@@ -11,12 +11,13 @@
 use std::io;
 
 use aspen_model::ClusterVersion;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
 use serde::{Deserialize, Serialize};
 
 use super::log_disk::DiskLog;
 use super::state::StateMachine;
-use crate::types::{LogId, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 
 /// How far a node has got on its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +58,16 @@ impl Reached {
             before.log.is_some_and(|before| self.log.is_none_or(|own| is_behind(own, before)));
         lacks_entries || self.vote < before.vote
     }
+
+    /// Whether a leader's request shows that its log lacks this node's entry, which must be a committed one. Raft rules that
+    /// out, unless a member has forgotten what it acknowledged. openraft would go on with two different states.
+    pub fn is_contradicted_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        // A deposed leader may well have other entries.
+        let Some(own) = self.log.filter(|_| Some(request.vote) >= self.vote) else { return false };
+        let mut ids = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
+        // Within one log, ids have the same order as their indexes.
+        ids.any(|id| id.cmp(&own) != id.index.cmp(&own.index))
+    }
 }
 
 /// A process of a node, and its data directory.
@@ -75,6 +86,14 @@ pub struct Process {
 }
 
 impl Process {
+    /// Whether a later process runs on a copy from before this one started. Restarts let such a copy catch up in the number
+    /// of starts, but its `boots`, the newest first, lack the number that this process drew.
+    pub fn is_forgotten_by(&self, next: &Self, boots: &[u64]) -> bool {
+        let starts_ago = next.starts.checked_sub(self.starts).and_then(|ago| usize::try_from(ago).ok());
+        let then = starts_ago.and_then(|ago| boots.get(ago));
+        next.incarnation == self.incarnation && then.is_some_and(|boot| *boot != self.boot)
+    }
+
     /// Takes a process of the same node for its newest one, and keeps what the node had reached before. Returns
     /// false, and keeps all as it is, if that process runs on a data directory that was rolled back: behind this one,
     /// or behind a committed entry that the node has acknowledged.
@@ -113,7 +132,6 @@ mod tests {
     use openraft::alias::LeaderIdOf;
 
     use super::*;
-    use crate::types::TypeConfig;
 
     fn reached(term: u64, index: u64, voted_in: u64) -> Reached {
         let leader_id = LeaderIdOf::<TypeConfig> { term, node_id: NodeId(1) };
@@ -181,6 +199,24 @@ mod tests {
         assert!(process.accept_restart(started(3, reached(2, 10, 2)), acknowledged), "the same process");
         let since = reached(2, 11, 2);
         assert_eq!(process.advance(since), since, "it hears later than the leader what is committed");
+    }
+
+    #[test]
+    fn only_a_current_leader_without_the_committed_entry_contradicts_it() {
+        let contradicts = |leads_in, term, index| {
+            reached(2, 10, 4).is_contradicted_by(&AppendEntriesRequest {
+                vote: Vote::new_committed(leads_in, NodeId(1)),
+                prev_log_id: reached(term, index, 0).log,
+                entries: Vec::new(),
+                leader_commit: None,
+            })
+        };
+        for (term, index) in [(1, 5), (2, 9), (2, 10), (2, 11), (4, 11)] {
+            assert!(!contradicts(4, term, index), "{term} {index}");
+        }
+        for (term, index) in [(3, 5), (3, 10), (1, 10), (1, 11)] {
+            assert!(contradicts(4, term, index) && !contradicts(3, term, index), "{term} {index}");
+        }
     }
 
     #[test]

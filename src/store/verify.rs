@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::damage::{Damage, Kind, Place};
 use super::database;
 use super::disk::RealDisk;
+use super::foreign::KnownKeys;
 use super::log_disk::survey::LogSurvey;
 use super::log_disk::{self, LOG_DIR};
 use super::metadata::{METADATA_FILE, Metadata, MetadataError, Recovery};
@@ -126,6 +127,7 @@ pub(super) struct Survey {
     pub(super) public_key: Option<PublicKey>,
     pub(super) recovery: Option<Recovery>,
     pub(super) log_is_whole: bool,
+    known: Option<KnownKeys>,
 }
 
 /// Checks the data directory of a node that does not run.
@@ -177,6 +179,7 @@ impl Survey {
             public_key: None,
             recovery: None,
             log_is_whole: false,
+            known: None,
         })
     }
 
@@ -225,6 +228,7 @@ impl Survey {
                 self.report.node_id = Some(metadata.node_id());
                 self.report.cluster_id = metadata.cluster_id();
                 self.metadata_is_whole = true;
+                self.known = Some(KnownKeys::of(&metadata));
                 self.public_key = Some(metadata.public_key());
                 self.recovery = metadata.recovery();
                 if self.recovery.is_some() {
@@ -256,6 +260,7 @@ impl Survey {
             Ok(log) => {
                 self.report.committed_index = log.facts.committed.map(|committed| committed.index);
                 self.add(&path, HOLDS, log.facts.entries, Outcome::Whole);
+                self.report.notes.extend(log.unmarked_end.as_ref().map(ToString::to_string));
                 self.log = Some(log);
                 self.log_is_whole = true;
             }
@@ -309,15 +314,22 @@ impl Survey {
         Ok(())
     }
 
+    fn is_foreign(&self, state: &StateFacts, log: &LogSurvey) -> bool {
+        let index = state.membership.log_id().map_or(0, |id| id.index);
+        let logged = log.entries(index..index + 1).unwrap_or_default();
+        let snapshot = self.snapshots.last().map(|snapshot| &snapshot.meta);
+        self.known.as_ref().is_some_and(|known| known.is_foreign(&state.membership, logged.first(), snapshot))
+    }
+
     /// The state must be one that the log leads to, and the log must continue it.
     fn state_against_log(&mut self, dir: &Path) {
         let (Some(state), Some(log)) = (&self.state, &self.log) else { return };
         let (applied, facts) = (state.applied, &log.facts);
         let snapshot = self.snapshots.iter().filter_map(|snapshot| snapshot.meta.last_log_id).max();
         let covered = facts.last.max(snapshot);
-        let problem = if applied.map(|id| id.index) < facts.purged.map(|id| id.index)
-            && snapshot < facts.purged
-        {
+        let problem = if self.is_foreign(state, log) {
+            Some("it is the state of another cluster".to_owned())
+        } else if applied.map(|id| id.index) < facts.purged.map(|id| id.index) && snapshot < facts.purged {
             Some(format!("it ends at {}, and the log begins behind {}", show(applied), show(facts.purged)))
         } else if applied.map(|id| id.index) > covered.map(|id| id.index) {
             Some(format!("it ends at {}, and the log at {}", show(applied), show(facts.last)))

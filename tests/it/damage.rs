@@ -94,6 +94,39 @@ fn damaged_state_is_reported_and_made_anew_and_the_node_serves_the_same() {
     assert_data_kept(&node);
 }
 
+#[test]
+fn the_state_of_another_cluster_is_refused_and_made_anew() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut node, mut other] = dirs.each_ref().map(|dir| written(dir.path()));
+    other.put("key-0", "foreign");
+    assert!(node.terminate().success() && other.terminate().success());
+    fs::copy(other.dir.join("state.redb"), node.dir.join("state.redb")).unwrap();
+    assert_says(&aspen_node(&["verify"], &node.dir), 1, &["the state of another cluster"]);
+    node.spawn();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    assert!(node.last_log().contains("is that of another cluster"), "{}", node.last_log());
+    assert_says(&aspen_node(&["repair"], &node.dir), 0, &["made state.redb anew"]);
+    node.start_serving();
+    assert_data_kept(&node);
+}
+
+#[test]
+fn a_log_whose_end_is_wiped_is_reported_and_the_state_keeps_its_writes() {
+    const REPORT: &str = "the log ends abruptly";
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = written(dir.path());
+    assert!(node.terminate().success());
+    assert!(!text(&aspen_node(&["verify"], &node.dir)).contains(REPORT) && !node.log().contains(REPORT));
+    let mut log = fs::read(node.dir.join(LOG)).unwrap();
+    let end = log.iter().rposition(|byte| *byte != 0).unwrap();
+    log[end - BLOCK_BYTES..].fill(0);
+    fs::write(node.dir.join(LOG), log).unwrap();
+    assert!(text(&aspen_node(&["verify"], &node.dir)).contains(REPORT));
+    node.start_serving();
+    assert!(node.last_log().contains(REPORT), "{}", node.last_log());
+    assert_data_kept(&node);
+}
+
 /// Its open files outlive their directory: a node that went on would acknowledge what nobody can read again.
 #[test]
 fn node_whose_data_directory_is_removed_ends_and_says_so() {

@@ -16,7 +16,14 @@ impl Transport {
     /// What this node says first on a connection to `target`.
     pub(super) fn hello(&self, target: NodeId) -> Hello {
         let Peer { node_id, info } = self.own_peer();
-        Hello { node_id, target, cluster_id: self.0.metadata.cluster_id(), info, process: self.process() }
+        Hello {
+            node_id,
+            target,
+            cluster_id: self.0.metadata.cluster_id(),
+            info,
+            process: self.process(),
+            boots: self.0.metadata.boots(),
+        }
     }
 
     /// Decides on a hello that came in.
@@ -37,7 +44,7 @@ impl Transport {
         if hello.target != own {
             return Err(Refusal::NotMe { own, asked: hello.target });
         }
-        self.check_process(known, &key, hello.process)?;
+        self.check_process(known, &key, hello.process, &hello.boots)?;
         self.agree_on_cluster(hello.cluster_id).await?;
         let mut left = Vec::new();
         if hello.info.public_key == key {
@@ -51,6 +58,7 @@ impl Transport {
             cluster_id: self.0.metadata.cluster_id(),
             info: self.own_peer().info,
             process: self.process(),
+            boots: self.0.metadata.boots(),
         })
     }
 
@@ -100,7 +108,7 @@ impl Transport {
         {
             return Err(Refusal::OtherCluster { own: theirs, theirs: own });
         }
-        self.check_process(target, &key, welcome.process)?;
+        self.check_process(target, &key, welcome.process, &welcome.boots)?;
         if welcome.info.public_key == key {
             self.0.book.heard_from(target, welcome.info);
         }
@@ -109,14 +117,20 @@ impl Transport {
 
     /// A node that lost its disk, or was given an old copy of it, has forgotten votes and what it acknowledged: under
     /// its old id it would count for what it no longer has. And one with an older program cannot apply all requests.
-    fn check_process(&self, node_id: NodeId, key: &PublicKey, process: Process) -> Result<(), Refusal> {
+    fn check_process(
+        &self,
+        node_id: NodeId,
+        key: &PublicKey,
+        process: Process,
+        boots: &[u64],
+    ) -> Result<(), Refusal> {
         let (version, supports) = (self.cluster_version(), process.supports);
         if supports < version {
             return Err(Refusal::TooOld { node_id, version, supports });
         }
         match self.known_incarnation(node_id, key) {
             Some(known) if known != process.incarnation => Err(Refusal::OtherIncarnation { node_id }),
-            _ if self.is_up_to_date(node_id, *key, process) => Ok(()),
+            _ if self.is_up_to_date(node_id, *key, process, boots) => Ok(()),
             _ => Err(Refusal::RolledBack { node_id }),
         }
     }

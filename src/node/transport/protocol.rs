@@ -53,6 +53,9 @@ pub(super) struct Hello {
     pub info: NodeInfo,
     /// The caller's process, and its data directory.
     pub process: Process,
+    /// The numbers of its last starts, the newest first.
+    #[serde(deserialize_with = "or_empty")]
+    pub boots: Vec<u64>,
 }
 
 /// The answer of a node that lets the caller in.
@@ -66,6 +69,15 @@ pub(super) struct Welcome {
     pub info: NodeInfo,
     /// Its process, and its data directory.
     pub process: Process,
+    /// The numbers of its last starts, the newest first.
+    #[serde(deserialize_with = "or_empty")]
+    pub boots: Vec<u64>,
+}
+
+/// Reads a list at the end of a message, which earlier programs do not send.
+#[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
+fn or_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
 /// Why a hello was refused.

@@ -15,8 +15,10 @@ use aspen_model::{ClusterVersion, NodeId, PublicKey};
 use aspen_raft::{RaftHandle, observe};
 use aspen_store::log_disk::DiskLogReader;
 use aspen_store::rollback::{Process, Reached};
+use aspen_store::types::TypeConfig;
 use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::MissedTickBehavior;
 
 use super::Transport;
@@ -44,7 +46,43 @@ pub struct SetBack {
     pub by: NodeId,
 }
 
+/// The cluster went on without writes that this node has.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {node_id} has committed writes that the leader, node {leader}, lacks: another member's data directory was rolled back unnoticed, and the cluster went on without them. This directory may hold their only copy: to read them, run `aspen-node recover` on a copy of it. Then remove this node (`aspen member remove {node_id}`) and let it join on an empty directory"
+)]
+pub struct Diverged {
+    node_id: NodeId,
+    leader: NodeId,
+}
+
 impl Transport {
+    /// Returns a check for the requests of one stream from a leader. A request that fails it must not reach Raft.
+    pub(super) fn history_check(
+        &self,
+        raft: &RaftHandle,
+    ) -> impl Fn(&AppendEntriesRequest<TypeConfig>) -> bool + use<> {
+        let applied = observe::look(raft, |metrics| metrics.last_applied);
+        // The vote is read last, so that it is at least that of the leader who committed the entry.
+        let own = self
+            .0
+            .progress
+            .get()
+            .map(|(_, log)| Reached { log: applied, vote: None }.or_further(log.reached()));
+        let transport = self.clone();
+        move |request| {
+            if own.is_some_and(|own| own.is_contradicted_by(request)) {
+                transport.0.diverged.set(request.vote.leader_id.node_id).ok();
+            }
+            !transport.0.diverged.initialized()
+        }
+    }
+
+    /// Waits until a leader turns out to lack committed entries. The node must end then.
+    pub async fn diverged(&self) -> Diverged {
+        Diverged { node_id: self.node_id(), leader: *self.0.diverged.wait().await }
+    }
+
     /// How this process introduces itself.
     pub(super) fn process(&self) -> Process {
         Process {
@@ -72,7 +110,16 @@ impl Transport {
     }
 
     /// Whether the data directory that a node runs on is not known to have been further.
-    pub(super) fn is_up_to_date(&self, node_id: NodeId, key: PublicKey, process: Process) -> bool {
+    pub(super) fn is_up_to_date(
+        &self,
+        node_id: NodeId,
+        key: PublicKey,
+        process: Process,
+        boots: &[u64],
+    ) -> bool {
+        if self.book().process_of(&key).is_some_and(|known| known.is_forgotten_by(&process, boots)) {
+            return false;
+        }
         let look = |raft| observe::look(raft, |metrics| observe::acknowledged_by(metrics, node_id));
         self.book().met(key, process, self.0.raft.get().and_then(look))
     }

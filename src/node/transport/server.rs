@@ -297,7 +297,7 @@ impl Transport {
             return forward::serve(send, recv, &*handlers.forward).await;
         }
         let sent = match request.with_remote_channels(recv, send) {
-            RaftRpcMessage::Append(request) => return append(request, handlers).await,
+            RaftRpcMessage::Append(request) => return append(self, request, handlers).await,
             RaftRpcMessage::ForwardMany(_) => unreachable!("its messages are read one by one"),
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
@@ -366,6 +366,7 @@ type Requests = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>;
 
 /// Feeds a stream of append-entries to Raft, and its results back, in order.
 async fn append(
+    transport: &Transport,
     request: WithChannels<AppendStream, RaftRpcProtocol>,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
@@ -394,6 +395,8 @@ async fn append(
             Some((request, rx))
         }
     });
+    let fits = transport.history_check(&handlers.raft);
+    let requests = requests.take_while(move |request| std::future::ready(fits(request)));
     let requests = handlers.freshness.listen(&handlers.raft, requests);
     let mut results = std::pin::pin!(handlers.raft.stream_append(requests));
     while let Some(result) = results.next().await {

@@ -129,8 +129,11 @@ impl Files {
             Err(error) => Err(Damage::of_io(path, crate::damage::Place::File, &error)),
         };
         let replayed = replay(dir, segments.iter().map(open).collect());
-        let Replayed { mut catalog, last, next, left_over, unfit } =
+        let Replayed { mut catalog, last, next, left_over, unfit, unmarked_end } =
             replayed.map_err(|mut damage| OpenLogError::Disk(damage.swap_remove(0)))?;
+        if let Some(end) = unmarked_end {
+            warn!("{end}");
+        }
         for file in &unfit {
             let aside = file.file.with_extension("damaged");
             warn!("{file}. The log is whole without it, and it is kept as {}", aside.display());
@@ -237,10 +240,8 @@ impl Files {
     pub(super) fn mark(&mut self, committed: Option<LogId>, durability: Durability) -> io::Result<()> {
         self.buffer.begin(self.current.seed, self.at, self.process, committed);
         self.buffer.finish();
-        let (end, at) = (self.at, self.at);
-        self.put(end, durability)?;
-        (self.at, self.mark) =
-            (at, if durability == Durability::Synced { Mark::Synced } else { Mark::Written });
+        self.put(self.at, durability)?;
+        self.mark = if durability == Durability::Synced { Mark::Synced } else { Mark::Written };
         Ok(())
     }
 
@@ -400,7 +401,7 @@ impl Unfinished {
     }
 
     /// Marks the file as unused, so that the next start does not read it: nobody would notice damage in it before, and
-    /// it must not stop the node. A sync is not worth its time: without the mark, the file is read in vain.
+    /// it must not stop the node. A sync is not worth its time: without this header, the file is read in vain.
     fn retired(self) -> io::Result<Self> {
         self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
         Ok(self)

@@ -27,7 +27,15 @@ pub(super) struct Replayed {
     pub(super) left_over: Vec<Arc<Segment>>,
     /// Files that are no segment, and that the log does not need.
     pub(super) unfit: Vec<Damage>,
+    pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
+
+/// The log ends without a mark. A write that was cut short looks the same as an end that was wiped together with its mark.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the log ends abruptly after entry {0}. A crash or a power cut during a write leaves it so, and loses nothing. Otherwise its end was overwritten, and the last writes may be lost here: check the disk"
+)]
+pub(crate) struct UnmarkedEnd(u64);
 
 /// The last whole write that is no mark.
 pub(super) struct LastWrite {
@@ -43,6 +51,7 @@ struct Replay<'d> {
     catalog: Catalog,
     last: Option<LastWrite>,
     damage: Vec<Damage>,
+    is_marked: bool,
     unfit: Vec<Damage>,
 }
 
@@ -71,7 +80,8 @@ pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<
     }
     run.reverse();
     left_over.extend(segments.into_values());
-    let mut replay = Replay { dir, catalog: Catalog::default(), last: None, damage: Vec::new(), unfit };
+    let mut replay =
+        Replay { dir, catalog: Catalog::default(), last: None, damage: Vec::new(), is_marked: false, unfit };
     let next = replay.read(run).unwrap_or_else(|failure| {
         replay.damage.push(failure);
         None
@@ -79,7 +89,9 @@ pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<
     replay.check();
     match (replay.damage.is_empty(), replay.last) {
         (true, Some(last)) => {
-            Ok(Replayed { catalog: replay.catalog, last, next, left_over, unfit: replay.unfit })
+            let end = replay.catalog.start.next.checked_sub(1);
+            let unmarked_end = end.filter(|_| !replay.is_marked).map(UnmarkedEnd);
+            Ok(Replayed { catalog: replay.catalog, last, next, left_over, unfit: replay.unfit, unmarked_end })
         }
         _ => Err(replay.damage),
     }
@@ -127,7 +139,7 @@ impl Replay<'_> {
             let is_used = |next: &Arc<Segment>| Ok(next.write_at(SECTOR_BYTES)?.is_ok());
             let goes_on = behind.is_some() || next.map_or(Ok(false), is_used)?;
             if !goes_on && torn.as_ref().is_none_or(NoWrite::may_be_torn) {
-                self.catalog.end = at;
+                (self.catalog.end, self.is_marked) = (at, torn.is_none());
                 return Ok(false);
             }
             self.damage.push(segment.damage_of(&torn.unwrap_or_else(|| NoWrite::at(at))));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use openraft::vote::RaftLeaderId;
 
 use super::catalog::Catalog;
-use super::replay::replay;
+use super::replay::{Replayed, UnmarkedEnd, replay};
 use super::segment::Segment;
 use super::{files, open};
 use crate::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
@@ -20,6 +20,7 @@ pub(crate) struct LogSurvey {
     path: PathBuf,
     catalog: Catalog,
     pub(crate) facts: LogFacts,
+    pub(crate) unmarked_end: Option<UnmarkedEnd>,
 }
 
 /// What is in the log.
@@ -42,7 +43,7 @@ impl LogSurvey {
             Ok(file) => Segment::open(path, file),
             Err(error) => Err(Damage::of_io(path, Place::File, &error)),
         };
-        let catalog = replay(path, segments.iter().map(open).collect())?.catalog;
+        let Replayed { catalog, unmarked_end, .. } = replay(path, segments.iter().map(open).collect())?;
         let last = open::last_id(&catalog).map_err(|damage| vec![damage])?;
         let facts = LogFacts {
             vote: catalog.start.vote,
@@ -51,7 +52,7 @@ impl LogSurvey {
             last,
             entries: catalog.start.next - catalog.first(),
         };
-        let survey = Self { path: path.to_owned(), catalog, facts };
+        let survey = Self { path: path.to_owned(), catalog, facts, unmarked_end };
         let damage = survey.look().map_err(|damage| vec![damage])?;
         if damage.is_empty() { Ok(survey) } else { Err(damage) }
     }

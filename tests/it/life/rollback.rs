@@ -83,6 +83,54 @@ async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
     wait_until("it votes under a new id", || voters(&three.nodes[leader]).contains(&4));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_copy_stays_refused_when_it_has_caught_up_in_starts() {
+    let mut two = Cluster::start(2, &[]).await;
+    let [witness, member] = &mut two.nodes[..] else { unreachable!() };
+    let earlier = temporary_directory();
+    member.kill();
+    copy(&member.dir, earlier.path());
+    member.start_serving();
+    // Only the metadata goes back, so that neither log nor vote can tell.
+    member.kill();
+    fs::copy(earlier.path().join("metadata.redb"), member.dir.join("metadata.redb")).unwrap();
+    for _ in 0..3 {
+        member.start();
+        assert_refused(member, witness);
+        member.kill();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_ends_when_the_others_went_on_without_its_committed_writes() {
+    let mut three = Cluster::start(3, &[]).await;
+    let first = three.leader().await;
+    three.nodes.rotate_left(first);
+    let [leader, member, away] = &mut three.nodes[..] else { unreachable!() };
+    leader.put("key", "old");
+    assert!([&member, &away].iter().all(|node| node.value("key").is_some()));
+    away.kill();
+    let earlier = temporary_directory();
+    member.signal("STOP");
+    copy(&member.dir, earlier.path());
+    member.signal("CONT");
+    leader.wait_until_writable();
+    leader.put("key", "acknowledged");
+    member.kill();
+    assert!(leader.terminate().success());
+
+    // Nobody who runs has heard of that write.
+    put_back(member, earlier.path());
+    member.start();
+    away.start_serving();
+    for _ in 0..20 {
+        away.put("other", "value");
+    }
+    leader.spawn();
+    assert_eq!(leader.wait_for_end().code(), Some(1));
+    assert!(leader.last_log().contains("has committed writes that the leader"), "{}", leader.last_log());
+}
+
 /// Copies a member's directory while its process stands still, and has it acknowledge a write afterwards.
 fn write_after_a_copy(member: &Node, leader: &Node, earlier: &Path) {
     member.signal("STOP");

@@ -337,9 +337,11 @@ pub(crate) fn hello_seeds() -> Seeds {
         cluster_id: Some(a_cluster()),
         info: some_info(),
         process: Process { incarnation: 9, starts: 3, boot: 7, supports: ClusterVersion(2), reached },
+        boots: vec![7, 8, 9],
     };
     let process = Process { incarnation: u64::MAX, ..Process::default() };
-    let welcome = Welcome { node_id: NodeId(2), cluster_id: None, info: some_info(), process };
+    let welcome =
+        Welcome { node_id: NodeId(2), cluster_id: None, info: some_info(), process, boots: Vec::new() };
     let refusal = Refusal::OtherIncarnation { node_id: NodeId(3) };
     vec![
         ("node", seed(0, &[message(&HelloProtocol::Hello(hello))])),

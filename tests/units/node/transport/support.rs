@@ -358,7 +358,7 @@ impl Caller {
 
     pub(super) fn hello_to(&self, node: &TestNode) -> Hello {
         let Peer { node_id, info } = self.peer();
-        Hello { node_id, target: node.id(), cluster_id: None, info, process: process() }
+        Hello { node_id, target: node.id(), cluster_id: None, info, process: process(), boots: Vec::new() }
     }
 
     /// A connection that is past its hello.

@@ -1,0 +1,68 @@
+//! Recognizes a state file that was copied from another cluster. Its checksums are right, and its log ids may fit too.
+
+use std::collections::BTreeSet;
+
+use aspen_model::{NodeId, PublicKey};
+use openraft::EntryPayload;
+
+use crate::metadata::Metadata;
+use crate::types::{Entry, SnapshotMeta, StoredMembership};
+
+/// The keys that the metadata of a data directory knows.
+pub struct KnownKeys {
+    node_id: NodeId,
+    keys: BTreeSet<PublicKey>,
+}
+
+impl KnownKeys {
+    /// The node's own key, and those of its peers and of former members.
+    pub fn of(metadata: &Metadata) -> Self {
+        let peers = metadata.peers().into_iter().map(|peer| peer.info.public_key);
+        let keys = peers.chain(metadata.once_members()).chain([metadata.public_key()]).collect();
+        Self { node_id: metadata.node_id(), keys }
+    }
+
+    /// Whether all members of a state are strangers, and one of them has this node's id.
+    ///
+    /// A new node applies memberships from long before its time. So members are not foreign if the node's own snapshot has
+    /// them, or `logged`, the entry of its log at their index.
+    pub fn is_foreign(
+        &self,
+        members: &StoredMembership,
+        logged: Option<&Entry>,
+        snapshot: Option<&SnapshotMeta>,
+    ) -> bool {
+        let is_own = logged.is_some_and(
+            |entry| matches!(&entry.payload, EntryPayload::Membership(own) if own == members.membership()),
+        ) || snapshot.is_some_and(|meta| meta.last_membership == *members);
+        !is_own
+            && members.nodes().any(|(id, _)| *id == self.node_id)
+            && !members.nodes().any(|(_, node)| self.keys.contains(&node.public_key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use aspen_model::NodeInfo;
+    use openraft::Membership;
+    use openraft::alias::LeaderIdOf;
+
+    use super::*;
+    use crate::types::{LogId, TypeConfig};
+
+    #[test]
+    fn an_earlier_owner_of_this_id_is_not_foreign_if_the_log_names_it() {
+        let node_id = NodeId(1);
+        let known = KnownKeys::of(&Metadata::in_memory(node_id, PublicKey([1; 32])));
+        let earlier = NodeInfo { public_key: PublicKey([2; 32]), ..NodeInfo::default() };
+        let membership =
+            Membership::new(vec![[node_id].into()], BTreeMap::from([(node_id, earlier)])).unwrap();
+        let log_id = LogId::new(LeaderIdOf::<TypeConfig> { term: 0, node_id }, 0);
+        let members = StoredMembership::new(Some(log_id), membership.clone());
+        assert!(known.is_foreign(&members, None, None));
+        let logged = Entry { log_id, payload: EntryPayload::Membership(membership) };
+        assert!(!known.is_foreign(&members, Some(&logged), None));
+    }
+}
