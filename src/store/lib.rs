@@ -76,7 +76,7 @@ pub const CACHE_DEFAULT_BYTES: u64 = 128 * 1024 * 1024;
 /// from the log.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 
-/// What the state is opened with.
+/// Options for opening the state.
 #[derive(Clone, Copy, Debug)]
 pub struct StorageOptions {
     /// Page cache of the state.

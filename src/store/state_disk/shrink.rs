@@ -123,7 +123,7 @@ impl Behind {
     }
 }
 
-/// What the last check for a mostly empty file saw.
+/// The result of the last check for a mostly empty file.
 #[derive(Default)]
 pub(super) struct LastCheck {
     snapshot: Option<LogId>,

@@ -49,7 +49,7 @@ impl Store {
         let new_path = dir.join(NEW_STATE_FILE);
         let built = build_database(&self.disk, &new_path, self.options, &self.alarm, meta, data);
         let handle = built.inspect_err(|_| {
-            // What stays is removed before the next one is made.
+            // The next install removes the file if this fails.
             remove_leftover(&*self.disk, &new_path).ok();
         })?;
         let new = TableWriter::on(handle.tables()?);
