@@ -1,15 +1,34 @@
-//! A word of warning to who runs a node that founds by itself, once there are others.
+//! A node that founds a cluster by itself, and the warning that it logs once there are other members.
 
 use aspen_raft::RaftHandle;
+use aspen_raft::construct::RaftStartError;
+use aspen_raft::interface::ClusterController;
+use aspen_raft::service::cluster::RaftCluster;
+use aspen_store::metadata::Metadata;
 use aspen_store::types::StoredMembership;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::NodeError;
 use crate::config::{Bootstrap, Config};
 
 /// Whether a node with this configuration founds a cluster when it starts on an empty directory. `joins` is
 /// whether it has a ticket to join one with.
 pub(super) fn founds_by_itself(config: &Config, joins: bool) -> bool {
     config.bootstrap == Bootstrap::Auto && config.peers.is_empty() && !joins
+}
+
+/// Founds a cluster of one, if this node belongs to none and knows no other node.
+pub(super) async fn found_if_new(
+    raft: &RaftHandle,
+    metadata: &Metadata,
+    cluster: &RaftCluster,
+) -> Result<(), NodeError> {
+    // Raft's metrics do not tell this yet right after a start.
+    let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
+    if is_new && metadata.peers().is_empty() {
+        cluster.init().await.map_err(NodeError::Bootstrap)?;
+    }
+    Ok(())
 }
 
 /// Waits until the cluster has other members, and says what the loss of the data directory would lead to.

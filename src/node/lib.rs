@@ -70,15 +70,13 @@ use crate::transport::server::Handlers;
 use crate::transport::ticket::NodeTicket;
 use crate::transport::tunnel::Tunnels;
 use aspen_model::limits;
-use aspen_raft::RaftHandle;
 use aspen_raft::actor::RaftActor;
-use aspen_raft::construct::RaftStartError;
 use aspen_raft::interface::ClusterController;
 use aspen_raft::operations::Operations;
 use aspen_raft::service::cluster::RaftCluster;
 use aspen_raft::service::founding::FoundingProgress;
 use aspen_raft::service::{KvService, ServiceParts};
-use aspen_store::metadata::{METADATA_FILE, Metadata};
+use aspen_store::metadata::METADATA_FILE;
 
 /// Pause after a failed accept. It fails for want of file descriptors or memory, so the next one would fail
 /// as well.
@@ -283,7 +281,6 @@ impl Node {
             }),
             access: access.clone(),
         };
-        parts.http(port, api::Api::new(state), drained.clone());
         parts.recovery(service.clone());
         parts.promotion(service.clone());
         if let Some(come_in) = come_in {
@@ -299,9 +296,6 @@ impl Node {
         parts.log_bounds(started.raft.clone(), started.reader.clone(), every_entries, every_bytes);
         parts.membership(started.raft.clone(), transport.clone());
         parts.leaders(started.raft.clone());
-        if founder::founds_by_itself(&config, joins) {
-            parts.founder(started.raft.clone());
-        }
         parts.vouching(transport.clone());
         parts.agents(transport.clone(), agent);
         parts.peers(transport.clone(), metadata.clone());
@@ -335,7 +329,14 @@ impl Node {
             parts.systemd(systemd);
         }
 
-        let node = Self {
+        if founder::founds_by_itself(&config, joins) {
+            parts.founder(started.raft.clone());
+            founder::found_if_new(&started.raft, &metadata, &cluster).await?;
+        }
+        // Early clients wait in the listener's queue until here, so that none is refused by a node about to found a cluster.
+        parts.http(port, api::Api::new(state), drained.clone());
+
+        Ok(Self {
             data_dir,
             presence,
             supervision,
@@ -347,19 +348,7 @@ impl Node {
             drained,
             config,
             joins,
-        };
-        node.bootstrap(&started.raft, &metadata).await?;
-        Ok(node)
-    }
-
-    /// A new node that knows nobody makes a cluster of its own, unless it is told to wait.
-    async fn bootstrap(&self, raft: &RaftHandle, metadata: &Metadata) -> Result<(), NodeError> {
-        // Asked of Raft itself: right after a start its metrics do not tell yet.
-        let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
-        if founder::founds_by_itself(&self.config, self.joins) && is_new && metadata.peers().is_empty() {
-            self.cluster.init().await.map_err(NodeError::Bootstrap)?;
-        }
-        Ok(())
+        })
     }
 
     fn banner(&self) -> Banner {

@@ -1,6 +1,6 @@
 //! A node that founds by itself, and comes back without its directory while there are others.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{cluster_id, temporary_directory, voters, wait_for_log};
 use crate::support::cluster::client_of;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::{Node, coverage_file, free_tcp_port};
 use crate::support::wait_until;
 
 /// Exit codes of the command line: the key is not there, the cluster cannot be reached, or it refuses.
@@ -248,4 +248,14 @@ fn a_first_node_that_waits_for_init_makes_no_second_cluster_when_it_lost_its_dir
 
     assert!(aspen_of(&home, &address, &["init", "--force"]).status.success());
     assert!(aspen_of(&home, &address, &["put", "a", "1"]).status.success(), "the new cluster is remembered");
+}
+
+#[test]
+fn a_write_that_arrives_while_a_new_node_starts_is_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]).at_http_addr(free_tcp_port());
+    node.spawn();
+    wait_until("the port is open", || TcpStream::connect(node.http()).is_ok());
+    node.put("first", "write");
+    assert_eq!(node.value("first").as_deref(), Some("write"));
 }
