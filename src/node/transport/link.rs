@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures::FutureExt;
 use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
 use irpc_iroh::IrohRemoteConnection;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -214,7 +215,9 @@ impl Transport {
         let dialed = tokio::spawn(async move {
             let dialed = transport.dial_within_bound(target, lane).await;
             Traffic::Dial.count(dialed.is_ok());
-            if lane.is_vital() && !transport.0.endpoint.is_closed() {
+            // A dial that this node's own stop cuts short says nothing about the other node. `is_closed` turns true too late.
+            let is_closing = transport.0.endpoint.closed().now_or_never().is_some();
+            if lane.is_vital() && !is_closing {
                 transport.0.links.failures.note(target, dialed.as_ref().err());
             }
             *slot = dialed.as_ref().ok().cloned();

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use aspen_client::KvClient;
 use aspen_model::NodeId;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 
 use super::{cluster, voters, wait_for_log, wait_until_missed};
 use crate::support::cluster::Cluster;
-use crate::support::wait_until;
+use crate::support::node::Node;
+use crate::support::{eventually, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_it() {
@@ -69,45 +71,58 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_of_three_nodes_under_load_fails_no_request_for_more_than_half_a_second() {
-    const WRITERS: usize = 4;
-    const LONGEST: Duration = Duration::from_millis(500);
-    let mut three = Cluster::start(3, &[]).await;
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = (0..WRITERS)
-        .map(|writer| {
-            let (client, stop) = (three.client(), stop.clone());
-            tokio::spawn(async move {
-                let (mut longest, mut count) = (Duration::ZERO, 0_u64);
-                while !stop.load(Ordering::SeqCst) {
-                    let key = Bytes::from(format!("load/{writer}/{}", count % 50));
-                    let began = Instant::now();
-                    let put = client.put(key, Bytes::from(count.to_string())).await;
-                    put.unwrap_or_else(|error| panic!("writer {writer}: {error}"));
-                    longest = longest.max(began.elapsed());
-                    count += 1;
-                }
-                (longest, count)
-            })
-        })
-        .collect();
+async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeout() {
+    // The timeout is long, so that a write that waits for it differs from one that waits for a busy machine.
+    const ELECTION_TIMEOUT_MS: u64 = 3_000;
+    // Unoptimized nodes take four times as long.
+    const USUAL_PAUSE_MAX_MS: u64 = if cfg!(debug_assertions) { 900 } else { 500 };
+    const RESTARTS: usize = 5;
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = (1..=3).map(|id| {
+        Node::new(id, dir.path(), &[])
+            .with_env("ASPEN_RAFT__ELECTION_TIMEOUT_MIN_MS", &ELECTION_TIMEOUT_MS.to_string())
+            .with_env("ASPEN_RAFT__ELECTION_TIMEOUT_MAX_MS", &(ELECTION_TIMEOUT_MS + 1_000).to_string())
+    });
+    let nodes = nodes.collect();
+    let mut three = Cluster::form(dir, nodes).await;
 
-    for index in 0..3 {
-        // Each restart is that of the leader: the others are as harmless as can be.
+    let mut pauses = Vec::new();
+    for _ in 0..RESTARTS {
         let leader = three.leader().await;
-        assert!(three.nodes[leader].terminate().success(), "{}", three.nodes[leader].log());
-        let log = three.nodes[leader].log();
-        assert!(log.contains("handed the leadership over to node"), "restart {index}: {log}");
-        three.nodes[leader].start_serving();
-        assert_eq!(voters(&three.nodes[leader]), [1, 2, 3]);
+        let stop = Arc::new(AtomicBool::new(false));
+        let writers =
+            [1, 2, 3, 4].map(|writer| tokio::spawn(longest_write(three.client(), writer, stop.clone())));
+        let node = &mut three.nodes[leader];
+        let before = node.status().await;
+        eventually("the writers have begun", async || node.status().await.revision > before.revision).await;
+
+        assert!(node.terminate().success(), "{}", node.log());
+        let log = node.last_log();
+        let (_, stopping) = log.split_once("handed the leadership over to node").expect(&log);
+        assert!(!stopping.contains("ERROR") && !stopping.contains("cannot be reached"), "{log}");
+        node.start_serving();
+        assert_eq!(voters(node), [1, 2, 3]);
+        assert_eq!(node.status().await.term, before.term + 1, "the hand-over is the only election");
+
+        stop.store(true, Ordering::SeqCst);
+        let longest = futures::future::try_join_all(writers).await.expect("no write fails");
+        pauses.extend(longest.into_iter().max());
     }
-    stop.store(true, Ordering::SeqCst);
-    let mut all = 0;
-    for writer in writers {
-        let (longest, count) = writer.await.expect("no write fails");
-        println!("a writer wrote {count} times, and waited {longest:?} at the most");
-        assert!(longest <= LONGEST, "a write took {longest:?}");
-        all += count;
+    println!("the longest write of each restart took {pauses:?}");
+    pauses.sort();
+    assert!(pauses[RESTARTS - 1] < Duration::from_millis(ELECTION_TIMEOUT_MS), "{pauses:?}");
+    // The median ignores a single stall of the machine.
+    assert!(pauses[RESTARTS / 2] <= Duration::from_millis(USUAL_PAUSE_MAX_MS), "{pauses:?}");
+}
+
+/// Writes until `stop` is set, and returns the time of the longest write.
+async fn longest_write(client: KvClient, writer: u32, stop: Arc<AtomicBool>) -> Duration {
+    let mut longest = Duration::ZERO;
+    while !stop.load(Ordering::SeqCst) {
+        let began = Instant::now();
+        let put = client.put(Bytes::from(format!("load/{writer}")), Bytes::from("value")).await;
+        put.unwrap_or_else(|error| panic!("writer {writer}: {error}"));
+        longest = longest.max(began.elapsed());
     }
-    assert!(all > 0);
+    longest
 }
