@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::args::BackupArgs;
 use super::error::{CliError, Exit};
-use super::output::Terminal;
+use super::output::{Terminal, key_count};
 
 /// Bytes of a backup that are read from its file at a time.
 const READ_BYTES: usize = 256 * 1024;
@@ -70,7 +70,7 @@ impl Whole {
     pub(super) fn describe(&self) -> String {
         let BackupHeader { origin, revision, keys } = self.header;
         let cluster = origin.cluster_id.map_or("no cluster".to_owned(), |id| format!("cluster {id}"));
-        format!("{keys} keys at revision {revision} of {cluster}, {}", ByteSize(self.bytes))
+        format!("{} at revision {revision} of {cluster}, {}", key_count(keys), ByteSize(self.bytes))
     }
 }
 

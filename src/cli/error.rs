@@ -13,6 +13,7 @@ use aspen_raft::backup::BackupError;
 use bytesize::ByteSize;
 
 use super::connect::ConnectError;
+use super::output::key_count;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =
@@ -105,7 +106,7 @@ pub(super) enum CliError {
     )]
     SecondCluster { address: Address, node_id: NodeId, known: ClusterId },
     #[error(
-        "the cluster holds {keys} keys at revision {revision}, which the backup of {backup_keys} keys would replace: nothing was changed"
+        "the cluster holds {} at revision {revision}, which the backup of {} would replace: nothing was changed", key_count(*keys), key_count(*backup_keys)
     )]
     WouldReplace { keys: u64, revision: u64, backup_keys: u64 },
     #[error("{} was changed while it was read: nothing was restored", path.display())]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::advice::quoted;
 use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
 use super::error::{CliError, Exit};
-use super::output::{Encoded, Terminal, cell, encoded_kv, read_up_to, readable};
+use super::output::{Encoded, Terminal, cell, encoded_kv, key_count, read_up_to, readable};
 
 /// Keys of one request for a page.
 const PAGE_KEYS: u64 = 1_000;
@@ -86,8 +86,7 @@ pub(super) async fn del(
     if json {
         terminal.json(&serde_json::json!({ "deleted": deleted, "revision": revision }))?;
     } else {
-        let keys = if deleted == 1 { "key" } else { "keys" };
-        terminal.line(&format!("deleted {deleted} {keys} at revision {revision}"))?;
+        terminal.line(&format!("deleted {} at revision {revision}", key_count(deleted)))?;
     }
     Ok(Exit::Done)
 }

@@ -13,7 +13,7 @@ use aspen_raft::backup::{BackupHeader, Decoded};
 use super::args::RestoreArgs;
 use super::backup::{BackupReader, KeyBar, Whole, check_file};
 use super::error::{CliError, Exit};
-use super::output::Terminal;
+use super::output::{Terminal, key_count};
 
 /// Time to tell the cluster that a restore was given up. Without it, the next restore discards what was
 /// restored.
@@ -72,7 +72,8 @@ async fn begin(
             }
             writeln!(
                 terminal.stderr,
-                "the {keys} keys that the cluster holds at revision {at} will be replaced by {}",
+                "the {} that the cluster holds at revision {at} will be replaced by {}",
+                key_count(keys),
                 whole.describe()
             )?;
         }
@@ -145,6 +146,8 @@ fn print(
         return terminal.json(&done);
     }
     let now = reply.revision;
-    terminal
-        .line(&format!("restored {keys} keys of revision {revision}; the cluster is at revision {now} now"))
+    terminal.line(&format!(
+        "restored {} of revision {revision}; the cluster is at revision {now} now",
+        key_count(keys)
+    ))
 }

@@ -36,7 +36,7 @@ pub(super) enum LinkError {
     Refused(String),
     /// A member that takes this one for a stranger.
     #[error(
-        "it turned this node away: {reason}. If other members do so as well, this node was removed from the cluster; if it alone does, `aspen-node recover` has made a new cluster of it, which this node can join on an empty directory, or it {}",
+        "it turned this node away: {reason}. If the other members do the same, this node was removed from the cluster. If `aspen-node recover` was run on node {target}, let this node join it on an empty directory. Otherwise node {target} {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },
