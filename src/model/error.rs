@@ -355,6 +355,16 @@ pub enum KvError {
     /// Users and roles.
     #[error(transparent)]
     Auth(AuthError),
+    /// A read missed its deadline while no write to the disk was hanging.
+    #[error(
+        "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, or its disk is slow to read"
+    )]
+    ReadTimedOut {
+        /// The node.
+        node_id: NodeId,
+        /// How long the request waited.
+        waited_ms: u64,
+    },
 }
 
 impl KvError {
@@ -409,6 +419,7 @@ impl KvError {
             Self::LeaseTooLong { .. } => "lease_too_long",
             Self::TooManyLeases { .. } => "too_many_leases",
             Self::Auth(error) => error.code(),
+            Self::ReadTimedOut { .. } => "read_timed_out",
         }
     }
 
@@ -454,6 +465,9 @@ impl KvError {
             Self::DiskStalled { .. } => {
                 "use another member; look at that node's disk and at the kernel's log, and restart the node on another disk if this one does not come back"
             }
+            Self::ReadTimedOut { .. } => {
+                "try again, read a smaller range, or use another member; if it lasts, look at that node's CPU and disk"
+            }
             Self::Removed { .. } => {
                 "use another member; stop this node, and let the machine join on an empty data directory with a ticket (`aspen ticket new`, `aspen-node --join`)"
             }
@@ -489,7 +503,7 @@ impl KvError {
     }
 
     /// The codes of errors whose cause lies in the cluster and not in the request.
-    pub const TRANSIENT_CODES: [&str; 10] = [
+    pub const TRANSIENT_CODES: [&str; 11] = [
         "not_leader",
         "no_quorum",
         "outcome_unknown",
@@ -499,6 +513,7 @@ impl KvError {
         "contended",
         "stopping",
         "disk_stalled",
+        "read_timed_out",
         "removed",
     ];
 
@@ -527,6 +542,7 @@ mod tests {
             KvError::Contended { waited_ms },
             KvError::Stopping { reason: reason() },
             KvError::DiskStalled { node_id, waited_ms },
+            KvError::ReadTimedOut { node_id, waited_ms },
             KvError::Removed { node_id },
         ] {
             assert!(error.is_transient(), "{error}");

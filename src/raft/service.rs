@@ -275,7 +275,8 @@ impl KvService {
     /// Adds to the want of a quorum what keeps this node alone from the others.
     fn with_trouble(&self, error: ClusterError) -> ClusterError {
         let ClusterError::Kv(KvError::NoQuorum { waited_ms, reason }) = error else { return error };
-        let trouble = self.0.parts.forwarder.trouble();
+        // A failed dial may have given the same reason already.
+        let trouble = self.0.parts.forwarder.trouble().filter(|trouble| !reason.contains(trouble));
         let reason = trouble.map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
         KvError::NoQuorum { waited_ms, reason }.into()
     }
@@ -311,11 +312,8 @@ impl KvService {
 
         let confirmed = tokio::time::timeout(left(until), self.0.read_index.ask(())).await;
         let index = confirmed.map_err(|_| no_quorum("no leader confirmed the read"))??;
-        let applied = self.unless_disk_hangs(until, self.0.parts.reader.applied(index)).await;
-        applied.map_err(|late| match late.hanging {
-            Some(time) => self.disk_stalled(time),
-            None => no_quorum("this node lags behind the leader"),
-        })?;
+        let applied = self.unless_disk_hangs(until, self.0.parts.reader.applied(index)).await?;
+        applied.ok_or_else(|| no_quorum("this node lags behind the leader"))?;
         // All that this node had applied before its last stop was committed.
         if !self.is_recovered() {
             self.0.recovered.store(true, Ordering::Release);
@@ -362,10 +360,7 @@ impl KeyValueStore for KvService {
             None
         };
         let set_aside = self.0.replies.set_aside(&request, until).await?;
-        let began = Instant::now();
-        let read = self.unless_disk_hangs(until, self.0.parts.reader.read_in_task(request)).await;
-        let (revision, range) =
-            read.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_else(|| began.elapsed())))??;
+        let (revision, range) = self.read_in_time(until, self.0.parts.reader.read_in_task(request)).await??;
         // The age includes the time that the read itself took.
         let age_ms = |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
         let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
@@ -412,6 +407,10 @@ fn deadline() -> Instant {
 
 fn left(until: Instant) -> Duration {
     until.saturating_duration_since(Instant::now())
+}
+
+fn unreadable(error: impl ToString) -> KvError {
+    KvError::Storage { reason: error.to_string() }
 }
 
 fn stopping(reason: &str) -> KvError {

@@ -234,7 +234,13 @@ fn read_of_an_old_revision_does_so_much_work_and_no_more() {
             });
         }
     });
-    let old = |range| node.post("/read", &json!({ "range": range, "revision": 2 }));
+    // An unoptimized node on a busy machine may reach the deadline before the limit on rows.
+    let old = |range| {
+        let mut answers = (0..20).map(|_| node.post("/read", &json!({ "range": range, "revision": 2 })));
+        answers
+            .find(|answer| answer.json()["error"]["code"] != "read_timed_out")
+            .expect("a read ends in time")
+    };
     let answer = old(json!({ "prefix": "k" }));
     assert_eq!((answer.status, &answer.json()["error"]["code"]), (413, &"history_too_long".into()));
     assert_eq!(old(json!({ "prefix": "k1/" })).ok()["kvs"], json!([]), "a smaller range can be read");

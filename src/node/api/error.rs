@@ -258,6 +258,7 @@ fn kv_status(error: &KvError) -> StatusCode {
         | KvError::Contended { .. }
         | KvError::BackupsFull { .. }
         | KvError::DiskStalled { .. }
+        | KvError::ReadTimedOut { .. }
         | KvError::Removed { .. }
         | KvError::Stopping { .. } => StatusCode::SERVICE_UNAVAILABLE,
         KvError::OutcomeUnknown { .. } => StatusCode::GATEWAY_TIMEOUT,

@@ -12,7 +12,7 @@ use aspen_model::{AuditRecord, KvError, Noop, Request};
 use aspen_store::runtime;
 use tokio::time::Instant;
 
-use super::{KvService, deadline};
+use super::{KvService, deadline, unreadable};
 
 /// Time that an operation waits for one of its records.
 const RECORD_WAIT_MS: u64 = 1_000;
@@ -76,9 +76,8 @@ impl KvService {
     /// If the disk fails or hangs.
     pub async fn audit_log(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
         let reader = self.reader().clone();
-        let read = self.unless_disk_hangs(deadline(), runtime::blocking(move || reader.audit(count))).await;
-        let read = read.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?;
-        read.and_then(|records| Ok(records?)).map_err(|error| KvError::Storage { reason: error.to_string() })
+        let read = self.read_in_time(deadline(), runtime::blocking(move || reader.audit(count))).await?;
+        read.map_err(unreadable)?.map_err(unreadable)
     }
 
     async fn try_record(&self, record: &AuditRecord) -> bool {

@@ -11,13 +11,14 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use aspen_model::{DiskState, DiskStatus, KvError, NodeId};
+use aspen_model::{DiskState, DiskStatus, KvError, NodeId, limits};
 use aspen_store::pressure::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::KvService;
+use super::leader_view::millis;
 use crate::forward::ForwardRequest;
 use crate::handover::{self, DISK_REPORT_INTERVAL_MS, Unwell};
 use crate::observe::{self, Route};
@@ -134,37 +135,42 @@ impl Watch {
     }
 }
 
-/// Work that was not done in time.
-pub(super) struct Late {
-    /// For how long a write to this node's disk has been hanging, if one is.
-    pub(super) hanging: Option<Duration>,
-}
-
 impl KvService {
-    /// Waits for work that needs this node's disk, until it is done, the disk is known to hang, or its time is up.
+    /// Waits for work that needs this node's disk. Returns `None` if the deadline passes first, and fails as soon as a
+    /// write to the disk is known to hang.
     pub(super) async fn unless_disk_hangs<T>(
         &self,
         until: tokio::time::Instant,
         work: impl Future<Output = T>,
-    ) -> Result<T, Late> {
+    ) -> Result<Option<T>, KvError> {
         let mut work = pin!(work);
         loop {
             let now = tokio::time::Instant::now();
             let wait =
                 until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
             if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
-                return Ok(done);
+                return Ok(Some(done));
             }
-            let hanging = self.0.parts.disk.hanging(Instant::now());
-            if hanging.is_some() || now + wait >= until {
-                return Err(Late { hanging });
+            if let Some(time) = self.0.parts.disk.hanging(Instant::now()) {
+                return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
+            }
+            if now + wait >= until {
+                return Ok(None);
             }
         }
     }
 
-    pub(super) fn disk_stalled(&self, time: Duration) -> KvError {
-        let waited_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        KvError::DiskStalled { node_id: self.node_id(), waited_ms }
+    /// Waits for a read of this node's state, until the deadline of its request.
+    pub(super) async fn read_in_time<T>(
+        &self,
+        until: tokio::time::Instant,
+        read: impl Future<Output = T>,
+    ) -> Result<T, KvError> {
+        let found = self.unless_disk_hangs(until, read).await?;
+        found.ok_or_else(|| KvError::ReadTimedOut {
+            node_id: self.node_id(),
+            waited_ms: limits::REQUEST_TIMEOUT_MS,
+        })
     }
 
     /// Whether this node's disk lets it lead.

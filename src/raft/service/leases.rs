@@ -21,7 +21,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::attempt::Attempt;
 use super::leader_view::millis;
-use super::{Inner, KvService, deadline, kv_error, left};
+use super::{Inner, KvService, deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
 use crate::observe;
 
@@ -115,21 +115,12 @@ impl KvService {
     /// # Errors
     /// [`KvError`], if the disk fails or hangs.
     pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, KvError> {
-        self.read_in_time(self.0.parts.reader.sample_lease(id, ranges)).await
+        self.read_in_time(deadline(), self.0.parts.reader.sample_lease(id, ranges)).await?.map_err(unreadable)
     }
 
     /// The keys that are attached to a lease in this node's state.
     pub(super) async fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, KvError> {
-        self.read_in_time(self.0.parts.reader.keys_of_lease(id)).await
-    }
-
-    async fn read_in_time<T>(
-        &self,
-        read: impl Future<Output = Result<T, impl ToString>>,
-    ) -> Result<T, KvError> {
-        let found = self.unless_disk_hangs(deadline(), read).await;
-        let found = found.map_err(|late| self.disk_stalled(late.hanging.unwrap_or_default()))?;
-        found.map_err(|error| KvError::Storage { reason: error.to_string() })
+        self.read_in_time(deadline(), self.0.parts.reader.keys_of_lease(id)).await?.map_err(unreadable)
     }
 
     /// The ids of all leases.

@@ -113,7 +113,9 @@ fn known(error: &KvError) -> Option<(Code, &'static str)> {
         | KvError::NotLeader { .. }
         | KvError::NotInitialized
         | KvError::Recovering => (Unavailable, "no leader"),
-        KvError::OutcomeUnknown { .. } | KvError::DiskStalled { .. } => (Unavailable, "request timed out"),
+        KvError::OutcomeUnknown { .. } | KvError::DiskStalled { .. } | KvError::ReadTimedOut { .. } => {
+            (Unavailable, "request timed out")
+        }
         KvError::Stopping { .. } | KvError::Removed { .. } => (Unavailable, "server stopped"),
         KvError::Auth(error) => return of_auth(error),
         _ => return None,

@@ -145,6 +145,7 @@ async fn every_failure_of_the_store_has_its_status() {
         (KvError::BadRestore { reason: reason() }, 400),
         (KvError::BackupsFull { in_work: 1 }, 503),
         (KvError::DiskStalled { node_id: NodeId(1), waited_ms: 3_000 }, 503),
+        (KvError::ReadTimedOut { node_id: NodeId(1), waited_ms: 5_000 }, 503),
         (KvError::DiskFull { node_id: NodeId(1), free_bytes: 1, kept_bytes: 2, needed_bytes: 3 }, 507),
     ];
     for (error, status) in failures {

@@ -1,4 +1,4 @@
-//! Three nodes in one process, one of which has a disk that hangs.
+//! Three nodes in one process, one of which has a disk that hangs or is slow to read.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -208,4 +208,31 @@ async fn follower_whose_disk_hangs_costs_the_leader_nothing() {
     assert!(nodes.iter().all(|node| node.leader() == Some(leading.id())));
     stuck.disk.release_syncs();
     eventually("it has caught up", async || stuck.has("after").await).await;
+}
+
+#[test]
+fn read_that_gets_no_thread_in_time_does_not_say_that_the_disk_hangs() {
+    const THREADS: usize = 16;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.max_blocking_threads(THREADS).enable_all().build().unwrap().block_on(async {
+        let nodes = cluster().await;
+        let busy = leader(&nodes).await;
+        busy.put("key").await;
+        assert!(busy.has("key").await);
+        let range =
+            RangeRequest { range_end: Bytes::from("z"), serializable: true, ..RangeRequest::get("a") };
+
+        // Each thread for blocking work is taken until its sender is dropped.
+        let taken = [(); THREADS].map(|()| {
+            let (sender, dropped) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || dropped.recv());
+            sender
+        });
+        let late = busy.service.read(range.clone()).await.unwrap_err();
+        assert_eq!(late.code(), "read_timed_out", "{late}");
+        assert!(late.to_string().contains("within 5000 ms: the node is too busy"), "{late}");
+
+        drop(taken);
+        assert_eq!(busy.service.read(range).await.unwrap().range.kvs.len(), 1);
+    });
 }
