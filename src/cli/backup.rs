@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_client::{BackupBody, KvClient};
-use aspen_model::BackupTotals;
+use aspen_model::{BackupTotals, key_count};
 use aspen_raft::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
 use bytesize::ByteSize;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::args::BackupArgs;
 use super::error::{CliError, Exit};
-use super::output::{Terminal, key_count};
+use super::output::Terminal;
 
 /// Bytes of a backup that are read from its file at a time.
 const READ_BYTES: usize = 256 * 1024;

@@ -8,12 +8,11 @@ use aspen_bench::OperationError;
 use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::{ErrorBody, FormError};
-use aspen_model::{ClusterId, KvError, NodeId};
+use aspen_model::{ClusterId, KvError, NodeId, key_count};
 use aspen_raft::backup::BackupError;
 use bytesize::ByteSize;
 
 use super::connect::ConnectError;
-use super::output::key_count;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =

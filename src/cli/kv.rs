@@ -8,14 +8,15 @@ use aspen_client::{ClientError, Deleted, KvClient};
 use aspen_model::json::{Encoding, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
 use aspen_model::{
-    KeyRange, KeyValue, PutRequest, RangeRequest, Reply, Revision, TxnRequest, limits, next_key, signed,
+    KeyRange, KeyValue, PutRequest, RangeRequest, Reply, Revision, TxnRequest, key_count, limits, next_key,
+    signed,
 };
 use bytes::Bytes;
 
 use super::advice::quoted;
 use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
 use super::error::{CliError, Exit};
-use super::output::{Encoded, Terminal, cell, encoded_kv, key_count, read_up_to, readable};
+use super::output::{Encoded, Terminal, cell, encoded_kv, read_up_to, readable};
 
 /// Keys of one request for a page.
 const PAGE_KEYS: u64 = 1_000;

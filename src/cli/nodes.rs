@@ -31,7 +31,10 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     });
     terminal.table(&header, rows)?;
     for view in &overview.nodes {
-        if let (None, Some(reason)) = (&view.report, &view.reason) {
+        // The first line of the status may have given the reason already.
+        if let (None, Some(reason)) = (&view.report, &view.reason)
+            && !overview.status.detail.contains(reason)
+        {
             terminal.line(&format!("node {}: {reason}", view.node_id))?;
         }
     }

@@ -145,8 +145,3 @@ pub(super) fn time_of(since_epoch_ms: u64) -> String {
     let time = i64::try_from(since_epoch_ms).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
     time.map_or("-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
-
-/// "1 key", "2 keys".
-pub(super) fn key_count(count: u64) -> String {
-    if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
-}

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::{Reply, RestoreId, RestoreStep};
+use aspen_model::{Reply, RestoreId, RestoreStep, key_count};
 use aspen_raft::backup::{BackupHeader, Decoded};
 
 use super::args::RestoreArgs;
 use super::backup::{BackupReader, KeyBar, Whole, check_file};
 use super::error::{CliError, Exit};
-use super::output::{Terminal, key_count};
+use super::output::Terminal;
 
 /// Time to tell the cluster that a restore was given up. Without it, the next restore discards what was
 /// restored.
@@ -72,7 +72,7 @@ async fn begin(
             }
             writeln!(
                 terminal.stderr,
-                "the {} that the cluster holds at revision {at} will be replaced by {}",
+                "the cluster holds {} at revision {at}, which will be replaced by {}",
                 key_count(keys),
                 whole.describe()
             )?;

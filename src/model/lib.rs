@@ -58,7 +58,7 @@ pub use messages::mvccpb::{Event, KeyValue, event::EventType};
 pub use node::{
     ClusterId, NodeId, NodeInfo, ParseClusterIdError, ParseNodeIdError, ParsePublicKeyError, PublicKey,
 };
-pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, next_key};
+pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, key_count, next_key};
 pub use requests::WriteReply;
 pub use restore::{BackupOrigin, RestoreId, ensure_reached};
 pub use revision::{Revision, signed};

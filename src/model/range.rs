@@ -98,6 +98,11 @@ pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
+/// A number of keys in words: "1 key", "2 keys".
+pub fn key_count(count: u64) -> String {
+    if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
+}
+
 /// The first key behind all keys with this prefix; none if the prefix is empty or all 0xff.
 fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let kept = prefix.iter().rposition(|byte| *byte != 0xff)?;

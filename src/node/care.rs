@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use aspen_model::key_count;
 use aspen_store::recover::{self, RecoverError, Recovered, RecoveryPlan};
 use aspen_store::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
@@ -202,7 +203,8 @@ fn describe(dir: &Path, report: &Report) -> String {
     if let (Some(revision), Some(keys)) = (report.revision, report.keys) {
         let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
         line(format!(
-            "revision {revision}, {keys} keys, applied index {}, committed index {}",
+            "revision {revision}, {}, applied index {}, committed index {}",
+            key_count(keys),
             index(report.applied_index),
             index(report.committed_index)
         ));
@@ -343,7 +345,7 @@ fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     line("what it holds:".to_owned());
     let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let id = |id: &Option<_>| id.as_ref().map_or("none".to_owned(), ToString::to_string);
-    line(format!("  revision {revision} with {keys} keys, with all of its log"));
+    line(format!("  revision {revision} with {}, with all of its log", key_count(*keys)));
     line(format!("  last log entry {}, committed as far as it knows {}", id(last), id(committed)));
     if report.applied_index < last.map(|last| last.index) {
         let applied = index(report.applied_index);

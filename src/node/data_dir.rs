@@ -334,11 +334,19 @@ pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, Dat
 fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
     let strange =
         || io::Error::other("it is not a regular file, as the one that a node makes there. Remove it");
+    let is_linked = || {
+        rustix::fs::statat(dir, LOCK_FILE_NAME, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)
+            .is_ok_and(|stat| stat.st_nlink > 1)
+    };
     // A pipe is opened without waiting for its other end.
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = match rustix::fs::openat(dir, LOCK_FILE_NAME, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => File::from(file),
         Err(Errno::LOOP) => return Err(strange()),
+        // The usual advice, to change the owner, would give away the file that a hard link leads to.
+        Err(Errno::ACCESS) if is_linked() => {
+            return Err(io::Error::other("it is a hard link to a file of another user. Remove it"));
+        }
         Err(error) => return Err(error.into()),
     };
     if file.metadata()?.is_file() { Ok(file) } else { Err(strange()) }

@@ -171,7 +171,7 @@ async fn backup_under_load_is_of_one_revision_and_is_restored_into_an_empty_and_
     assert_ends(&refused, 4, &["the cluster holds 43 keys at revision ", "--replace"]);
     assert_eq!(content(&client).await["large/000"][0], b'b');
     let replaced = run(&cluster, &["restore", path(&file), "--replace"]).await;
-    assert_ends(&replaced, 0, &["the 43 keys that the cluster holds", "restored 42 keys"]);
+    assert_ends(&replaced, 0, &["the cluster holds 43 keys", "restored 42 keys"]);
     load.stop().await;
     let mut found = content(&client).await;
     assert!(!found.contains_key("vanishes"));

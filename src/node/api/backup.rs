@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use aspen_model::json::{Encoding, RestoreForm, WriteReplyForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{AuthError, BackupOrigin, Request, WriteReply};
+use aspen_model::{AuthError, BackupOrigin, Request, WriteReply, key_count};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
@@ -52,7 +52,7 @@ pub(super) async fn restore(
             let replaces = if begin.replace { ", to replace all keys" } else { "" };
             Some(("restore begin", format!("backup of revision {}{replaces}", begin.revision)))
         }
-        Some(Step::Commit(totals)) => Some(("restore commit", format!("{} keys", totals.keys))),
+        Some(Step::Commit(totals)) => Some(("restore commit", key_count(totals.keys))),
         Some(Step::Abort(_)) => Some(("restore abort", String::new())),
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
         Some(Step::Chunk(_)) | None => None,

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use aspen_model::clock::now_ms;
 use aspen_model::{AgentError, AgentReply, AgentRequest, NodeId};
 use async_trait::async_trait;
+use bytesize::ByteSize;
 use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -244,7 +245,7 @@ async fn exchange(connection: &Connection, request: &AgentRequest) -> Option<Res
         Ok(bytes) if bytes.is_empty() => None,
         Ok(bytes) => Some(decode_answer(&bytes)),
         Err(ReadToEndError::TooLong) => {
-            Some(Err(format!("its answer has more than {ANSWER_MAX_BYTES} bytes")))
+            Some(Err(format!("its answer has more than {}", ByteSize(ANSWER_MAX_BYTES as u64))))
         }
         Err(ReadToEndError::Read(_)) => None,
     }
@@ -262,7 +263,9 @@ async fn answer(
     let read = tokio::time::timeout(Duration::from_millis(limit_ms), read).await;
     let request = match read.map_err(|_| StreamError::TooSlow(limit_ms))? {
         Ok(bytes) => decode_request(&bytes),
-        Err(ReadToEndError::TooLong) => Err(format!("it has more than {REQUEST_MAX_BYTES} bytes")),
+        Err(ReadToEndError::TooLong) => {
+            Err(format!("it has more than {}", ByteSize(REQUEST_MAX_BYTES as u64)))
+        }
         Err(ReadToEndError::Read(error)) => return Err(StreamError::Read(error.into())),
     };
     let answer = match request {
@@ -274,8 +277,7 @@ async fn answer(
     };
     let mut bytes = encode(&answer);
     if bytes.len() > ANSWER_MAX_BYTES {
-        let reason =
-            format!("it has {} bytes, more than the {ANSWER_MAX_BYTES} that can be sent", bytes.len());
+        let reason = format!("it has more than the {} that can be sent", ByteSize(ANSWER_MAX_BYTES as u64));
         let what = "an answer".to_owned();
         bytes = encode(&AgentAnswer::Err(AgentError::Failed { node_id, what, reason }));
     }

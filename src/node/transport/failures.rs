@@ -36,7 +36,7 @@ pub(super) enum LinkError {
     Refused(String),
     /// A member that takes this one for a stranger.
     #[error(
-        "it turned this node away: {reason}. If the other members do the same, this node was removed from the cluster. If `aspen-node recover` was run on node {target}, let this node join it on an empty directory. Otherwise node {target} {}",
+        "it turned this node away: {reason}. If the other members do the same, this node was removed from the cluster. If only node {target} does, either `aspen-node recover` was run there, and this node can join it on an empty directory, or node {target} {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },

@@ -215,7 +215,7 @@ impl Transport {
         let dialed = tokio::spawn(async move {
             let dialed = transport.dial_within_bound(target, lane).await;
             Traffic::Dial.count(dialed.is_ok());
-            // A dial that this node's own stop cuts short says nothing about the other node. `is_closed` turns true too late.
+            // A dial that this node's own stop cuts short says nothing about the other node.
             let is_closing = transport.0.endpoint.closed().now_or_never().is_some();
             if lane.is_vital() && !is_closing {
                 transport.0.links.failures.note(target, dialed.as_ref().err());

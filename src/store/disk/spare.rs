@@ -12,6 +12,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bytesize::ByteSize;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 use tracing::warn;
@@ -52,9 +53,9 @@ pub(super) fn take(dir: &Path) -> bool {
     let is_taken = fs::remove_file(dir.join(SPARE_ROOM_FILE)).is_ok();
     if is_taken {
         warn!(
-            "no byte is free on the disk of {}: the node goes on with the {} bytes that it had kept for this. Make room, or it ends with one of the next writes",
+            "no byte is free on the disk of {}: the node goes on with the {} that it had kept for this. Make room, or it ends with one of the next writes",
             dir.display(),
-            SPARE_ROOM_BYTES
+            ByteSize(SPARE_ROOM_BYTES)
         );
     }
     is_taken
