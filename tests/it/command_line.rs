@@ -1,12 +1,15 @@
 //! What an operator types at one node, and what is answered: in words, and in JSON for programs.
 
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use aspen_model::TicketId;
 use aspen_node::transport::join_ticket::JoinTicket;
 use serde_json::Value as Json;
 
+use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
+use crate::support::wait_until;
 
 /// Exit codes of the programs: refused by the cluster, and not understood at all.
 const REFUSED: i32 = 4;
@@ -151,4 +154,23 @@ fn a_cluster_is_founded_and_loaded_by_hand() {
 
     let load = ["bench", "--clients", "2", "--keys", "10", "--duration", "0.5", "--warmup", "0.1"];
     assert_parts(&says(&node, &load), &["2 clients on", "10 keys", "OPERATION", "P99 MS", "put"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    cluster.nodes[0].kill();
+    cluster.nodes[1].kill();
+    let (dead, survivor) = (&cluster.nodes[0], &cluster.nodes[2]);
+    wait_until("the survivor misses its leader", || survivor.get("/readyz").status == 503);
+    for (node, words, within_s, advice) in [
+        (survivor, &["get", "key"][..], 15, "`aspen-node recover`"),
+        (survivor, &["member", "remove", "1"], 15, "`aspen-node recover`"),
+        (dead, &["get", "key"], 4, "refused"),
+    ] {
+        let began = Instant::now();
+        let failed = aspen(node, words);
+        assert!(began.elapsed() < Duration::from_secs(within_s), "{words:?} took {:?}", began.elapsed());
+        assert_parts(&String::from_utf8_lossy(&failed.stderr), &[advice]);
+    }
 }

@@ -140,6 +140,26 @@ fn full_disk_takes_writes_again_once_keys_are_deleted_and_compacted() {
 }
 
 #[test]
+fn running_node_serves_reads_when_others_take_the_last_byte() {
+    let dir = TempDir::new().unwrap();
+    let mut node =
+        Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__CHECKPOINT_INTERVAL_MS", "1000");
+    let Some(disk) = mount(dir.path(), 1, "running_node_serves_reads") else { return };
+    node.start_serving();
+    write(&node, 0).ok();
+    disk.fill_up_to(0);
+    wait_until("the watch sees it", || disk_of(&node)["state"] == "exhausted");
+    // Two checkpoints are due in this time.
+    let until = Instant::now() + Duration::from_secs(2);
+    while Instant::now() < until {
+        assert!(node.value("k0") == Some(value(0)));
+        assert_disk_full(&write(&node, 1), 1);
+    }
+    disk.empty();
+    node.wait_until_writable();
+}
+
+#[test]
 fn node_starts_and_serves_reads_without_a_free_byte() {
     let dir = TempDir::new().unwrap();
     let http_addr = free_tcp_port();

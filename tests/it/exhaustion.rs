@@ -235,8 +235,10 @@ fn read_of_an_old_revision_does_so_much_work_and_no_more() {
         }
     });
     // An unoptimized node on a busy machine may reach the deadline before the limit on rows.
+    const ATTEMPTS: usize = 20;
     let old = |range| {
-        let mut answers = (0..20).map(|_| node.post("/read", &json!({ "range": range, "revision": 2 })));
+        let mut answers =
+            (0..ATTEMPTS).map(|_| node.post("/read", &json!({ "range": range, "revision": 2 })));
         answers
             .find(|answer| answer.json()["error"]["code"] != "read_timed_out")
             .expect("a read ends in time")

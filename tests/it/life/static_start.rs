@@ -158,6 +158,11 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
     let mut nodes = three_nodes(dir.path());
     nodes[1].start();
     wait_for_log(&nodes[1], &["no cluster yet: waits for node 1"]);
+    let refused = nodes[1]
+        .post("/write", &serde_json::json!({ "put": { "key": "k", "value": "v" } }))
+        .json()
+        .to_string();
+    assert!(refused.contains("`aspen status`") && !refused.contains("/init"), "{refused}");
     let answer = nodes[1].post_text("/init", "");
     assert_eq!(answer.status, 409, "{answer:?}");
     let error = &answer.json()["error"];

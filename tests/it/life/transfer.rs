@@ -74,7 +74,7 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
 async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeout() {
     // The timeout is long, so that a write that waits for it differs from one that waits for a busy machine.
     const ELECTION_TIMEOUT_MS: u64 = 3_000;
-    // Unoptimized nodes take four times as long.
+    // Unoptimized nodes on a busy machine need up to half a second. A wait of one second must still fail the test.
     const USUAL_PAUSE_MAX_MS: u64 = if cfg!(debug_assertions) { 900 } else { 500 };
     const RESTARTS: usize = 5;
     let dir = tempfile::tempdir().unwrap();
