@@ -23,7 +23,7 @@ pub(super) const REMOVED: &str = "removed";
 const TRANSIENT: [&str; 3] = ["backups_full", "broken_body", OTHER_CLUSTER];
 
 /// Transient failures that the node itself does not get over by waiting: only another node may do better.
-const LASTING: [&str; 4] = ["not_initialized", "disk_stalled", REMOVED, OTHER_CLUSTER];
+const LASTING: [&str; 5] = ["not_initialized", "disk_stalled", "member_refused", REMOVED, OTHER_CLUSTER];
 
 /// Failures of which the node cannot say whether the request took effect.
 const UNCERTAIN: [&str; 5] = ["outcome_unknown", "timeout", "stopping", "storage", "internal"];
@@ -76,7 +76,7 @@ pub(super) enum Hope {
     /// No amount of waiting forms a cluster, or brings a removed node back.
     #[default]
     None,
-    /// Nobody listens there, or the node has looked for a quorum in vain.
+    /// Nobody listens there, or the node has used up its time for the request already.
     Little,
     /// The cause may be gone with the next attempt.
     Fair,
@@ -99,7 +99,7 @@ impl Again {
     pub(super) fn hope(&self) -> Hope {
         match &self.error {
             Some(error) if LASTING.contains(&error.code()) => Hope::None,
-            Some(error) if error.code() == NO_QUORUM => Hope::Little,
+            Some(error) if [NO_QUORUM, "read_timed_out"].contains(&error.code()) => Hope::Little,
             // No node got to see it.
             None if !self.unsure => Hope::Little,
             _ => Hope::Fair,

@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
 use super::cluster_error::are;
-use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
+use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision, key_count};
 
 /// Where the leader is, as far as the answering node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ pub enum KvError {
         reason: String,
     },
     /// No leader with a quorum showed up in time.
-    #[error("no leader with a quorum behind it within {waited_ms} ms: {reason}")]
+    #[error("no leader with a quorum behind it for at least {waited_ms} ms: {reason}")]
     NoQuorum {
         /// How long the request waited.
         waited_ms: u64,
@@ -117,7 +117,9 @@ pub enum KvError {
         reason: String,
     },
     /// The request was begun, but its outcome was not learnt in time.
-    #[error("no answer within {waited_ms} ms: the request may or may not take effect")]
+    #[error(
+        "no answer within {waited_ms} ms, because the leader changed, was cut off or was too slow: the request may or may not take effect"
+    )]
     OutcomeUnknown {
         /// How long the request waited.
         waited_ms: u64,
@@ -172,7 +174,7 @@ pub enum KvError {
         needed_bytes: u64,
     },
     /// A restore that was not told to replace keys found some. Nothing was changed.
-    #[error("the store holds {keys} keys at revision {revision}, and the restore may not replace any")]
+    #[error("the store holds {} at revision {revision}, and the restore may not replace any", key_count(*keys))]
     NotEmpty {
         /// The keys there are.
         keys: u64,
@@ -355,15 +357,23 @@ pub enum KvError {
     /// Users and roles.
     #[error(transparent)]
     Auth(AuthError),
-    /// A read missed its deadline while no write to the disk was hanging.
+    /// A read missed its deadline on the answering node, whose disk is not known to hang.
     #[error(
-        "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, or its disk is slow to read"
+        "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has a slow disk"
     )]
     ReadTimedOut {
         /// The node.
         node_id: NodeId,
         /// How long the request waited.
         waited_ms: u64,
+    },
+    /// Other members refuse the answering node: it has lost data, or its program is too old. Nothing was changed.
+    #[error("other members refuse node {node_id}: {reason}")]
+    MemberRefused {
+        /// The node.
+        node_id: NodeId,
+        /// Why they do, and how the node gets back into the cluster.
+        reason: String,
     },
 }
 
@@ -420,6 +430,7 @@ impl KvError {
             Self::TooManyLeases { .. } => "too_many_leases",
             Self::Auth(error) => error.code(),
             Self::ReadTimedOut { .. } => "read_timed_out",
+            Self::MemberRefused { .. } => "member_refused",
         }
     }
 
@@ -466,11 +477,12 @@ impl KvError {
                 "use another member; look at that node's disk and at the kernel's log, and restart the node on another disk if this one does not come back"
             }
             Self::ReadTimedOut { .. } => {
-                "try again, read a smaller range, or use another member; if it lasts, look at that node's CPU and disk"
+                "try again, read a smaller range, or use another member; if it lasts, look at `aspen status` and at that node's CPU and disk"
             }
             Self::Removed { .. } => {
                 "use another member; stop this node, and let the machine join on an empty data directory with a ticket (`aspen ticket new`, `aspen-node --join`)"
             }
+            Self::MemberRefused { .. } => "use another member",
             Self::LeaderVersion { .. } => "bring all nodes to the same version, then send it again",
             Self::NotForClients => "use POST /tickets or POST /change-membership",
             Self::RestoreOutOfOrder { .. } => "send the chunks in their order",
@@ -503,7 +515,7 @@ impl KvError {
     }
 
     /// The codes of errors whose cause lies in the cluster and not in the request.
-    pub const TRANSIENT_CODES: [&str; 11] = [
+    pub const TRANSIENT_CODES: [&str; 12] = [
         "not_leader",
         "no_quorum",
         "outcome_unknown",
@@ -515,6 +527,7 @@ impl KvError {
         "disk_stalled",
         "read_timed_out",
         "removed",
+        "member_refused",
     ];
 
     /// Whether a caller that sends the request to another member, or again, may be served.
@@ -544,6 +557,7 @@ mod tests {
             KvError::DiskStalled { node_id, waited_ms },
             KvError::ReadTimedOut { node_id, waited_ms },
             KvError::Removed { node_id },
+            KvError::MemberRefused { node_id, reason: reason() },
         ] {
             assert!(error.is_transient(), "{error}");
         }

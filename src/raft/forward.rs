@@ -193,7 +193,12 @@ pub trait Forwarder: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What keeps this node from all others, and what an operator can do about it.
+    /// Why other members refuse this node, if they do: it has lost data, or its program is too old.
+    fn refusal(&self) -> Option<String> {
+        None
+    }
+
+    /// What else keeps this node from all others, and what an operator can do about it.
     fn trouble(&self) -> Option<String> {
         None
     }

@@ -259,7 +259,7 @@ impl KvService {
             self.ensure_member().map_err(|removed| retry.refusal(removed.into()))?;
             let attempt = match self.route() {
                 Route::Local => self.serve_here(request.clone(), retry.left_ms()).await,
-                Route::Remote(leader) => self.ask(leader, &request, retry.left_ms()).await,
+                Route::Remote(leader) => self.ask(leader, &request, repeatable, retry.left_ms()).await,
                 Route::NoLeader(reason) => Attempt::NotDelivered(reason),
                 Route::NotInitialized => return Err(KvError::NotInitialized.into()),
                 Route::Stopped(reason) => return Err(KvError::Stopping { reason }.into()),
@@ -267,24 +267,44 @@ impl KvService {
             match retry.settle(attempt, repeatable).await {
                 Ok(Some(reply)) => return Ok(reply),
                 Ok(None) => {}
-                Err(error) => return Err(self.with_trouble(error)),
+                Err(ClusterError::Kv(error)) => return Err(self.with_own_cause(error).into()),
+                Err(error) => return Err(error),
             }
         }
     }
 
-    /// Adds to the want of a quorum what keeps this node alone from the others.
-    fn with_trouble(&self, error: ClusterError) -> ClusterError {
-        let ClusterError::Kv(KvError::NoQuorum { waited_ms, reason }) = error else { return error };
-        // A failed dial may have given the same reason already.
-        let trouble = self.0.parts.forwarder.trouble().filter(|trouble| !reason.contains(trouble));
-        let reason = trouble.map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
-        KvError::NoQuorum { waited_ms, reason }.into()
+    /// Corrects a report of a missing quorum if the cause lies in this node.
+    fn with_own_cause(&self, error: KvError) -> KvError {
+        let KvError::NoQuorum { waited_ms, reason } = error else { return error };
+        let forwarder = &self.0.parts.forwarder;
+        // `NoQuorum` advises `recover`, which would make a second cluster of this node's old data.
+        if let Some(reason) = forwarder.refusal() {
+            return KvError::MemberRefused { node_id: self.node_id(), reason };
+        }
+        let reason =
+            forwarder.trouble().map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
+        KvError::NoQuorum { waited_ms, reason }
     }
 
     /// Asks the leader on another node.
-    async fn ask(&self, leader: NodeId, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
+    async fn ask(
+        &self,
+        leader: NodeId,
+        request: &ForwardRequest,
+        repeatable: bool,
+        bound_ms: u64,
+    ) -> Attempt<ForwardReply> {
+        let ServiceParts { freshness, raft, timings, .. } = &self.0.parts;
         // A leader that died leaves its connection silent for seconds: a new one is heard of sooner.
-        let deposed = self.0.parts.freshness.deposed(&self.0.parts.raft, leader);
+        let deposed = async {
+            freshness.deposed(raft, leader).await;
+            // A leader that was heard just now has handed over, and still answers. A request that cannot be sent again
+            // would fail without that answer.
+            let timeout = Duration::from_millis(timings.election_timeout_min_ms);
+            if !repeatable && freshness.last_heard().is_some_and(|silent| silent < timeout) {
+                tokio::time::sleep(timeout).await;
+            }
+        };
         let answer = tokio::select! {
             biased;
             answer = self.0.parts.forwarder.forward(leader, request.clone(), bound_ms) => answer,
@@ -305,15 +325,12 @@ impl KvService {
         if aspen_store::planted::has(aspen_store::planted::Bug::StaleReadAsLinearizable) {
             return Ok(());
         }
-        let no_quorum = |reason: &str| KvError::NoQuorum {
-            waited_ms: limits::REQUEST_TIMEOUT_MS,
-            reason: reason.to_owned(),
-        };
-
         let confirmed = tokio::time::timeout(left(until), self.0.read_index.ask(())).await;
-        let index = confirmed.map_err(|_| no_quorum("no leader confirmed the read"))??;
-        let applied = self.unless_disk_hangs(until, self.0.parts.reader.applied(index)).await?;
-        applied.ok_or_else(|| no_quorum("this node lags behind the leader"))?;
+        let index = confirmed.map_err(|_| {
+            let reason = "no leader confirmed the read".to_owned();
+            self.with_own_cause(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
+        })??;
+        self.read_in_time(until, self.0.parts.reader.applied(index)).await?;
         // All that this node had applied before its last stop was committed.
         if !self.is_recovered() {
             self.0.recovered.store(true, Ordering::Release);
@@ -328,7 +345,7 @@ impl KvService {
         }
         self.ensure_member()?;
         if !self.is_recovered() {
-            return Err(status::not_recovered(self));
+            return Err(self.with_own_cause(status::not_recovered(self)));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::{
-    Admission, ClusterError, Compare, JoinCall, KeyRange, KvError, MembershipChange, NodeId, Peer,
+    Admission, ClusterError, Compare, JoinCall, KeyRange, KvError, MembershipChange, NodeId, NodeState, Peer,
     PutRequest, RangeRequest, Request, Revision, SecretHash, Session, TicketId, TxnRequest, limits,
 };
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
@@ -44,10 +44,12 @@ on_each_storage!(
 in_memory!(
     a_linearizable_read_without_a_majority_is_refused,
     a_deposed_leader_answers_no_linearizable_read,
+    a_follower_that_lags_does_not_blame_the_quorum,
     answers_from_before_a_read_do_not_confirm_the_leader,
     a_stale_read_is_served_alone_and_says_how_old_it_is,
     a_write_finds_the_new_leader_while_the_old_one_is_gone,
     a_write_that_begins_during_a_transfer_succeeds,
+    a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed_over,
     a_member_that_does_not_lead_forwards_no_request_twice,
     a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody,
     raft_itself_names_the_leader_to_whoever_writes_to_a_follower,
@@ -178,6 +180,36 @@ async fn a_linearizable_read_without_a_majority_is_refused(storage: Storage) {
     assert_eq!(get(&services[1], "k").await, found("v"));
 }
 
+/// `no_quorum` advises `recover`, which would harm a cluster whose majority works.
+async fn a_follower_that_lags_does_not_blame_the_quorum(storage: Storage) {
+    let (router, services) = three(storage).await;
+    let entries = router.hold(3, RpcKind::Append);
+    services[0].write(put("k", "v")).await.unwrap();
+    let late = get(&services[2], "k").await.unwrap_err();
+    assert_eq!(late.code(), "read_timed_out", "{late}");
+    entries.open();
+    assert_eq!(get(&services[2], "k").await, found("v"));
+}
+
+/// It runs on the real clock, by which a node measures when its leader was last confirmed.
+#[tokio::test]
+async fn a_follower_of_a_leader_without_a_quorum_does_not_report_that_it_serves() {
+    let mut router = AspenRouter::new(Storage::Memory);
+    router.new_cluster(&[1, 2, 3, 4, 5], &[]).await;
+    router.serve(1).await;
+    let follower = cluster_of(&router.serve(2).await, 2);
+    router.eventually("node 2 serves", |_| follower.status().state == NodeState::Serving).await;
+    for id in 3..=5 {
+        router.cut(1, id);
+    }
+    let knows_better = async |router: &AspenRouter| {
+        router.raft(1).trigger().heartbeat().await.unwrap();
+        let status = follower.status();
+        status.state == NodeState::NoLeader && status.detail.contains("leader 1 speaks, but no majority")
+    };
+    router.eventually_async("node 2 hears its leader and does not serve", knows_better).await;
+}
+
 /// A leader that was replaced while it could not hear it must not answer from its old state.
 async fn a_deposed_leader_answers_no_linearizable_read(storage: Storage) {
     let (router, services) = three(storage).await;
@@ -266,6 +298,24 @@ async fn a_write_whose_answer_is_lost_is_not_sent_again_without_a_session(storag
     assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 1);
     assert_eq!(get(&services[1], "k").await, found("v"), "it did take effect");
     assert_eq!(router.contents(1).kvs[0].version, 1);
+}
+
+/// Clients of etcd have no sessions, and a planned change of the leader must not fail their writes.
+async fn a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed_over(storage: Storage) {
+    let (router, services) = three(storage).await;
+    assert_eq!(get(&services[1], "k").await, Ok(None));
+    let answers = Gate::default();
+    let held = answers.clone();
+    router
+        .after(move |rpc| if rpc.kind() == RpcKind::Forward { Fate::Hold(held.clone()) } else { Fate::Pass });
+    let hand_over = async {
+        router.eventually("the write is applied", |router| !router.contents(2).kvs.is_empty()).await;
+        services[0].hand_over(Some(NodeId(3))).await.unwrap();
+        router.until(2, "node 3 leads", |metrics| metrics.current_leader == Some(NodeId(3))).await;
+        answers.open();
+    };
+    let (written, ()) = tokio::join!(services[1].write(put("k", "v")), hand_over);
+    assert_eq!(written.unwrap().reply.revision, 2);
 }
 
 /// With a session the node may send it again: it takes effect once, and the answer is the first one.

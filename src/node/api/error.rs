@@ -260,6 +260,7 @@ fn kv_status(error: &KvError) -> StatusCode {
         | KvError::DiskStalled { .. }
         | KvError::ReadTimedOut { .. }
         | KvError::Removed { .. }
+        | KvError::MemberRefused { .. }
         | KvError::Stopping { .. } => StatusCode::SERVICE_UNAVAILABLE,
         KvError::OutcomeUnknown { .. } => StatusCode::GATEWAY_TIMEOUT,
         KvError::Storage { .. } => StatusCode::INTERNAL_SERVER_ERROR,

@@ -100,8 +100,12 @@ impl Forwarder for Transport {
         heard.chain([self.own_peer()]).collect()
     }
 
+    fn refusal(&self) -> Option<String> {
+        self.0.links.unfit_because(self.node_id())
+    }
+
     fn trouble(&self) -> Option<String> {
-        self.0.links.unfit_because(self.node_id()).or_else(|| self.what_keeps_it_from_all_others())
+        self.what_keeps_it_from_all_others()
     }
 
     fn process_of(&self, key: &PublicKey) -> Option<Process> {

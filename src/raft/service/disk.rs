@@ -136,41 +136,28 @@ impl Watch {
 }
 
 impl KvService {
-    /// Waits for work that needs this node's disk. Returns `None` if the deadline passes first, and fails as soon as a
-    /// write to the disk is known to hang.
-    pub(super) async fn unless_disk_hangs<T>(
+    /// Waits for a step of a read until the request's deadline. It fails sooner if a write to the disk is known to hang.
+    pub(super) async fn read_in_time<T>(
         &self,
         until: tokio::time::Instant,
         work: impl Future<Output = T>,
-    ) -> Result<Option<T>, KvError> {
+    ) -> Result<T, KvError> {
         let mut work = pin!(work);
         loop {
             let now = tokio::time::Instant::now();
             let wait =
                 until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
             if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
-                return Ok(Some(done));
+                return Ok(done);
             }
             if let Some(time) = self.0.parts.disk.hanging(Instant::now()) {
                 return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
             }
             if now + wait >= until {
-                return Ok(None);
+                let waited_ms = limits::REQUEST_TIMEOUT_MS;
+                return Err(KvError::ReadTimedOut { node_id: self.node_id(), waited_ms });
             }
         }
-    }
-
-    /// Waits for a read of this node's state, until the deadline of its request.
-    pub(super) async fn read_in_time<T>(
-        &self,
-        until: tokio::time::Instant,
-        read: impl Future<Output = T>,
-    ) -> Result<T, KvError> {
-        let found = self.unless_disk_hangs(until, read).await?;
-        found.ok_or_else(|| KvError::ReadTimedOut {
-            node_id: self.node_id(),
-            waited_ms: limits::REQUEST_TIMEOUT_MS,
-        })
     }
 
     /// Whether this node's disk lets it lead.

@@ -81,7 +81,8 @@ impl KvService {
         let Route::Remote(leader) = self.route() else { return };
         let asked_at = Instant::now();
         let bound_ms = parts.timings.election_timeout_max_ms;
-        let answer = self.ask(leader, &ForwardRequest::LeaderView, bound_ms).await;
+        let repeatable = true;
+        let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
         let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer else { return };
         if let Some(moment) = asked_at.checked_sub(view.confirmed_ago) {
             parts.freshness.confirmed(view.applied_index, moment, parts.reader.applied_index());

@@ -45,7 +45,7 @@ pub(super) fn status(
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
         detail.push_str(&full(&disk));
     }
-    if let Some(trouble) = parts.forwarder.trouble()
+    if let Some(trouble) = parts.forwarder.refusal().or_else(|| parts.forwarder.trouble())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
     {
         detail = format!("{detail}; {trouble}");

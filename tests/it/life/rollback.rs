@@ -57,6 +57,15 @@ async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
     three.nodes[member].start();
     assert_refused(&three.nodes[member], &three.nodes[leader]);
     assert_refused(&three.nodes[member], &three.nodes[other]);
+    for (path, request) in [
+        ("/read", json!({ "get": { "key": "a" } })),
+        ("/write", json!({ "put": { "key": "a", "value": "b" } })),
+    ] {
+        let error = &three.nodes[member].post(path, &request).json()["error"];
+        assert_eq!(error["code"], "member_refused", "{error}");
+        assert_eq!(error["message"].to_string().matches("was rolled back").count(), 1, "{error}");
+        assert!(!error.to_string().contains("recover"), "{error}");
+    }
     let id = three.nodes[member].id;
     wait_until("another member's status says so", || {
         let seen = cluster(&three.nodes[leader]);

@@ -112,6 +112,7 @@ fn known(error: &KvError) -> Option<(Code, &'static str)> {
         KvError::NoQuorum { .. }
         | KvError::NotLeader { .. }
         | KvError::NotInitialized
+        | KvError::MemberRefused { .. }
         | KvError::Recovering => (Unavailable, "no leader"),
         KvError::OutcomeUnknown { .. } | KvError::DiskStalled { .. } | KvError::ReadTimedOut { .. } => {
             (Unavailable, "request timed out")
