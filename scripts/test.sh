@@ -89,9 +89,16 @@ step() {
   else
     local code=$?
     failed+=("$name")
-    tail -n 200 "$log"
+    tell_failure "$log"
+    sed -n "s/^---- \(.*\) stdout ----$/FAIL          $name: \1/p" "$log" >>"$LOGS/failed-tests"
     printf 'FAIL  %4d s  %s (exit %d: %s)\n' $((SECONDS - began)) "$name" "$code" "$*"
   fi
+}
+
+# tell_failure LOG: prints the output of the tests that failed, or else the end of the log. The end alone would show
+# the test binaries that ran later and passed.
+tell_failure() {
+  sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep . || tail -n 200 "$1"
 }
 
 # tell_skipped_tests STEP LOG: says which tests of a step that passed found out nothing, and why.
@@ -143,7 +150,12 @@ in_simulation() {
 }
 
 # The tested programs are built behind that of the next version, whose place they take.
-all_tests() { build_next_version && cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}"; }
+all_tests() {
+  build_next_version && cargo test --locked --no-run "${TESTED_BUILD[@]}" || return
+  # The first nodes' syncs would otherwise wait behind the gigabytes that the build has written.
+  sync --file-system "$CARGO_TARGET_DIR"
+  cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}"
+}
 
 # A build without the feature has no warnings, and says what it lacks. Cargo repeats the warnings of what it has built.
 refuses_hiqlite() {
@@ -259,6 +271,7 @@ for name in ${selected[@]+"${selected[@]}"}; do
   [[ " ${known[*]} " == *" $name "* ]] || stop "no step is called '$name'. Steps: ${known[*]}"
 done
 if ((${#failed[@]} > 0)); then
+  cat "$LOGS/failed-tests"
   printf 'FAIL  after %d s: %s\n' "$SECONDS" "${failed[*]}"
   exit 1
 fi
