@@ -10,7 +10,7 @@ use aspen_raft::freshness::Freshness;
 use aspen_raft::voters::Voters;
 use aspen_store::disk::RealDisk;
 use aspen_store::foreign::KnownKeys;
-use aspen_store::gap::Gap;
+use aspen_store::gap::{self, Gap};
 use aspen_store::log_disk::{self, DiskLog, DiskLogReader, LOG_DIR};
 use aspen_store::metadata::Metadata;
 use aspen_store::pressure::Pressure;
@@ -90,6 +90,9 @@ pub(super) async fn start(
     if is_foreign(metadata, &log, &mut state).await.map_err(unreadable)? {
         return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
     }
+    let unwritten =
+        |source| NodeError::Storage(StorageError::io("write a snapshot in", data_dir.path())(source));
+    gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
     let reached = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     transport.start_from(reached, log.reader());
     let (reader, inbox) = (state.reader(), state.inbox());

@@ -1,6 +1,11 @@
-//! Entries that neither the log nor the state has any more.
+//! Entries that are missing from the log when a node starts.
 //!
-//! Raft would start from the older state, and say nothing.
+//! If the state lacks them too, Raft would start from the older state and say nothing. If only the snapshot lacks them,
+//! Raft could not bring a follower up to date.
+
+use std::io;
+
+use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::log_disk::DiskLog;
 use crate::state::StateMachine;
@@ -20,6 +25,25 @@ impl Gap {
         let applied = state.reader().applied_index().max(state.snapshot_index());
         log.purged_index().filter(|purged| applied < Some(*purged)).map(|purged| Self { applied, purged })
     }
+}
+
+/// Builds a snapshot if the state has entries that are neither in the log nor in the current snapshot.
+///
+/// That happens when the end of the log was wiped: Raft then purges the log up to the state, and builds a snapshot only
+/// if there is none at all.
+///
+/// # Errors
+/// If the snapshot cannot be written.
+pub async fn cover_with_snapshot(log: &DiskLog, state: &mut StateMachine) -> io::Result<()> {
+    let applied = state.reader().applied_index();
+    let is_state_ahead = applied > log.last_log_id().map(|last| last.index);
+    let last_missing = if is_state_ahead { applied } else { log.purged_index() };
+    if state.snapshot_index() < last_missing {
+        let force = true;
+        let builder = state.try_create_snapshot_builder(force).await;
+        builder.expect("a forced snapshot is not put off").build_snapshot().await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

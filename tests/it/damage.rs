@@ -8,7 +8,7 @@ use std::slice;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::skipped;
+use crate::support::{eventually, skipped, wait_until};
 
 /// The file that holds the log, as long as it is short.
 const LOG: &str = "raft-log/1.segment";
@@ -48,13 +48,14 @@ fn contents(dir: &Path) -> Vec<Vec<u8>> {
     ["metadata.redb", LOG, "state.redb"].map(|name| fs::read(dir.join(name)).unwrap()).into()
 }
 
-/// A node of a cluster of its own, with snapshots and a purged log, that has written some keys.
+/// A node of a cluster of its own that has written some keys. Its snapshot holds the first half of them.
 fn written(base: &Path) -> Node {
-    let mut node = Node::new(1, base, &[])
-        .with_env("ASPEN_RAFT__SNAPSHOT_EVERY_ENTRIES", "20")
-        .with_env("ASPEN_STORAGE_OPTIONS__SCRUB_INTERVAL_S", "1");
+    let mut node = Node::new(1, base, &[]).with_env("ASPEN_STORAGE_OPTIONS__SCRUB_INTERVAL_S", "1");
     node.start_serving();
     for number in 0..50 {
+        if number == 25 {
+            node.aspen("node snapshot 1");
+        }
         node.put(&format!("key-{number}"), &format!("value {number}"));
     }
     node
@@ -125,6 +126,12 @@ fn a_log_whose_end_is_wiped_is_reported_and_the_state_keeps_its_writes() {
     node.start_serving();
     assert!(node.last_log().contains(REPORT), "{}", node.last_log());
     assert_data_kept(&node);
+
+    println!("a new member gets the writes that were only in the state");
+    let mut learner = Node::new(2, dir.path(), &["--peer", &node.endpoint()]);
+    learner.start();
+    node.aspen(&format!("member add-learner {}", learner.endpoint()));
+    assert_data_kept(&learner);
 }
 
 /// Its open files outlive their directory: a node that went on would acknowledge what nobody can read again.
@@ -134,7 +141,8 @@ fn node_whose_data_directory_is_removed_ends_and_says_so() {
     let mut node = Node::new(1, base.path(), &[]);
     node.start_serving();
     node.put("key", "value");
-    fs::remove_dir_all(&node.dir).unwrap();
+    // A file that the node makes at this moment fails the removal.
+    wait_until("the directory is removed", || fs::remove_dir_all(&node.dir).is_ok());
     // Its unit does not start it again: that would make an empty cluster.
     assert_eq!(node.wait_for_end().code(), Some(2));
     assert!(
@@ -281,9 +289,7 @@ fn damage_under_a_running_node_ends_it_with_file_and_offset() {
     for file in ["state.redb", LOG] {
         let dir = tempfile::tempdir().unwrap();
         let mut node = written(dir.path());
-        crate::support::wait_until("the scrub has passed once", || {
-            node.figure("aspen_scrub_passes_total") > 0.0
-        });
+        wait_until("the scrub has passed once", || node.figure("aspen_scrub_passes_total") > 0.0);
         damage(&node.dir.join(file));
         let status = node.wait_for_end();
         let log = node.last_log();
@@ -314,7 +320,7 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
     cluster.nodes[leader].put("last", "key");
     // No other snapshot takes the place of the damaged one. The leader checks it once the node is back.
     cluster.nodes[leader].aspen(&format!("node snapshot {}", leader + 1));
-    crate::support::eventually("the newest snapshot is made", async || {
+    eventually("the newest snapshot is made", async || {
         let status = cluster.nodes[leader].status().await;
         status.snapshot_index.is_some_and(|snapshot| status.last_log_index < Some(snapshot + 20))
     })
@@ -328,7 +334,7 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
         open.write_all_at(&[byte[0] ^ 4], at).unwrap();
     }
     cluster.nodes[away].start();
-    crate::support::wait_until("the node has caught up", || {
+    wait_until("the node has caught up", || {
         let read = serde_json::json!({"get": {"key": "last"}, "consistency": "stale"});
         cluster.nodes[away].post("/read", &read).json()["kvs"][0]["value"] == "key"
     });
