@@ -267,12 +267,12 @@ impl Parts<'_> {
         self.housekeeping("peers", move || save_peers(transport.clone(), metadata.clone()));
     }
 
-    /// Keeps all other nodes told where this one is.
+    /// Keeps all other nodes told where this one is, and connections to them on direct paths.
     pub fn whereabouts(&self, transport: Transport) {
         self.housekeeping("whereabouts", move || {
             let transport = transport.clone();
             async move {
-                transport.keep_in_touch().await;
+                tokio::join!(transport.keep_in_touch(), transport.move_off_relay());
                 Ok(())
             }
         });

@@ -26,6 +26,7 @@ mod heartbeat;
 mod hello;
 pub mod join;
 pub mod join_ticket;
+mod left_on_relay;
 mod link;
 mod mdns;
 pub mod network;

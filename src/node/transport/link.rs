@@ -253,7 +253,7 @@ impl Transport {
         dialed
     }
 
-    async fn dial(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
+    pub(super) async fn dial(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
         let connection = self.connect(target, lane).await?;
         let told = self.exchange_hellos(&connection, target).await?;
         if !self.keep(&connection) {
