@@ -42,7 +42,7 @@ pub async fn keep_bounded(service: KvService, keep_revisions: u64) {
             match purge_history(&service).await {
                 Ok(()) => purged = Some(compacted),
                 Err(error) => {
-                    tracing::warn!("the history up to revision {compacted} was not deleted: {error}");
+                    tracing::warn!("the deletion of compacted history failed and is tried again: {error}");
                 }
             }
         }
