@@ -280,6 +280,8 @@ async fn leases_are_listed_by_expiry_and_a_watch_from_a_negative_revision_is_ref
     let node = &cluster.nodes[0];
     for (id, ttl_s) in [(2, 9_000_000_000_u64), (3, 600), (1, 600)] {
         call(node, "lease/grant", &json!({"ID": id, "TTL": ttl_s})).ok();
+        // A new leader restarts the time of all leases once, at the latest before it renews one.
+        call(node, "lease/keepalive", &json!({"ID": id})).ok();
     }
     let listed = call(node, "lease/leases", &json!({})).ok();
     assert_eq!(listed["leases"], json!([{"ID": "3"}, {"ID": "1"}, {"ID": "2"}]));

@@ -4,8 +4,8 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::PATIENCE;
 use crate::support::node::Node;
+use crate::support::{PATIENCE, wait_until};
 
 /// Where systemd would listen.
 struct NotifySocket {
@@ -105,24 +105,24 @@ fn a_hangup_has_the_settings_read_again_and_bad_ones_change_nothing() {
     let mut node = node(dir.path(), &manager, &["--config", file.to_str().unwrap()]);
     node.start();
     manager.wait_for("ready", |line| line == "READY=1");
+    // At the level `debug` the log's thread can fall behind the node.
+    let await_line = |node: &Node, text: &str| wait_until(text, || node.last_log().contains(text));
     let reload = |node: &Node, expected: &str| {
         node.signal("HUP");
         let seen = manager.wait_for("that it reads its settings", |line| line == "RELOADING=1");
         let message = seen.last().unwrap();
         assert!(message.contains("MONOTONIC_USEC="), "systemd 253 and newer wants the time: {message}");
         manager.wait_for("ready again", |line| line == "READY=1");
-        let log = node.last_log();
-        assert!(log.contains(expected), "'{expected}' is not in the log:\n{log}");
+        await_line(node, expected);
     };
 
     write("log_filter = \"debug\"\n[kv]\nhistory_revisions = 5000\n");
     reload(&node, "the log filter is 'debug' now, and was 'info'");
-    let log = node.last_log();
-    assert!(log.contains("these take effect with the next start: kv.history_revisions"), "{log}");
+    await_line(&node, "these take effect with the next start: kv.history_revisions");
 
     write("log_filter = \"aspen=loud\"\n");
     reload(&node, "the settings were not read again");
-    assert!(node.last_log().contains("aspen=loud"));
+    await_line(&node, "aspen=loud");
 
     write("log_filter = \"info\"\n[kv]\nhistory_revisions = 5000\n");
     reload(&node, "the log filter is 'info' now, and was 'debug'");

@@ -9,7 +9,7 @@ use super::{
     FAILED, assert_data_kept, assert_ends, serving_with_data, stopped_with_data, temporary_directory,
 };
 use crate::support::http::{connect, exchange, request};
-use crate::support::node::Node;
+use crate::support::node::{Node, free_tcp_port};
 use crate::support::skipped;
 
 /// How soon a node that is busy with nonsense still answers.
@@ -85,8 +85,7 @@ fn garbage_on_the_udp_port_is_ignored_and_peers_still_connect() {
 #[test]
 fn garbage_on_the_relays_port_is_ignored_and_fills_no_log() {
     let dir = temporary_directory();
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let addr = free.expect("a port is free");
+    let addr = free_tcp_port();
     let mut node = Node::new(1, dir.path(), &["--serve-relay", &addr.to_string()]);
     node.start_serving();
     node.put("kept", "what was written before");

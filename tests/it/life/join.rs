@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use aspen_model::limits::MEMBERSHIP_TIMEOUT_MS;
 use aspen_node::transport::join_ticket::JoinTicket;
 use serde_json::json;
 
@@ -10,7 +11,7 @@ use super::{cluster, cluster_id, ids, temporary_directory, voters, wait_for_log}
 use crate::support::cluster::Cluster;
 use crate::support::http::request;
 use crate::support::node::Node;
-use crate::support::wait_until;
+use crate::support::{PATIENCE, wait_until, wait_within};
 
 /// A ticket, made on a member.
 fn ticket(member: &Node, form: &serde_json::Value) -> String {
@@ -257,10 +258,10 @@ fn a_node_that_took_a_ticket_and_cannot_be_reached_costs_no_quorum() {
     wait_until("node 2 is a member", || ids(&one, |_| true) == [1, 2]);
     two.kill();
     assert_eq!(voters(&one), [1], "it was not there for long enough to get a vote");
-    // What it had got of the log is the newest there is, so the leader must find out by asking. To add the
-    // node may still be under way.
+    // What it had got of the log is the newest there is, so the leader must find out by asking. The leader may still be
+    // adding the node, and refuses other changes until that times out.
     let mut answer = one.post("/change-membership", &json!({ "voters": [1, 2] }));
-    wait_until("the leader has asked", || {
+    wait_within(Duration::from_millis(MEMBERSHIP_TIMEOUT_MS) + PATIENCE, "the leader has asked", || {
         if answer.status == 409 {
             answer = one.post("/change-membership", &json!({ "voters": [1, 2] }));
         }

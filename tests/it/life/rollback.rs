@@ -52,6 +52,9 @@ async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
     assert!(three.nodes[member].terminate().success());
     copy(&three.nodes[member].dir, earlier.path());
     three.nodes[member].start_serving();
+    // A node serves once it has met the leader, which may be before it has met the other follower.
+    let report = format!("/nodes/{}", three.nodes[member].id);
+    wait_until("the other follower has met this start", || three.nodes[other].get(&report).status == 200);
     assert!(three.nodes[member].terminate().success());
     put_back(&three.nodes[member], earlier.path());
     three.nodes[member].start();
