@@ -98,7 +98,12 @@ step() {
 # tell_failure LOG: prints the output of the tests that failed, or else the end of the log. The end alone would show
 # the test binaries that ran later and passed.
 tell_failure() {
-  sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep . || tail -n 200 "$1"
+  if sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep -a .; then
+    # A binary that died by a signal has only cargo's error.
+    grep -a '^error' "$1" || true
+  else
+    tail -n 200 "$1"
+  fi
 }
 
 # tell_skipped_tests STEP LOG: says which tests of a step that passed found out nothing, and why.

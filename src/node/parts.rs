@@ -267,7 +267,7 @@ impl Parts<'_> {
         self.housekeeping("peers", move || save_peers(transport.clone(), metadata.clone()));
     }
 
-    /// Keeps all other nodes told where this one is, and connections to them on direct paths.
+    /// Tells all other nodes where this one is, and moves connections to them off the relay.
     pub fn whereabouts(&self, transport: Transport) {
         self.housekeeping("whereabouts", move || {
             let transport = transport.clone();

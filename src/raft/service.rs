@@ -298,8 +298,8 @@ impl KvService {
         // A leader that died leaves its connection silent for seconds: a new one is heard of sooner.
         let deposed = async {
             freshness.deposed(raft, leader).await;
-            // A leader that was heard just now has handed over, and still answers. A request that cannot be sent again
-            // would fail without that answer.
+            // If any leader was heard just now, the old one may have handed over, and then it still answers. A request
+            // that cannot be sent again would fail without that answer.
             let timeout = Duration::from_millis(timings.election_timeout_min_ms);
             if !repeatable && freshness.last_heard().is_some_and(|silent| silent < timeout) {
                 tokio::time::sleep(timeout).await;

@@ -29,8 +29,8 @@ impl Gap {
 
 /// Builds a snapshot if the state has entries that are neither in the log nor in the current snapshot.
 ///
-/// That happens when the end of the log was wiped: Raft then purges the log up to the state, and builds a snapshot only
-/// if there is none at all.
+/// That happens when a snapshot was lost, or when the end of the log was wiped and Raft is about to purge the log up to the
+/// state. Raft itself builds a snapshot only if there is none at all.
 ///
 /// # Errors
 /// If the snapshot cannot be written.

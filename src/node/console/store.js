@@ -12,10 +12,10 @@ const encoding = "base64";
 
 const decoded = (kv) => ({ ...kv, key: atob(kv.key), value: atob(kv.value), lease: BigInt(kv.lease) });
 
-/** Falls back to the node's own copy if there is no quorum. The reply then has `staleness`. */
+/** Falls back to the node's own copy if there is no quorum, or the node lags. The reply then has `staleness`. */
 async function read(query) {
   const reply = await post("/read", { encoding, ...query }).catch((error) => {
-    if (error.code !== "no_quorum") throw error;
+    if (!["no_quorum", "read_timed_out"].includes(error.code)) throw error;
     return post("/read", { encoding, ...query, consistency: "stale" });
   });
   return { ...reply, kvs: reply.kvs.map(decoded) };

@@ -1,4 +1,4 @@
-//! Moves connections to a direct path that iroh has left on the relay.
+//! Moves relayed connections to a direct path where iroh does not.
 //!
 //! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one of
 //! them, iroh tries again only when a connection is added.

@@ -99,7 +99,7 @@ fn needed_to_start(full: &io::Error) -> io::Error {
     io::Error::new(
         io::ErrorKind::StorageFull,
         format!(
-            "the log was purged, there is no whole snapshot of what it held, and no room to make one: {full}. Make \
+            "the log lacks entries that are in no whole snapshot, and there is no room to make one: {full}. Make \
              room on the disk, or lower disk_reserve_bytes, then start the node again"
         ),
     )

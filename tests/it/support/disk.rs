@@ -40,10 +40,10 @@ impl Disk {
         let mut file = File::options().append(true).create(true).open(self.path.join(FILLER)).unwrap();
         let piece = vec![7; 1 << 20];
         loop {
-            let more = self.free_bytes().saturating_sub(left).min(piece.len() as u64);
-            let piece = &piece[..usize::try_from(more).expect("a piece fits into memory")];
-            // The node takes room meanwhile, so the last bytes may not be there any more.
-            if piece.is_empty() || file.write_all(piece).is_err() {
+            let more = usize::try_from(self.free_bytes().saturating_sub(left)).expect("the disk is small");
+            // The node takes room meanwhile, so the last bytes may not be there any more. Room that it frees after the last
+            // piece is its spare room, which stays its own.
+            if file.write_all(&piece[..more.min(piece.len())]).is_err() || more <= piece.len() {
                 return;
             }
         }
