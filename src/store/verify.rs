@@ -27,6 +27,7 @@ pub(super) mod state;
 #[path = "../../tests/units/store/verify/mod.rs"]
 pub(crate) mod tests;
 
+use crate::types::LogId;
 use snapshots::SnapshotFacts;
 use state::StateFacts;
 
@@ -327,12 +328,14 @@ impl Survey {
         let (applied, facts) = (state.applied, &log.facts);
         let snapshot = self.snapshots.iter().filter_map(|snapshot| snapshot.meta.last_log_id).max();
         let covered = facts.last.max(snapshot);
-        let problem = if self.is_foreign(state, log) {
+        let is_foreign = self.is_foreign(state, log);
+        if !is_foreign && applied.map(|id| id.index) > covered.map(|id| id.index) {
+            return self.log_behind_state(dir, facts.last, applied);
+        }
+        let problem = if is_foreign {
             Some("it is the state of another cluster".to_owned())
         } else if applied.map(|id| id.index) < facts.purged.map(|id| id.index) && snapshot < facts.purged {
             Some(format!("it ends at {}, and the log begins behind {}", show(applied), show(facts.purged)))
-        } else if applied.map(|id| id.index) > covered.map(|id| id.index) {
-            Some(format!("it ends at {}, and the log at {}", show(applied), show(facts.last)))
         } else {
             let same = applied.filter(|id| Some(id.index) > facts.purged.map(|purged| purged.index));
             let entry = same.and_then(|id| log.id_at(id.index).ok().flatten());
@@ -351,18 +354,34 @@ impl Survey {
             self.report.notes.push(sentence);
         }
         if let Some(problem) = problem {
-            let path = dir.join(STATE_FILE);
-            self.report.damage.push(Damage::new(&path, Place::row("meta", b"applied"), problem));
+            self.mark_damaged(dir, STATE_FILE, Place::row("meta", b"applied"), problem);
             self.state = None;
-            for check in &mut self.report.checks {
-                if check.file == Path::new(STATE_FILE) {
-                    check.outcome = Outcome::Damaged;
-                }
-            }
+        }
+    }
+
+    /// The state has writes that the log has lost, so a repair must not make it anew from the log.
+    fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
+        let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
+        let ends = format!("at {}, before the state at {}", show(last), show(applied));
+        if is_wiped && last < applied {
+            self.report
+                .notes
+                .push(format!("the log ends {ends}; the next start keeps the writes in between"));
+        } else {
+            self.mark_damaged(dir, LOG_DIR, Place::File, format!("it ends {ends}: it may be an older copy"));
+            self.log_is_whole = false;
+        }
+    }
+
+    /// Records damage in a file that is whole in itself.
+    fn mark_damaged(&mut self, dir: &Path, name: &str, place: Place, problem: String) {
+        self.report.damage.push(Damage::new(&dir.join(name), place, problem));
+        for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {
+            check.outcome = Outcome::Damaged;
         }
     }
 }
 
-fn show(id: Option<crate::types::LogId>) -> String {
+fn show(id: Option<LogId>) -> String {
     id.map_or("nothing".to_owned(), |id| id.to_string())
 }

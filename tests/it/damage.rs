@@ -122,7 +122,12 @@ fn a_log_whose_end_is_wiped_is_reported_and_the_state_keeps_its_writes() {
     let end = log.iter().rposition(|byte| *byte != 0).unwrap();
     log[end - BLOCK_BYTES..].fill(0);
     fs::write(node.dir.join(LOG), log).unwrap();
-    assert!(text(&aspen_node(&["verify"], &node.dir)).contains(REPORT));
+    assert_says(
+        &aspen_node(&["verify"], &node.dir),
+        0,
+        &[REPORT, "the next start keeps the writes in between"],
+    );
+    assert_says(&aspen_node(&["repair"], &node.dir), 0, &["there is nothing to repair"]);
     node.start_serving();
     assert!(node.last_log().contains(REPORT), "{}", node.last_log());
     assert_data_kept(&node);
@@ -132,6 +137,21 @@ fn a_log_whose_end_is_wiped_is_reported_and_the_state_keeps_its_writes() {
     learner.start();
     node.aspen(&format!("member add-learner {}", learner.endpoint()));
     assert_data_kept(&learner);
+}
+
+#[test]
+fn a_repair_keeps_the_state_that_is_newer_than_an_old_copy_of_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = written(dir.path());
+    assert!(node.terminate().success());
+    let old_log = fs::read(node.dir.join(LOG)).unwrap();
+    node.start_serving();
+    node.put("newer", "write");
+    assert!(node.terminate().success());
+    fs::write(node.dir.join(LOG), old_log).unwrap();
+    let before = contents(&node.dir);
+    assert_says(&aspen_node(&["repair"], &node.dir), 1, &["it may be an older copy", "must not vote again"]);
+    assert!(contents(&node.dir) == before, "something was touched");
 }
 
 /// Its open files outlive their directory: a node that went on would acknowledge what nobody can read again.
