@@ -325,17 +325,22 @@ impl KvService {
         if aspen_store::planted::has(aspen_store::planted::Bug::StaleReadAsLinearizable) {
             return Ok(());
         }
-        let confirmed = tokio::time::timeout(left(until), self.0.read_index.ask(())).await;
-        let index = confirmed.map_err(|_| {
-            let reason = "no leader confirmed the read".to_owned();
-            self.with_own_cause(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
-        })??;
+        let index = self.confirmed_index(until).await?;
         self.read_in_time(until, self.0.parts.reader.applied(index)).await?;
         // All that this node had applied before its last stop was committed.
         if !self.is_recovered() {
             self.0.recovered.store(true, Ordering::Release);
         }
         Ok(())
+    }
+
+    /// The index up to which the log was committed when the call began, by a leader that a quorum has confirmed since.
+    async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
+        let confirmed = tokio::time::timeout(left(until), self.0.read_index.ask(())).await;
+        confirmed.map_err(|_| {
+            let reason = "no quorum confirmed a leader".to_owned();
+            self.with_own_cause(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
+        })?
     }
 
     /// Refuses a read of this node's own state where that is of no cluster, of the past, or not there yet.

@@ -9,7 +9,6 @@ use serde_json::Value as Json;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
-use crate::support::wait_until;
 
 /// Exit codes of the programs: refused by the cluster, and not understood at all.
 const REFUSED: i32 = 4;
@@ -158,19 +157,22 @@ fn a_cluster_is_founded_and_loaded_by_hand() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    cluster.nodes[0].kill();
-    cluster.nodes[1].kill();
-    let (dead, survivor) = (&cluster.nodes[0], &cluster.nodes[2]);
-    wait_until("the survivor misses its leader", || survivor.get("/readyz").status == 503);
-    for (node, words, within_s, advice) in [
-        (survivor, &["get", "key"][..], 15, "`aspen-node recover`"),
-        (survivor, &["member", "remove", "1"], 15, "`aspen-node recover`"),
-        (dead, &["get", "key"], 4, "refused"),
-    ] {
-        let began = Instant::now();
-        let failed = aspen(node, words);
-        assert!(began.elapsed() < Duration::from_secs(within_s), "{words:?} took {:?}", began.elapsed());
-        assert_parts(&String::from_utf8_lossy(&failed.stderr), &[advice]);
+    // The leader survives in the first round, and a follower in the second.
+    for step in [0, 1] {
+        let mut cluster = Cluster::start(3, &[]).await;
+        let first = cluster.leader().await + step;
+        cluster.nodes.rotate_left(first % 3);
+        cluster.nodes[1..].iter_mut().for_each(Node::kill);
+        let (survivor, dead) = (&cluster.nodes[0], &cluster.nodes[1]);
+        for (node, words, within_s, advice) in [
+            (survivor, &["member", "remove", &dead.id.to_string()][..], 12, "`aspen-node recover`"),
+            (survivor, &["get", "key"], 12, "`aspen-node recover`"),
+            (dead, &["get", "key"], 4, "refused"),
+        ] {
+            let began = Instant::now();
+            let failed = aspen(node, words);
+            assert!(began.elapsed() < Duration::from_secs(within_s), "{words:?} took {:?}", began.elapsed());
+            assert_parts(&String::from_utf8_lossy(&failed.stderr), &[advice]);
+        }
     }
 }

@@ -91,6 +91,8 @@ impl RaftCluster {
     }
 
     async fn change(&self, request: ForwardRequest) -> Result<MembershipChanged, ClusterError> {
+        // A change may take long, so a missing quorum is found out first, as soon as a read would find it.
+        self.service.confirmed_index(deadline()).await?;
         // Both operations say what shall be, so doing one again changes nothing.
         let repeatable = true;
         match self.service.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
