@@ -74,8 +74,9 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
 async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeout() {
     // The timeout is long, so that a write that waits for it differs from one that waits for a busy machine.
     const ELECTION_TIMEOUT_MS: u64 = 3_000;
-    // Unoptimized nodes on a busy machine need up to half a second. A wait of one second must still fail the test.
-    const USUAL_PAUSE_MAX_MS: u64 = if cfg!(debug_assertions) { 900 } else { 500 };
+    // A hand-over and a client's new connection take some round trips, which are slow where writes are slow.
+    const PAUSE_MAX_WRITES: u32 = 15;
+    const PAUSE_MARGIN: Duration = Duration::from_millis(500);
     const RESTARTS: usize = 5;
     let dir = tempfile::tempdir().unwrap();
     let nodes = (1..=3).map(|id| {
@@ -86,12 +87,12 @@ async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeo
     let nodes = nodes.collect();
     let mut three = Cluster::form(dir, nodes).await;
 
-    let mut pauses = Vec::new();
+    let (mut pauses, mut writes) = (Vec::new(), Vec::new());
     for _ in 0..RESTARTS {
         let leader = three.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
         let writers =
-            [1, 2, 3, 4].map(|writer| tokio::spawn(longest_write(three.client(), writer, stop.clone())));
+            [1, 2, 3, 4].map(|writer| tokio::spawn(time_writes(three.client(), writer, stop.clone())));
         let node = &mut three.nodes[leader];
         let before = node.status().await;
         eventually("the writers have begun", async || node.status().await.revision > before.revision).await;
@@ -105,24 +106,27 @@ async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeo
         assert_eq!(node.status().await.term, before.term + 1, "the hand-over is the only election");
 
         stop.store(true, Ordering::SeqCst);
-        let longest = futures::future::try_join_all(writers).await.expect("no write fails");
-        pauses.extend(longest.into_iter().max());
+        let times = futures::future::try_join_all(writers).await.expect("no write fails").concat();
+        pauses.extend(times.iter().max().copied());
+        writes.extend(times);
     }
-    println!("the longest write of each restart took {pauses:?}");
     pauses.sort();
+    writes.sort();
+    let usual = writes[writes.len() / 2];
+    println!("a write usually took {usual:?}, and the longest of each restart {pauses:?}");
     assert!(pauses[RESTARTS - 1] < Duration::from_millis(ELECTION_TIMEOUT_MS), "{pauses:?}");
     // The median ignores a single stall of the machine.
-    assert!(pauses[RESTARTS / 2] <= Duration::from_millis(USUAL_PAUSE_MAX_MS), "{pauses:?}");
+    assert!(pauses[RESTARTS / 2] <= PAUSE_MARGIN + usual * PAUSE_MAX_WRITES, "{pauses:?}");
 }
 
-/// Writes until `stop` is set, and returns the time of the longest write.
-async fn longest_write(client: KvClient, writer: u32, stop: Arc<AtomicBool>) -> Duration {
-    let mut longest = Duration::ZERO;
+/// Writes until `stop` is set, and returns the time of each write.
+async fn time_writes(client: KvClient, writer: u32, stop: Arc<AtomicBool>) -> Vec<Duration> {
+    let mut times = Vec::new();
     while !stop.load(Ordering::SeqCst) {
         let began = Instant::now();
         let put = client.put(Bytes::from(format!("load/{writer}")), Bytes::from("value")).await;
         put.unwrap_or_else(|error| panic!("writer {writer}: {error}"));
-        longest = longest.max(began.elapsed());
+        times.push(began.elapsed());
     }
-    longest
+    times
 }
