@@ -77,7 +77,9 @@ impl LinkError {
             {
                 Self::OtherKey(target)
             }
-            _ => Self::Connect(format!("{error:#}")),
+            // With RUST_BACKTRACE set, iroh's own errors print the names of their types.
+            Some(cause) => Self::Connect(cause.to_string()),
+            None => Self::Connect(format!("{error:#}")),
         }
     }
 

@@ -92,8 +92,12 @@ fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
 }
 
 fn full(disk: &DiskStatus) -> String {
+    let advice = match disk.state {
+        DiskState::Exhausted => "takes no writes, not even deletes: make room on the disk",
+        _ => "takes no writes that add data: make room, or delete keys and compact the history",
+    };
     format!(
-        "; its disk is full ({} are free, {} are kept in reserve), so it takes no writes that add data: make room, or delete keys and compact the history",
+        "; its disk is full ({} are free, {} are kept in reserve), so it {advice}",
         ByteSize(disk.free_bytes.unwrap_or(0)),
         ByteSize(disk.reserve_bytes.unwrap_or(0))
     )
