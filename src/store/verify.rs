@@ -329,7 +329,7 @@ impl Survey {
         let snapshot = self.snapshots.iter().filter_map(|snapshot| snapshot.meta.last_log_id).max();
         let covered = facts.last.max(snapshot);
         let is_foreign = self.is_foreign(state, log);
-        if !is_foreign && applied.map(|id| id.index) > covered.map(|id| id.index) {
+        if !is_foreign && (applied > covered || applied.map(|id| id.index) > covered.map(|id| id.index)) {
             return self.log_behind_state(dir, facts.last, applied);
         }
         let problem = if is_foreign {
@@ -363,14 +363,20 @@ impl Survey {
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
         let ends = format!("at {}, before the state at {}", show(last), show(applied));
-        if is_wiped && last < applied {
+        let can_start = last < applied && last.map(|id| id.index) < applied.map(|id| id.index);
+        if is_wiped && can_start {
             self.report
                 .notes
                 .push(format!("the log ends {ends}; the next start keeps the writes in between"));
-        } else {
-            self.mark_damaged(dir, LOG_DIR, Place::File, format!("it ends {ends}: it may be an older copy"));
-            self.log_is_whole = false;
+            return;
         }
+        let mut problem = format!("it ends {ends}: it may be an older copy");
+        if can_start {
+            problem +=
+                ". The only node of a cluster needs no backup: start it, and it keeps the later writes";
+        }
+        self.mark_damaged(dir, LOG_DIR, Place::File, problem);
+        self.log_is_whole = false;
     }
 
     /// Records damage in a file that is whole in itself.

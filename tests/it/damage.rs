@@ -150,8 +150,10 @@ fn a_repair_keeps_the_state_that_is_newer_than_an_old_copy_of_the_log() {
     assert!(node.terminate().success());
     fs::write(node.dir.join(LOG), old_log).unwrap();
     let before = contents(&node.dir);
-    assert_says(&aspen_node(&["repair"], &node.dir), 1, &["it may be an older copy", "must not vote again"]);
+    assert_says(&aspen_node(&["repair"], &node.dir), 1, &["it may be an older copy", "needs no backup"]);
     assert!(contents(&node.dir) == before, "something was touched");
+    node.start_serving();
+    assert_eq!(node.value("newer").as_deref(), Some("write"));
 }
 
 /// Its open files outlive their directory: a node that went on would acknowledge what nobody can read again.
