@@ -334,7 +334,7 @@ impl KvService {
         Ok(())
     }
 
-    /// The index up to which the log was committed when the call began, by a leader that a quorum has confirmed since.
+    /// The commit index when the call began, from a leader that a quorum has confirmed since.
     async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
         let confirmed = tokio::time::timeout(left(until), self.0.read_index.ask(())).await;
         confirmed.map_err(|_| {

@@ -332,11 +332,16 @@ async fn a_write_of_a_session_whose_answer_is_lost_is_applied_once(storage: Stor
 }
 
 fn lose_one_answer(router: &AspenRouter) {
-    let mut lost = false;
+    disturb_answer(router, 1, Fate::Fail(Failure::Lost));
+}
+
+/// Decides the fate of the answer to the `nth` forwarded request from now on. A change of members is the second request,
+/// behind the one that confirms the quorum.
+fn disturb_answer(router: &AspenRouter, nth: usize, fate: Fate) {
+    let (mut count, mut fate) = (0, Some(fate));
     router.after(move |rpc| {
-        let lose = rpc.kind() == RpcKind::Forward && !lost;
-        lost |= lose;
-        if lose { Fate::Fail(Failure::Lost) } else { Fate::Pass }
+        count += usize::from(rpc.kind() == RpcKind::Forward);
+        fate.take_if(|_| count == nth).unwrap_or(Fate::Pass)
     });
 }
 
@@ -519,7 +524,7 @@ async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storag
     assert_eq!(get(&services[1], "k").await.unwrap_err().code(), "no_quorum");
     assert_eq!(services[1].write(put("k", "v")).await.unwrap_err().code(), "outcome_unknown");
     let cluster = cluster_of(&services[1], 2);
-    assert_eq!(cluster.change_membership(removal_of(3)).await.unwrap_err().code(), "outcome_unknown");
+    assert_eq!(cluster.change_membership(removal_of(3)).await.unwrap_err().code(), "no_quorum");
     router.serve_forwarded(1, Arc::new(services[0].clone()));
     services[1].write(put("k", "w")).await.unwrap();
     assert_eq!(get(&services[1], "k").await, found("w"));
@@ -576,10 +581,10 @@ fn removal_of(id: u64) -> MembershipChange {
 /// The second attempt finds that the node is no member, which is what was asked for.
 async fn a_removal_whose_answer_is_lost_is_known_to_be_made(storage: Storage) {
     let (router, services) = three(storage).await;
-    lose_one_answer(&router);
+    disturb_answer(&router, 2, Fate::Fail(Failure::Lost));
     let changed = cluster_of(&services[1], 2).change_membership(removal_of(3)).await.unwrap();
     assert_eq!((changed.voters, changed.learners), (ids(&[1, 2]), ids(&[])));
-    assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 3, "twice to remove it, once to read");
+    assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 4, "twice to remove it, twice to read");
     let again = cluster_of(&services[1], 2).change_membership(removal_of(3)).await.unwrap_err();
     assert_eq!(again, ClusterError::UnknownNode { node_id: NodeId(3) }, "that it is gone is no news then");
 }
@@ -588,12 +593,7 @@ async fn a_removal_whose_answer_is_lost_is_known_to_be_made(storage: Storage) {
 async fn a_node_that_removes_itself_knows_that_it_did(storage: Storage) {
     let (router, services) = three(storage).await;
     let answers = Gate::default();
-    let held = answers.clone();
-    router.after(
-        move |rpc| {
-            if rpc.kind() == RpcKind::Forward { Fate::Hold(held.clone()) } else { Fate::Pass }
-        },
-    );
+    disturb_answer(&router, 2, Fate::Hold(answers.clone()));
     let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].clone())));
     let removing = tokio::spawn({
         let cluster = cluster_of(&services[2], 3);

@@ -15,8 +15,9 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::founding::FoundingProgress;
+use super::leader_view::millis;
 use super::version::Starts;
-use super::{Inner, KvService, deadline};
+use super::{Inner, KvService, deadline, left};
 use crate::forward::{ForwardReply, ForwardRequest};
 use crate::interface::ClusterController;
 use crate::membership;
@@ -91,11 +92,12 @@ impl RaftCluster {
     }
 
     async fn change(&self, request: ForwardRequest) -> Result<MembershipChanged, ClusterError> {
-        // A change may take long, so a missing quorum is found out first, as soon as a read would find it.
+        let until = Instant::now() + Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
+        // The change itself would take much longer to notice that the quorum is missing.
         self.service.confirmed_index(deadline()).await?;
         // Both operations say what shall be, so doing one again changes nothing.
         let repeatable = true;
-        match self.service.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
+        match self.service.lead_or_forward(request, repeatable, millis(left(until))).await? {
             ForwardReply::Membership(changed) => Ok(changed),
             other => panic!("a change of the membership was answered with {other:?}"),
         }

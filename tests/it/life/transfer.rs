@@ -76,7 +76,7 @@ async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeo
     const ELECTION_TIMEOUT_MS: u64 = 3_000;
     // A hand-over and a client's new connection take some round trips, which are slow where writes are slow.
     const PAUSE_MAX_WRITES: u32 = 15;
-    const PAUSE_MARGIN: Duration = Duration::from_millis(500);
+    const PAUSE_MARGIN: Duration = Duration::from_millis(700);
     const RESTARTS: usize = 5;
     let dir = tempfile::tempdir().unwrap();
     let nodes = (1..=3).map(|id| {

@@ -41,8 +41,8 @@ impl Disk {
         let piece = vec![7; 1 << 20];
         loop {
             let more = usize::try_from(self.free_bytes().saturating_sub(left)).expect("the disk is small");
-            // The node takes room meanwhile, so the last bytes may not be there any more. Room that it frees after the last
-            // piece is its spare room, which stays its own.
+            // The node takes room meanwhile, so the last bytes may not be there any more. Stop after the last piece, so as
+            // not to take the spare room that the node then frees.
             if file.write_all(&piece[..more.min(piece.len())]).is_err() || more <= piece.len() {
                 return;
             }
