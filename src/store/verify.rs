@@ -20,6 +20,7 @@ use super::log_disk::{self, LOG_DIR};
 use super::metadata::{METADATA_FILE, Metadata, MetadataError, Recovery};
 use super::overlay;
 use super::state_disk::{NEW_STATE_FILE, SHRUNK_STATE_FILE, SNAPSHOT_DIR, STATE_FILE};
+use super::types::LogId;
 
 pub(super) mod snapshots;
 pub(super) mod state;
@@ -27,7 +28,6 @@ pub(super) mod state;
 #[path = "../../tests/units/store/verify/mod.rs"]
 pub(crate) mod tests;
 
-use crate::types::LogId;
 use snapshots::SnapshotFacts;
 use state::StateFacts;
 
@@ -372,8 +372,7 @@ impl Survey {
         }
         let mut problem = format!("it ends {ends}: it may be an older copy");
         if can_start {
-            problem +=
-                ". The only node of a cluster needs no backup: start it, and it keeps the later writes";
+            problem += ". If this is the only node of its cluster, it needs no backup: start it, and it keeps the later writes";
         }
         self.mark_damaged(dir, LOG_DIR, Place::File, problem);
         self.log_is_whole = false;
