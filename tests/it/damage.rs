@@ -347,6 +347,12 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
         status.snapshot_index.is_some_and(|snapshot| status.last_log_index < Some(snapshot + 20))
     })
     .await;
+    // A transfer that still waits for its connection would send an earlier snapshot, which is whole.
+    wait_until("the leader has closed its earlier snapshots", || {
+        let open = fs::read_dir(format!("/proc/{}/fd", cluster.nodes[leader].pid())).unwrap().flatten();
+        let mut paths = open.filter_map(|link| fs::read_link(link.path()).ok());
+        !paths.any(|path| path.to_string_lossy().ends_with(".snapshot (deleted)"))
+    });
     let snapshots = fs::read_dir(cluster.nodes[leader].dir.join("snapshots")).unwrap();
     for file in snapshots.map(|file| file.unwrap().path()) {
         let at = fs::metadata(&file).unwrap().len() / 2;
