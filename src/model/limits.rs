@@ -9,6 +9,29 @@ pub const KEY_MAX_BYTES: usize = 4 * 1024;
 /// Longest encoded request, all its operations together: etcd's limit, which its clients count on.
 pub const REQUEST_MAX_BYTES: usize = 1536 * 1024;
 
+/// Highest value of `kv.max_request_bytes`. etcd recommends no more, and a log entry must fit into one message
+/// between nodes.
+pub const REQUEST_CEILING_BYTES: usize = 10 * 1024 * 1024;
+
+/// Highest value of `kv.max_txn_ops`.
+pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
+
+/// The limits of a request that an operator can set. The node that accepts a request enforces them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestLimits {
+    /// Operations in one branch of a transaction, and comparisons of one transaction.
+    pub txn_ops_max_count: usize,
+    /// Encoded length of a write, all its operations together.
+    pub request_max_bytes: usize,
+}
+
+impl Default for RequestLimits {
+    /// etcd's defaults.
+    fn default() -> Self {
+        Self { txn_ops_max_count: TXN_OPS_MAX_COUNT, request_max_bytes: REQUEST_MAX_BYTES }
+    }
+}
+
 /// Bytes of a request beside one value: key, framing and session.
 const REQUEST_OVERHEAD_MAX_BYTES: usize = 8 * 1024;
 

@@ -202,6 +202,7 @@ impl Node {
             freshness: started.freshness.clone(),
             voters: started.voters,
             disk: started.disk.clone(),
+            limits: Default::default(),
         });
         let own = transport.clone();
         let own_peer = Arc::new(move || own.own_peer());

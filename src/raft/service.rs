@@ -95,6 +95,8 @@ pub struct ServiceParts {
     pub voters: Voters,
     /// How this node's disk is.
     pub disk: Arc<Pressure>,
+    /// The limits of the requests that this node accepts from clients.
+    pub limits: limits::RequestLimits,
 }
 
 /// The key-value service of one node. Clones share it.

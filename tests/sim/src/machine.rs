@@ -287,6 +287,7 @@ impl Machine {
             freshness: freshness.clone(),
             voters,
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), progress.clone(), reader.clone())),
+            limits: Default::default(),
         });
         let own = self.peer();
         let cluster = RaftCluster::new(service.clone(), metadata, Arc::new(move || own.clone()));

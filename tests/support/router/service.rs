@@ -54,6 +54,7 @@ impl Served {
             freshness: door.freshness,
             voters: voters.clone(),
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
+            limits: Default::default(),
         });
         fabric.serve_forwarded(node_id, Arc::new(service.clone()));
         let recovering = service.clone();

@@ -80,6 +80,7 @@ impl Member {
             freshness: freshness.clone(),
             voters,
             disk: pressure.clone(),
+            limits: Default::default(),
         });
         let forward = Arc::new(service.clone());
         let handlers = Handlers {
