@@ -31,6 +31,7 @@ mod load;
 mod long_commands;
 mod recover;
 mod relay;
+mod releases;
 mod revocation;
 mod shell;
 mod strangers;

@@ -1,0 +1,266 @@
+//! What a release has stored opens intact in this build.
+//!
+//! `tests/fixtures/release-7a7473f` was written by that release and is never rewritten: a data directory after a clean
+//! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aspen_model::Peer;
+use aspen_node::transport::ticket::NodeTicket;
+use aspen_store::{StorageOptions, state_disk};
+use data_encoding::BASE64;
+use serde_json::{Value, json};
+
+use crate::support::node::Node;
+
+/// The error code of gRPC for a compacted revision.
+const OUT_OF_RANGE: u64 = 11;
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release-7a7473f").join(name)
+}
+
+fn read_json(name: &str) -> Value {
+    serde_json::from_slice(&fs::read(fixture(name)).unwrap()).unwrap()
+}
+
+fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{command:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
+    stdout
+}
+
+fn assert_verifies(dir: &Path) {
+    let mut verify = Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    let report = output_of(verify.args(["verify", "--json", "--data-dir"]).arg(dir));
+    assert_eq!(serde_json::from_str::<Value>(&report).unwrap()["damage"], json!([]), "{report}");
+}
+
+fn etcd(node: &Node, method: &str, request: &Value) -> Value {
+    node.post(&format!("/v3/{method}"), request).ok()
+}
+
+/// etcd's JSON writes 64-bit numbers as strings, and leaves out zeros.
+fn number(value: &Value) -> u64 {
+    value.as_str().map_or_else(|| value.as_u64().unwrap_or(0), |text| text.parse().unwrap())
+}
+
+/// etcd's JSON leaves out empty lists.
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn base64(text: &Value) -> Value {
+    BASE64.encode(text.as_str().unwrap().as_bytes()).into()
+}
+
+fn all_keys_at(revision: u64) -> Value {
+    json!({ "key": "AA==", "range_end": "AA==", "revision": revision })
+}
+
+/// Compares all keys at a revision, of which 0 is the newest.
+fn assert_keys(node: &Node, revision: u64, expected: &[Value]) {
+    let reply = etcd(node, "kv/range", &all_keys_at(revision));
+    let found = list(&reply["kvs"]);
+    assert_eq!(found.len(), expected.len(), "the number of keys at revision {revision}");
+    for (kv, expected) in found.iter().zip(expected) {
+        let mut row = json!({ "key": kv["key"], "value": kv["value"].as_str().unwrap_or_default() });
+        for field in ["create_revision", "mod_revision", "version", "lease"] {
+            row[field] = number(&kv[field]).into();
+        }
+        assert_eq!(row, *expected, "at revision {revision}");
+    }
+}
+
+fn assert_identity(node: &Node, expected: &Value) {
+    let status = node.get("/cluster").ok();
+    for field in ["node_id", "cluster_id", "compacted_revision"] {
+        assert_eq!(status[field], expected[field], "{field}");
+    }
+    assert_eq!(status["members"][0]["public_key"], expected["public_key"]);
+    for field in ["snapshot_index", "last_log_index"] {
+        assert!(number(&status[field]) >= number(&expected[field]), "{field} in {status}");
+    }
+    let ticket: NodeTicket = expected["node_ticket"].as_str().unwrap().parse().unwrap();
+    assert_eq!(Peer::from(ticket).info.public_key, node.peer().info.public_key);
+}
+
+fn assert_history(node: &Node, expected: &Value) {
+    assert_keys(node, number(&expected["revision"]), list(&expected["kvs"]));
+    for (revision, kvs) in expected["kvs_at_revision"].as_object().unwrap() {
+        assert_keys(node, revision.parse().unwrap(), list(kvs));
+    }
+    let compacted = number(&expected["compacted_revision"]);
+    etcd(node, "kv/range", &all_keys_at(compacted));
+    assert_eq!(node.post("/v3/kv/range", &all_keys_at(compacted - 1)).json()["code"], OUT_OF_RANGE);
+}
+
+fn assert_retry_is_replayed(node: &Node, expected: &Value) {
+    let reply = node.post("/write", &expected["retry"]["request"]).ok();
+    assert_eq!(reply["replayed"], true, "{reply}");
+    assert_eq!(reply["revision"], expected["retry"]["revision"]);
+}
+
+/// The time of a lease begins again with each leader, so the date does not matter.
+fn assert_leases(node: &Node, expected: &[Value]) {
+    let listed = etcd(node, "lease/leases", &json!({}));
+    let mut ids: Vec<_> = list(&listed["leases"]).iter().map(|lease| number(&lease["ID"])).collect();
+    ids.sort_unstable();
+    assert_eq!(ids, expected.iter().map(|lease| number(&lease["lease"])).collect::<Vec<_>>());
+    for lease in expected {
+        let found = etcd(node, "lease/timetolive", &json!({ "ID": lease["lease"], "keys": true }));
+        assert_eq!(number(&found["grantedTTL"]), number(&lease["ttl_s"]), "{found}");
+        assert_eq!(list(&found["keys"]), list(&lease["keys"]).iter().map(base64).collect::<Vec<_>>());
+    }
+}
+
+fn assert_access(node: &Node, expected: &Value) {
+    let enabled = etcd(node, "auth/status", &json!({}))["enabled"].as_bool().unwrap_or(false);
+    assert_eq!(expected["auth_enabled"], enabled);
+    for (kind, field) in [("user", "users"), ("role", "roles")] {
+        let mut names: Vec<_> = expected[field].as_object().unwrap().keys().collect();
+        names.sort_unstable();
+        assert_eq!(etcd(node, &format!("auth/{kind}/list"), &json!({}))[field], json!(names));
+    }
+    for (name, user) in expected["users"].as_object().unwrap() {
+        assert_eq!(etcd(node, "auth/user/get", &json!({ "name": name }))["roles"], user["roles"], "{name}");
+    }
+    // The role `root` has no stored permissions: it may do everything.
+    for (name, permissions) in expected["roles"].as_object().unwrap().iter().filter(|role| role.0 != "root") {
+        let role = etcd(node, "auth/role/get", &json!({ "role": name }));
+        assert_eq!(list(&role["perm"]).len(), list(permissions).len(), "{role}");
+        for (found, expected) in list(&role["perm"]).iter().zip(list(permissions)) {
+            assert_eq!(expected["permType"], found["permType"].as_str().unwrap_or("READ"), "{role}");
+            assert_eq!(found["key"], base64(&expected["key"]), "{role}");
+            assert_eq!(found["range_end"], base64(&expected["range_end"]), "{role}");
+        }
+    }
+    assert_eq!(node.get("/clients").ok()["clients"], expected["clients"]);
+}
+
+/// Enables authentication, without which no password is checked.
+fn assert_passwords(node: &Node, expected: &Value) {
+    etcd(node, "auth/enable", &json!({}));
+    for (name, user) in expected["users"].as_object().unwrap() {
+        let reply = etcd(node, "auth/authenticate", &json!({ "name": name, "password": user["password"] }));
+        assert!(reply["token"].is_string(), "{reply}");
+    }
+    let refused = node.post("/v3/auth/authenticate", &json!({ "name": "alice", "password": "wrong" }));
+    assert_eq!(refused.status, 400, "{refused:?}");
+}
+
+fn outstanding_tickets(expected: &Value) -> Value {
+    let ticket = &expected["join_ticket"];
+    json!([{ "id": ticket["id"], "expires_at_ms": ticket["expires_at_ms"], "uses_left": ticket["uses"] }])
+}
+
+/// A node lists the join ticket until the date on which it expires.
+fn assert_ticket_is_listed_until_it_expires(node: &Node, expected: &Value) {
+    let expires_at_ms = u128::from(number(&expected["join_ticket"]["expires_at_ms"]));
+    let is_valid = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() < expires_at_ms;
+    let was_valid = is_valid();
+    let listed = node.get("/tickets").ok();
+    if was_valid == is_valid() {
+        assert_eq!(listed["tickets"], if was_valid { outstanding_tickets(expected) } else { json!([]) });
+    }
+}
+
+/// Reads the state of a stopped node as of a time at which the ticket was valid, whatever the date is.
+fn assert_ticket_is_stored(dir: &Path, expected: &Value) {
+    let state = state_disk::open(dir, StorageOptions::default(), Arc::default()).unwrap();
+    let valid_at_ms = number(&expected["join_ticket"]["expires_at_ms"]) - 1;
+    let stored = state.reader().outstanding_tickets(valid_at_ms).unwrap();
+    assert_eq!(json!(stored), outstanding_tickets(expected));
+}
+
+fn assert_holds(node: &Node, expected: &Value) {
+    assert_identity(node, expected);
+    assert_history(node, expected);
+    assert_retry_is_replayed(node, expected);
+    assert_leases(node, list(&expected["leases"]));
+    assert_access(node, expected);
+    assert_ticket_is_listed_until_it_expires(node, expected);
+}
+
+/// Writes a key at the revision after `revision`, restarts the node, and reads the key.
+fn write_and_restart(node: &mut Node, revision: u64) {
+    let written = node.post("/write", &json!({ "put": { "key": "upgraded", "value": "yes" } })).ok();
+    assert_eq!(written["revision"], revision + 1);
+    assert!(node.terminate().success(), "{}", node.log());
+    assert_verifies(&node.dir);
+    node.start_serving();
+    assert_eq!(node.value("upgraded").as_deref(), Some("yes"));
+}
+
+fn assert_opens(archive: &str, expected: &Value) {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]).without_id();
+    fs::create_dir(&node.dir).unwrap();
+    let mut tar = Command::new("tar");
+    output_of(tar.args(["--no-same-owner", "-xzf"]).arg(fixture(archive)).arg("-C").arg(&node.dir));
+    assert_verifies(&node.dir);
+
+    node.start_serving();
+    assert_keys(&node, 0, list(&expected["kvs"]));
+    assert_holds(&node, expected);
+
+    write_and_restart(&mut node, number(&expected["revision"]));
+    assert_holds(&node, expected);
+    assert_passwords(&node, expected);
+    assert!(node.terminate().success(), "{}", node.log());
+    assert_ticket_is_stored(&node.dir, expected);
+}
+
+#[tokio::test]
+async fn the_data_directory_of_a_stopped_7a7473f_opens_intact() {
+    assert_opens("data-dir.tar.gz", &read_json("expected.json"));
+}
+
+#[tokio::test]
+async fn the_data_directory_of_a_killed_7a7473f_opens_intact() {
+    let (mut expected, killed) = (read_json("expected.json"), read_json("expected-killed.json"));
+    for field in ["revision", "kvs"] {
+        expected[field] = killed[field].clone();
+    }
+    assert_opens("data-dir-killed.tar.gz", &expected);
+}
+
+#[test]
+fn a_backup_of_7a7473f_is_checked_and_restored() {
+    let expected = read_json("expected.json");
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]);
+    node.start_serving();
+    let aspen = |words: &[&str]| -> Value {
+        let mut command = crate::support::tunnel::aspen(base.path());
+        command.args(["--json", "--addr", &node.http().to_string()]).args(words);
+        serde_json::from_str(&output_of(command.arg(fixture("backup.aspen")))).unwrap()
+    };
+
+    let checked = aspen(&["backup", "--check"]);
+    for field in ["cluster_id", "node_id", "revision"] {
+        assert_eq!(checked[field], expected[field], "{field}");
+    }
+    assert_eq!(checked["keys"], list(&expected["kvs"]).len());
+
+    let revision = number(&aspen(&["restore"])["revision"]);
+    assert!(revision > number(&expected["revision"]), "revision {revision} was seen before");
+    let mut kvs = list(&expected["kvs"]).to_vec();
+    for kv in &mut kvs {
+        kv["mod_revision"] = revision.into();
+    }
+    // A backup has only the leases that have keys.
+    let mut leases = list(&expected["leases"]).to_vec();
+    leases.retain(|lease| !list(&lease["keys"]).is_empty());
+    assert_keys(&node, 0, &kvs);
+    assert_leases(&node, &leases);
+
+    write_and_restart(&mut node, revision);
+    assert_keys(&node, revision, &kvs);
+    assert_leases(&node, &leases);
+}
