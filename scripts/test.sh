@@ -21,6 +21,7 @@ QUICK=(format clippy units aspen-cluster-smoke)
 
 # What the longer steps do, and for how many minutes.
 declare -A ABOUT=(
+  [lint-scripts]='shellcheck, ruff and mypy on shell and Python files'
   [clippy]='lints of all crates, 6 min'
   [units]='unit tests, and Raft over a network in memory, 11 min'
   [test]='all tests, those with whole clusters and an upgrade included, 21 min'
@@ -38,7 +39,7 @@ declare -A ABOUT=(
   [console]='every page of the web console in Chromium'
   [etcd-clients]='test suites of four etcd clients, 5 min'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
-  [kubernetes]='a control plane on three nodes that are killed, 1 min'
+  [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects, 3 min'
   [rustdoc]='documentation of the crates for their users'
   [rustdoc-private]='the same for those who change them'
 )
@@ -200,9 +201,14 @@ source scripts/debian.sh
 install_missing cc:gcc git:git curl:curl protoc:protobuf-compiler python3:python3
 # ip: for tests with several hosts, which take root. Others leave them out.
 [[ $(id -u) != 0 ]] || install_missing ip:iproute2
+# libfaketime: for the tests that move a node's clock.
+if is_selected test && [[ $(id -u) == 0 ]]; then
+  install_missing "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1:libfaketime"
+fi
 require_rust
 
 step format cargo fmt --check
+step lint-scripts scripts/lint-scripts.sh
 step clippy cargo clippy --locked "${TESTED_BUILD[@]}" --all-targets -- -D warnings
 if ! is_selected deny; then
   known+=(deny)

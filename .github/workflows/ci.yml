@@ -39,7 +39,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: >-
-          scripts/test.sh format clippy deny benchmarks-format benchmarks-clippy
+          scripts/test.sh format lint-scripts clippy deny benchmarks-format benchmarks-clippy
           simulation-format simulation-clippy rustdoc rustdoc-private
 
   advisories:

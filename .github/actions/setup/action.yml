@@ -1,5 +1,5 @@
 name: Rust and protoc
-description: The toolchain of Cargo.toml's rust-version, and the compiler of etcd's protocol for the benchmarks.
+description: The toolchain of Cargo.toml's rust-version, protoc for the benchmarks, shellcheck, and libfaketime for the tests.
 inputs:
   components:
     description: Components of the toolchain besides the minimal ones, with commas between them.
@@ -15,4 +15,4 @@ runs:
         rustup toolchain install "$version" --profile minimal --component "$COMPONENTS"
         rustup default "$version"
         sudo apt-get update -qq
-        sudo apt-get install -y -qq protobuf-compiler
+        sudo apt-get install -y -qq protobuf-compiler shellcheck libfaketime
