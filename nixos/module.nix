@@ -13,6 +13,8 @@ let
   address = import ./address.nix { inherit lib; };
 
   listensBeyondLoopback = !address.isLoopback cfg.settings.http_addr;
+  metricsBeyondLoopback =
+    cfg.settings.metrics_addr != null && !address.isLoopback cfg.settings.metrics_addr;
   isHiqlite = cfg.settings.control_backend == "hiqlite";
   isHiqliteNode = isHiqlite && cfg.settings.hiqlite.mode != "remote";
   # Where the settings say nothing the daemon takes loopback addresses.
@@ -75,6 +77,10 @@ let
       description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
     };
 
+  clientUrl = types.strMatching "https?://[^/@?#]+:[0-9]+/?" // {
+    description = "URL with a scheme, a host and a port";
+  };
+
   # A key of the daemon that keeps the daemon's default where it is not set.
   setting =
     type: example: description:
@@ -111,9 +117,9 @@ in
       type = types.bool;
       default = false;
       description = ''
-        Whether to let other machines in: to the UDP port of `settings.iroh_addr`, to the TCP port of
-        `settings.http_addr` if that is no loopback address, to that of `settings.serve_relay` if the node
-        serves a relay, and to those of `settings.hiqlite.raft_addr` and `api_addr` if it is a node of Hiqlite.
+        Whether to let other machines in: to the UDP port of `settings.iroh_addr`, to the TCP ports of
+        `settings.http_addr` and `settings.metrics_addr` unless they are on loopback, to that of `settings.serve_relay`
+        if the node serves a relay, and to those of `settings.hiqlite.raft_addr` and `api_addr` if it is a node of Hiqlite.
       '';
     };
 
@@ -260,6 +266,18 @@ in
             example = "192.0.2.1:4600";
             description = "IP address and port of the HTTP API.";
           };
+          advertise_client_urls = setting (types.listOf clientUrl) [ "https://berlin.example.com:4600" ] ''
+            URLs that etcd's member list shows for this node. Set them if its certificate is for a name, or if clients
+            reach it through NAT. Without them the list shows `http_addr`, with an address of this machine in place of a
+            wildcard.
+          '';
+          allowed_hosts = setting (types.listOf types.nonEmptyStr) [ "aspen.internal" ] ''
+            Host names that a node without a token answers to, beside `localhost`, IP addresses and the advertised
+            names. `*` allows all.
+          '';
+          metrics_addr = setting address.type "127.0.0.1:2381" ''
+            IP address and TCP port that serve only probes and metrics, over plain HTTP and without a token.
+          '';
           iroh_addr = mkOption {
             type = address.type;
             default = "0.0.0.0:4601";
@@ -356,6 +374,7 @@ in
       allowedUDPPorts = [ (address.port cfg.settings.iroh_addr) ];
       allowedTCPPorts =
         lib.optional listensBeyondLoopback (address.port cfg.settings.http_addr)
+        ++ lib.optional metricsBeyondLoopback (address.port cfg.settings.metrics_addr)
         ++ lib.optional (cfg.settings.serve_relay != null) (address.port cfg.settings.serve_relay)
         ++ map address.port hiqliteAddresses;
     };

@@ -20,11 +20,15 @@ let
       inherit example description;
     };
 
+  targetAt = listensAt: lib.removePrefix "http://" (address.ownUrl listensAt);
   # A node with TLS must be addressed by a name in its certificate, which is not known here.
-  ownNode = lib.optional (aspen.enable && aspen.tls.certFile == null) (
-    lib.removePrefix "http://" (address.ownUrl aspen.settings.http_addr)
+  ownClientPort = lib.optional (aspen.enable && aspen.tls.certFile == null) (
+    targetAt aspen.settings.http_addr
   );
-  scrapesOwnNode = lib.intersectLists ownNode prometheus.targets != [ ];
+  ownMetricsPort = lib.optional (aspen.enable && aspen.settings.metrics_addr != null) (
+    targetAt aspen.settings.metrics_addr
+  );
+  scrapes = own: lib.intersectLists own prometheus.targets != [ ];
 
   secrets = lib.filterAttrs (_: file: file != null) {
     aspen-token = prometheus.tokenFile;
@@ -39,13 +43,13 @@ in
 
       targets = mkOption {
         type = types.listOf (types.strMatching "[^/]+:[0-9]+");
-        default = ownNode;
-        defaultText = lib.literalMD "this machine's node, if it runs one without TLS";
+        default = lib.take 1 (ownMetricsPort ++ ownClientPort);
+        defaultText = lib.literalMD "this machine's node: its `metrics_addr`, or else its client port if that has no TLS";
         example = [
           "berlin.example.com:4600"
           "paris.example.com:4600"
         ];
-        description = "Host and client port of each node of the cluster.";
+        description = "Host and port of each node of the cluster: its client port, or that of its `metrics_addr`.";
       };
 
       jobName = mkOption {
@@ -99,8 +103,12 @@ in
           message = "services.aspen.monitoring.prometheus.targets is empty. Set it to the host and port of each node.";
         }
         {
-          assertion = scrapesOwnNode && aspen.httpTokenFile != null -> prometheus.tokenFile != null;
+          assertion = scrapes ownClientPort && aspen.httpTokenFile != null -> prometheus.tokenFile != null;
           message = "services.aspen.monitoring.prometheus.tokenFile is not set, but the node asks for a token. Set it.";
+        }
+        {
+          assertion = scrapes ownMetricsPort -> !prometheus.tls.enable;
+          message = "services.aspen.monitoring.prometheus.tls is on, but settings.metrics_addr serves plain HTTP. Switch it off.";
         }
         {
           assertion = prometheus.tls.caFile != null || secrets ? aspen-client-cert -> prometheus.tls.enable;

@@ -283,6 +283,9 @@ let
     "a node id of nought" = {
       nodeId = 0;
     };
+    "an advertised URL without a scheme" = {
+      settings.advertise_client_urls = [ "berlin.example.com:4600" ];
+    };
     "a path that is none" = {
       httpTokenFile = "token";
     };
@@ -414,6 +417,12 @@ let
           read_only = true;
         }
       ];
+      "test: Prometheus prefers the metrics port" =
+        expect
+          (evaluate (withTls {
+            settings.metrics_addr = "0.0.0.0:2381";
+          })).services.aspen.monitoring.prometheus.targets
+          [ "127.0.0.1:2381" ];
       "test: a new client reloads the node" = expect (changes "reloadTriggers" withClient) true;
       "test: a new client does not restart the node" =
         expect (changes "restartTriggers" withClient) false;

@@ -94,6 +94,9 @@ pub struct NodeReport {
     pub log_filter: String,
     /// How it reaches the others.
     pub peers: Vec<PeerPath>,
+    /// Its setting `advertise_client_urls`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_urls: Vec<String>,
 }
 
 impl NodeReport {

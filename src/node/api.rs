@@ -12,13 +12,14 @@
 //! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Streams of gRPC are
 //!   exempt: each holds one short message.
 //! * A request is answered within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections, which wait for other
-//!   clients.
+//!   clients, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
 mod audit;
 mod backup;
 mod body;
 mod caller;
+mod checks;
 mod clients;
 mod cluster;
 mod connection;
@@ -37,6 +38,7 @@ mod guard;
 mod health;
 mod kv;
 mod leases;
+mod metrics_port;
 mod named;
 mod nodes;
 mod own_cluster;
@@ -73,12 +75,15 @@ use connection::Connection;
 use error::ApiError;
 use etcd::Etcd;
 use figures::RequestFigures;
+pub use metrics_port::serve_metrics;
 use own_cluster::OwnCluster;
 pub use peers::{PeerError, PeerExchange};
 pub use server::{ClientPort, Halves, Tunneled, serve};
 pub use tls::{Tls, TlsPaths};
 
 use crate::access::Access;
+pub use crate::cluster::client_urls::ClientUrls;
+use crate::config::AllowedHost;
 use crate::metrics::Load;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
@@ -135,6 +140,10 @@ pub struct ApiState {
     pub stopping: CancellationToken,
     /// The tokens and keys that are admitted.
     pub access: Access,
+    /// Host names, beside localhost and IP addresses, that requests without a token may be addressed to.
+    pub host_names: Vec<AllowedHost>,
+    /// The URLs that members advertise.
+    pub client_urls: Arc<ClientUrls>,
 }
 
 /// The bounds of one router.
@@ -170,6 +179,10 @@ struct Shared {
     own_cluster: OwnCluster,
     /// Held by the one request whose sender is being looked up.
     caller_lookups: Mutex<()>,
+    /// Taken by probes that wait for a read.
+    check_reads: Semaphore,
+    /// Held by the one defragmentation that is in progress.
+    defragmenting: Arc<Mutex<()>>,
 }
 
 /// The whole API: etcd's methods and Aspen's own routes. Clones share it.
@@ -198,6 +211,8 @@ impl Api {
             figures: RequestFigures::default(),
             own_cluster: OwnCluster::default(),
             caller_lookups: Mutex::default(),
+            check_reads: Semaphore::new(checks::READS_MAX_COUNT),
+            defragmenting: Arc::default(),
         });
         Self { routes: routes(shared.clone()), shared }
     }
@@ -225,13 +240,20 @@ impl Api {
     }
 }
 
-/// Aspen's own routes.
-fn routes(shared: Arc<Shared>) -> Router {
-    let probes = Router::new()
+/// The routes of probes, which the client port and the metrics port share.
+fn probes() -> Router<Arc<Shared>> {
+    Router::new()
         .route("/health", get(health::health))
         .route("/version", get(health::version))
         .route("/livez", get(health::livez))
+        .route("/livez/{check}", get(health::live_check))
         .route("/readyz", get(health::readyz))
+        .route("/readyz/{check}", get(health::ready_check))
+}
+
+/// Aspen's own routes.
+fn routes(shared: Arc<Shared>) -> Router {
+    let probes = probes()
         .route("/activity", get(health::activity))
         .route("/metrics", get(health::metrics))
         .route("/iroh-metrics", get(health::iroh_metrics));

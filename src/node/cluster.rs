@@ -6,5 +6,6 @@
 pub mod agent;
 pub mod agents;
 mod bundle;
+pub mod client_urls;
 mod operations;
 mod report;

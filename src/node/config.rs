@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use aspen_model::NodeId;
+use aspen_model::limits::RequestLimits;
 use figment::Figment;
 use figment::value::Value;
 use serde::{Deserialize, Deserializer};
@@ -27,6 +28,7 @@ use crate::telemetry::LogFormat;
 mod backend;
 mod check;
 mod client;
+mod client_url;
 mod error;
 pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -44,6 +46,7 @@ mod text_or;
 
 pub use backend::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use client::ClientSetting;
+pub use client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use error::{ConfigError, Origin};
 pub use flags::Flags;
 use keys::{KEYS, Key};
@@ -69,6 +72,12 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Where the HTTP API listens.
     pub http_addr: SocketAddr,
+    /// The URLs that the member list shows for this node. Empty: one is derived from `http_addr`.
+    pub advertise_client_urls: Vec<ClientUrl>,
+    /// Further host names that requests without a token may be addressed to.
+    pub allowed_hosts: Vec<AllowedHost>,
+    /// Where probes and metrics are also served, without TLS and without a token.
+    pub metrics_addr: Option<SocketAddr>,
     /// The file with the bearer token that HTTP requests must carry; absent: a credential, else none.
     pub http_token_file: Option<PathBuf>,
     /// The certificate of the client port; absent: the port has no TLS.
@@ -239,8 +248,19 @@ pub struct StorageOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KvConfig {
-    /// Revisions of history that are kept.
-    pub history_revisions: u64,
+    /// Revisions of history that are kept. Absent: history is bounded by age and size.
+    pub history_revisions: Option<u64>,
+    /// Operations in one branch of a transaction, and its comparisons.
+    pub max_txn_ops: usize,
+    /// Longest encoded request.
+    pub max_request_bytes: usize,
+}
+
+impl KvConfig {
+    /// The limits of requests.
+    pub fn limits(&self) -> RequestLimits {
+        RequestLimits { txn_ops_max_count: self.max_txn_ops, request_max_bytes: self.max_request_bytes }
+    }
 }
 
 /// What settings are read from.
@@ -308,6 +328,12 @@ impl Config {
             }
             (relay, _) => relay.clone(),
         }
+    }
+
+    /// The host names that the node answers to: the allowed ones, and those that it advertises.
+    pub fn host_names(&self) -> Vec<AllowedHost> {
+        let advertised = self.advertise_client_urls.iter().map(ClientUrl::host);
+        advertised.chain(self.allowed_hosts.iter().cloned()).collect()
     }
 
     /// The ticket to join a cluster with: that of the flag, or in the configured file, or among systemd's

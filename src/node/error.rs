@@ -60,6 +60,16 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
+    /// The address for probes and metrics.
+    #[error(
+        "the metrics address {addr} cannot be used: {source}; give --metrics-addr another port or address, or stop what uses it"
+    )]
+    Metrics {
+        /// The address.
+        addr: SocketAddr,
+        /// The error of the system.
+        source: std::io::Error,
+    },
     /// The address of the relay.
     #[error(
         "the address {addr} cannot be used to serve a relay: {source}; give --serve-relay another address or port, or stop what uses it"

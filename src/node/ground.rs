@@ -39,6 +39,8 @@ pub(super) struct Ground {
     pub(super) come_in: Option<ComeIn>,
     pub(super) listener: TcpListener,
     pub(super) http_addr: SocketAddr,
+    /// The port for probes and metrics, if there is one.
+    pub(super) metrics: Option<TcpListener>,
     /// Where the relay that this node serves listens, if it serves one.
     pub(super) relay: Option<TcpListener>,
 }
@@ -82,6 +84,7 @@ impl Ground {
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
         let http_addr =
             listener.local_addr().map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
+        let metrics = listen_for_metrics(&config)?;
         let relay = match config.serve_relay {
             Some(addr) => Some(listen_for_relay(addr).await?),
             None => None,
@@ -90,7 +93,19 @@ impl Ground {
         let settings = transport_settings(&config, &identity, reach, http_addr, founders, access.clone());
         let transport = Box::pin(Transport::bind(settings, metadata.clone(), book)).await?;
 
-        Ok(Self { config, data_dir, metadata, transport, access, tls, come_in, listener, http_addr, relay })
+        Ok(Self {
+            config,
+            data_dir,
+            metadata,
+            transport,
+            access,
+            tls,
+            come_in,
+            listener,
+            http_addr,
+            metrics,
+            relay,
+        })
     }
 }
 
@@ -224,6 +239,11 @@ fn transport_settings(
         http_addr: Some(http_addr),
         founders,
     }
+}
+
+pub(super) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>, NodeError> {
+    let listen = |addr| ClientPort::listen(addr).map_err(|source| NodeError::Metrics { addr, source });
+    config.metrics_addr.map(listen).transpose()
 }
 
 async fn listen_for_relay(addr: SocketAddr) -> Result<TcpListener, NodeError> {

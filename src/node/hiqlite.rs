@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
-use super::ground::{configured_access, load_tls};
+use super::ground::{configured_access, listen_for_metrics, load_tls};
 use super::parts::Parts;
 use super::supervisor::{Part, PartResult, Supervision};
 use super::systemd::Systemd;
@@ -100,6 +100,7 @@ pub(super) async fn run(
     let http = |source| NodeError::Http { addr: config.http_addr, source };
     let listener = ClientPort::listen(config.http_addr).map_err(http)?;
     let http_addr = listener.local_addr().map_err(http)?;
+    let metrics = listen_for_metrics(&config)?;
 
     let parts_stop = CancellationToken::new();
     let supervision = Supervision::start(parts_stop.clone()).await?;
@@ -147,8 +148,12 @@ pub(super) async fn run(
         // There is no such endpoint.
         render_iroh_metrics: Arc::new(String::new),
         access,
+        host_names: config.host_names(),
+        client_urls: Arc::default(),
     };
-    parts.http(ClientPort::new(listener, port_tls).0, api::Api::new(state), drained.clone());
+    let api = api::Api::new(state);
+    parts.metrics_port(metrics, api.clone());
+    parts.http(ClientPort::new(listener, port_tls).0, api, drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {

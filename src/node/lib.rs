@@ -184,6 +184,7 @@ impl Node {
             come_in,
             listener,
             http_addr,
+            metrics,
             relay,
         } = ground;
         let Surroundings { figures, logs, settings, source } = around;
@@ -202,7 +203,7 @@ impl Node {
             freshness: started.freshness.clone(),
             voters: started.voters,
             disk: started.disk.clone(),
-            limits: Default::default(),
+            limits: config.kv.limits(),
         });
         let own = transport.clone();
         let own_peer = Arc::new(move || own.own_peer());
@@ -236,6 +237,7 @@ impl Node {
             transport: transport.clone(),
             host,
             started: Instant::now(),
+            client_urls: config.advertise_client_urls.iter().map(|url| url.as_str().to_owned()).collect(),
         }));
         let agents = Agents::new(agent.clone(), transport.clone(), cluster.clone());
         let exchange = Arc::new(Exchange::new(transport.clone(), metadata.clone()));
@@ -281,6 +283,8 @@ impl Node {
                 transports.render_transport() + &iroh.metrics_text().unwrap_or_default()
             }),
             access: access.clone(),
+            host_names: config.host_names(),
+            client_urls: Arc::default(),
         };
         parts.recovery(service.clone());
         parts.promotion(service.clone());
@@ -299,6 +303,7 @@ impl Node {
         parts.leaders(started.raft.clone());
         parts.vouching(transport.clone());
         parts.agents(transport.clone(), agent);
+        parts.client_urls(state.clone(), data_dir.path().to_owned());
         parts.peers(transport.clone(), metadata.clone());
         if let Some((founders, progress)) = founding {
             let (transport, raft) = (transport.clone(), started.raft.clone());
@@ -335,7 +340,9 @@ impl Node {
             founder::found_if_new(&started.raft, &metadata, &cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to found a cluster.
-        parts.http(port, api::Api::new(state), drained.clone());
+        let api = api::Api::new(state);
+        parts.metrics_port(metrics, api.clone());
+        parts.http(port, api, drained.clone());
 
         Ok(Self {
             data_dir,

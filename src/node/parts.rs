@@ -101,6 +101,25 @@ impl Parts<'_> {
         self.supervision.run(Part::vital("http", serve));
     }
 
+    /// Answers probes and scrapers on their own port, if there is one.
+    pub fn metrics_port(&self, listener: Option<TcpListener>, api: api::Api) {
+        let Some(listener) = listener else { return };
+        let stop = self.stop.clone();
+        let serve = async move {
+            stop.run_until_cancelled(api::serve_metrics(listener, api)).await;
+            Ok(())
+        };
+        self.supervision.run(Part::vital("metrics-port", serve));
+    }
+
+    /// Learns the URLs that members advertise, and keeps them for the next start.
+    pub fn client_urls(&self, api: api::ApiState, dir: PathBuf) {
+        self.housekeeping("client-urls", move || {
+            let (api, dir) = (api.clone(), dir.clone());
+            async move { Ok(api.client_urls.keep_known(&*api.agents, &*api.cluster, dir).await?) }
+        });
+    }
+
     /// Lets local reads in once the state has caught up with the log.
     pub fn recovery(&self, service: KvService) {
         self.housekeeping("recovery", move || {
@@ -124,11 +143,14 @@ impl Parts<'_> {
     }
 
     /// Compacts the history.
-    pub fn history(&self, service: KvService, keep_revisions: u64) {
+    pub fn history(&self, service: KvService, keep_revisions: Option<u64>) {
         self.housekeeping("history", move || {
             let service = service.clone();
             async move {
-                history::keep_bounded(service, keep_revisions).await;
+                match keep_revisions {
+                    Some(revisions) => history::keep_bounded(service, revisions).await,
+                    None => history::keep_recent(service).await,
+                }
                 Ok(())
             }
         });

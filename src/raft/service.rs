@@ -14,6 +14,7 @@ mod attempt;
 pub mod audit;
 mod backup;
 pub mod cluster;
+pub mod defragment;
 pub mod disk;
 mod disk_room;
 pub mod founding;

@@ -33,12 +33,14 @@ use super::{admissions, apply, audit};
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+mod history;
 mod snapshots;
 
 #[cfg(test)]
 #[path = "../../tests/units/store/state/mod.rs"]
 mod tests;
 
+pub use self::history::HistoryCursor;
 pub use self::snapshots::SnapshotBuilder;
 pub(super) use self::snapshots::make_anew;
 

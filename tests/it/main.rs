@@ -14,6 +14,7 @@ mod command_line;
 #[cfg(feature = "hiqlite")]
 mod conformance;
 mod damage;
+mod discovery;
 mod disk_pressure;
 mod documents;
 mod etcd;
@@ -23,6 +24,7 @@ mod failover;
 mod hanging_disk;
 #[cfg(feature = "hiqlite")]
 mod hiqlite_flow;
+mod history;
 mod hosts;
 mod http_docs;
 mod import;

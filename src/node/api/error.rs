@@ -146,7 +146,7 @@ impl ApiError {
             ),
             Self::ForeignHost { .. } => (
                 "not_from_pages",
-                "name the node by its IP address or as localhost, or give it an http_token_file and send the token",
+                "name the node by its IP address or as localhost, add the name to allowed_hosts, or give the node an http_token_file and send the token",
             ),
             Self::NotOperator { .. } => (
                 "not_operator",

@@ -18,6 +18,7 @@ mod method;
 mod queue;
 mod status;
 mod watch;
+mod wildcard;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -35,8 +36,9 @@ pub(super) use self::status::Refusal;
 use super::Shared;
 use super::caller::{Caller, Credentials};
 
-/// The version of etcd whose API this is. Clients choose by it what they ask for.
-pub(super) const ETCD_VERSION: &str = "3.5.21";
+/// The version of etcd whose API this is. Clients choose by it what they ask for: kubeadm refuses less than 3.5.24, and
+/// a Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
+pub(super) const ETCD_VERSION: &str = "3.5.24";
 
 /// Time that a client which wants a leader waits for one. An election takes less.
 const LEADER_WAIT_MS: u64 = 3_000;
@@ -137,7 +139,12 @@ pub(super) fn methods() -> Methods {
         .unary("etcdserverpb.Cluster/MemberPromote", &["cluster/member/promote"], cluster::promote)
         .unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], maintenance::alarm)
         .unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], maintenance::status)
-        .unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], maintenance::defragment)
+        .unary_as(
+            Kind::Waits,
+            "etcdserverpb.Maintenance/Defragment",
+            &["maintenance/defragment"],
+            maintenance::defragment,
+        )
         .unary("etcdserverpb.Maintenance/Hash", &["maintenance/hash"], maintenance::hash)
         .unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"], maintenance::hash_kv)
         .stream("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", maintenance::snapshot)

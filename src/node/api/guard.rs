@@ -28,7 +28,8 @@ use crate::access::looks_like_client_token;
 
 /// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
 /// files are the same on every node.
-const OPEN_PATHS: [&str; 5] = ["/livez", "/readyz", "/version", "/", "/console/{file}"];
+const OPEN_PATHS: [&str; 7] =
+    ["/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/", "/console/{file}"];
 
 /// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
 const UNCOUNTED_PATHS: [&str; 7] =
@@ -196,7 +197,7 @@ async fn authorize(
     // Without the need for a token, a browser would lend its machine, its certificate or its tunnel to any page.
     let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
     if !needs_token {
-        pages::refuse(head, channel)?;
+        pages::refuse(head, channel, &shared.api.host_names)?;
     }
     if kind == Kind::LogsIn {
         return Ok(());

@@ -11,13 +11,14 @@ use axum::http::{HeaderName, Version, header};
 
 use super::connection::Channel;
 use super::error::ApiError;
+use crate::config::AllowedHost;
 
 /// How a request came about: "none" where the user typed the address, "same-origin" where a page of this node sent
 /// it, and otherwise by another site.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a page of another site has sent.
-pub(super) fn refuse(head: &Parts, channel: &Channel) -> Result<(), ApiError> {
+pub(super) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> Result<(), ApiError> {
     let has_tls = matches!(channel, Channel::Tls(_));
     // Browsers speak HTTP/2 over TLS alone.
     if head.version == Version::HTTP_2 && !has_tls {
@@ -29,6 +30,7 @@ pub(super) fn refuse(head: &Parts, channel: &Channel) -> Result<(), ApiError> {
     if let Some(host) = &host
         && !has_tls
         && !is_address(host)
+        && !names.iter().any(|name| name.allows(without_port(host)))
     {
         return Err(ApiError::ForeignHost { host: host.clone().into_owned() });
     }
@@ -43,12 +45,16 @@ pub(super) fn refuse(head: &Parts, channel: &Channel) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether the name is one that no other site can have: an IP address or localhost, with a port or without.
-fn is_address(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
-    };
+    }
+}
+
+/// Whether the name is one that no other site can have: an IP address or localhost, with a port or without.
+fn is_address(host: &str) -> bool {
+    let name = without_port(host);
     let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
     // Browsers let pages send requests to the unspecified address, without saying whose page it is.
     let is_ip = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());

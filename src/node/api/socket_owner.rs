@@ -66,6 +66,11 @@ impl SocketOwner {
         Ok(Self { user: Arc::default(), ends: Some(ends) })
     }
 
+    /// The address of this machine that the client has connected to.
+    pub(super) fn local_ip(&self) -> Option<IpAddr> {
+        self.ends.map(|ends| ends.own.0)
+    }
+
     /// The id of the user.
     ///
     /// # Errors

@@ -63,6 +63,8 @@ pub struct AgentParts {
     pub host: ProcessHost,
     /// When the process started.
     pub started: Instant,
+    /// The URLs that the node advertises to clients.
+    pub client_urls: Vec<String>,
 }
 
 impl AgentParts {

@@ -25,6 +25,7 @@ pub(super) fn of(parts: &AgentParts) -> NodeReport {
         state_bytes: Some(parts.reader.last_file_bytes()),
         log_filter: parts.host.logs.filter(),
         peers: paths(&parts.transport),
+        client_urls: parts.client_urls.clone(),
     };
     report.count_lag_from(report.committed_index);
     report

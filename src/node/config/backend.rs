@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use aspen_model::limits::RequestLimits;
 use serde::Deserialize;
 
 use super::error::ConfigError;
@@ -109,6 +110,16 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if !config.peers.is_empty() {
         let reason = "the control backend hiqlite knows no peers: its nodes are added as learners";
         return Err(loaded.refused("peers", reason.to_owned()));
+    }
+    let (given, fixed) = (config.kv.limits(), RequestLimits::default());
+    for (key, given, fixed) in [
+        ("kv.max_txn_ops", given.txn_ops_max_count, fixed.txn_ops_max_count),
+        ("kv.max_request_bytes", given.request_max_bytes, fixed.request_max_bytes),
+    ] {
+        if given != fixed {
+            let reason = format!("the backend hiqlite has a fixed limit of {fixed}: leave the setting out");
+            return Err(loaded.refused(key, reason));
+        }
     }
     config.read_hiqlite_secret_api()?;
     if *tls != HiqliteTls::Off {

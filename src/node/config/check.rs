@@ -69,6 +69,12 @@ pub(super) const SCRUB_MAX_INTERVAL_S: u64 = 31 * 24 * 60 * 60;
 /// Most revisions of history. Their undo records take disk space on every node.
 pub(super) const HISTORY_MAX_REVISIONS: u64 = 1_000_000_000;
 
+/// Lowest limit of a request's size. A smaller number is taken for a mistake in the unit.
+pub(super) const REQUEST_MIN_BYTES: u64 = 1024;
+
+/// Most URLs that a node advertises. Every report of the node carries them.
+pub(super) const CLIENT_URLS_MAX_COUNT: usize = 16;
+
 const _: () = assert!(HEARTBEAT_MIN_INTERVAL_MS <= HEARTBEAT_LAN_INTERVAL_MS);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= ELECTION_MAX_TIMEOUT_MS);
 const _: () = assert!(VERSION_RAISED_AFTER_MS <= VERSION_RAISED_AFTER_MAX_MS);
@@ -112,13 +118,38 @@ pub(super) fn check(
         config.storage_options.scrub_interval_s,
         SCRUB_MIN_INTERVAL_S..=SCRUB_MAX_INTERVAL_S,
     )?;
-    within(loaded, "kv.history_revisions", config.kv.history_revisions, 1..=HISTORY_MAX_REVISIONS)?;
+    check_kv(loaded)?;
     if config.control_backend == ControlBackend::Hiqlite {
         backend::check(loaded)?;
     }
     check_relay(loaded)?;
     check_http(loaded)?;
+    check_discovery(loaded)?;
     check_secret_key(loaded)
+}
+
+fn check_kv(loaded: &Loaded) -> Result<(), ConfigError> {
+    let kv = &loaded.config.kv;
+    if let Some(revisions) = kv.history_revisions {
+        within(loaded, "kv.history_revisions", revisions, 1..=HISTORY_MAX_REVISIONS)?;
+    }
+    within(loaded, "kv.max_txn_ops", kv.max_txn_ops as u64, 1..=limits::TXN_OPS_CEILING_COUNT as u64)?;
+    let allowed = REQUEST_MIN_BYTES..=limits::REQUEST_CEILING_BYTES as u64;
+    within(loaded, "kv.max_request_bytes", kv.max_request_bytes as u64, allowed)
+}
+
+fn check_discovery(loaded: &Loaded) -> Result<(), ConfigError> {
+    let Config { advertise_client_urls, metrics_addr, http_addr, .. } = &loaded.config;
+    if advertise_client_urls.len() > CLIENT_URLS_MAX_COUNT {
+        let reason = format!("it has {} URLs", advertise_client_urls.len());
+        return Err(loaded.refused("advertise_client_urls", reason));
+    }
+    let reason = match metrics_addr {
+        Some(addr) if addr.port() == 0 => "with port 0 no probe would know where to connect",
+        Some(addr) if addr == http_addr => "it is the same as http_addr, and needs a port of its own",
+        _ => return Ok(()),
+    };
+    Err(loaded.refused("metrics_addr", reason.to_owned()))
 }
 
 fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {

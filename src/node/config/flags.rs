@@ -76,6 +76,20 @@ pub struct Flags {
     #[arg(long, value_name = "IP:PORT")]
     pub http_addr: Option<String>,
 
+    /// Comma-separated URLs that the member list shows for this node, such as https://berlin.example.com:4600
+    /// [default: --http-addr, with an address of this machine in place of 0.0.0.0]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',')]
+    pub advertise_client_urls: Vec<String>,
+
+    /// Comma-separated host names that a node without a token answers to, or * for all [default: localhost, IP
+    /// addresses, the advertised names, and with TLS the certificate's names]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub allowed_hosts: Vec<String>,
+
+    /// Also serve probes and metrics here, over plain HTTP and without a token [default: none]
+    #[arg(long, value_name = "IP:PORT")]
+    pub metrics_addr: Option<String>,
+
     /// File of mode 0600 with the bearer token for HTTP [default: the systemd credential http-token, else
     /// none, and no token is asked for]
     #[arg(long, value_name = "FILE")]
@@ -162,6 +176,14 @@ pub struct Flags {
     #[arg(long, value_name = "lan|wan")]
     pub network_profile: Option<String>,
 
+    /// Most operations in a transaction; the setting kv.max_txn_ops [default: 128]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub max_txn_ops: Option<String>,
+
+    /// Largest request in bytes; the setting kv.max_request_bytes [default: 1572864]
+    #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]
+    pub max_request_bytes: Option<String>,
+
     /// Logs: auto is journald under systemd, text elsewhere [default: auto]
     #[arg(long, value_name = "auto|text|json")]
     pub log_format: Option<String>,
@@ -227,6 +249,7 @@ impl Flags {
             ("node_id", &self.node_id),
             ("data_dir", &self.data_dir),
             ("http_addr", &self.http_addr),
+            ("metrics_addr", &self.metrics_addr),
             ("http_token_file", &self.http_token_file),
             ("tls_cert", &self.tls_cert),
             ("tls_key", &self.tls_key),
@@ -244,6 +267,8 @@ impl Flags {
             ("network_profile", &self.network_profile),
             ("log_format", &self.log_format),
             ("log_filter", &self.log_filter),
+            ("kv.max_txn_ops", &self.max_txn_ops),
+            ("kv.max_request_bytes", &self.max_request_bytes),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name, value.as_deref()?)))
@@ -252,8 +277,12 @@ impl Flags {
     /// The keys that hold lists, each with the pieces of both of its flags. Empty pieces, as of a comma
     /// at the end, are left out.
     pub(super) fn lists(&self) -> impl Iterator<Item = (&'static str, Vec<&str>)> {
-        let lists =
-            [("peers", &self.peer, &self.peers), ("client_keys", &self.client_key, &self.client_keys)];
+        let lists: [(_, &[String], _); 4] = [
+            ("peers", &self.peer, &self.peers),
+            ("client_keys", &self.client_key, &self.client_keys),
+            ("advertise_client_urls", &[], &self.advertise_client_urls),
+            ("allowed_hosts", &[], &self.allowed_hosts),
+        ];
         lists.into_iter().map(|(name, each, many)| {
             let pieces = each.iter().chain(many).map(|piece| piece.trim());
             (name, pieces.filter(|piece| !piece.is_empty()).collect())
@@ -265,7 +294,7 @@ impl Flags {
         match key {
             "peers" => "--peer or --peers".to_owned(),
             "client_keys" => "--client-key or --client-keys".to_owned(),
-            _ => format!("--{}", key.replace('_', "-")),
+            _ => format!("--{}", key.trim_start_matches("kv.").replace('_', "-")),
         }
     }
 }
@@ -291,7 +320,9 @@ mod tests {
         }
         let not_settings = ["config", "join", "peer", "client-key", "check-config", "print-config"];
         for flag in flags.iter().filter(|flag| !not_settings.contains(flag)) {
-            assert!(keys::find(&flag.replace('-', "_")).is_some(), "--{flag} sets no key");
+            let sets =
+                |key: &keys::Key| Flags::name_of(key.name).split(' ').any(|name| name == format!("--{flag}"));
+            assert!(KEYS.iter().any(sets), "--{flag} sets no key");
         }
     }
 
@@ -309,7 +340,7 @@ mod tests {
     fn both_flags_of_a_list_mix_and_keep_their_order() {
         let flags = Flags::try_parse_from(["aspen-node", "--peers", "b,c,", "--peer", "a"]).unwrap();
         let lists: Vec<_> = flags.lists().collect();
-        assert_eq!(lists, [("peers", vec!["a", "b", "c"]), ("client_keys", vec![])]);
+        assert_eq!(lists[..2], [("peers", vec!["a", "b", "c"]), ("client_keys", vec![])]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Everything that lists keys goes through this table: environment names, refusals of unknown keys,
 //! defaults, error messages and the printed configuration.
 
-use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
+use aspen_model::limits::{REQUEST_MAX_BYTES, TXN_OPS_MAX_COUNT};
 use aspen_raft::construct::{SNAPSHOT_EVERY_ENTRIES, VERSION_RAISED_AFTER_MS};
 use aspen_raft::log_bounds::SNAPSHOT_EVERY_BYTES;
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
@@ -68,6 +68,24 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Text,
         Default::Text("127.0.0.1:4600"),
         "an IP address and a port, such as 127.0.0.1:4600 or [::1]:4600",
+    ),
+    Key::new(
+        "advertise_client_urls",
+        Kind::List,
+        Default::EmptyList,
+        "up to 16 URLs with a scheme, a host and a port, such as https://berlin.example.com:4600",
+    ),
+    Key::new(
+        "allowed_hosts",
+        Kind::List,
+        Default::EmptyList,
+        "host names without a port, such as aspen.internal, or * for all",
+    ),
+    Key::new(
+        "metrics_addr",
+        Kind::Text,
+        Default::Unset,
+        "an IP address and a TCP port, such as 127.0.0.1:2381 or 0.0.0.0:2381",
     ),
     Key::new(
         "http_token_file",
@@ -210,8 +228,20 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "kv.history_revisions",
         Kind::Number,
-        Default::Number(HISTORY_DEFAULT_REVISIONS),
-        "1 to 1000000000 revisions",
+        Default::Unset,
+        "1 to 1000000000 revisions; if it is not set, history is bounded by age and size",
+    ),
+    Key::new(
+        "kv.max_txn_ops",
+        Kind::Number,
+        Default::Number(TXN_OPS_MAX_COUNT as u64),
+        "1 to 65536 operations",
+    ),
+    Key::new(
+        "kv.max_request_bytes",
+        Kind::Number,
+        Default::Number(REQUEST_MAX_BYTES as u64),
+        "1024 (1 KiB) to 10485760 (10 MiB) bytes",
     ),
     Key::new("hiqlite.mode", Kind::Text, Default::Text("embedded"), "embedded or remote"),
     Key::new(
@@ -300,6 +330,7 @@ mod tests {
 
     #[test]
     fn what_is_said_to_be_allowed_follows_the_bounds() {
+        use aspen_model::limits::{REQUEST_CEILING_BYTES, TXN_OPS_CEILING_COUNT};
         use aspen_raft::construct::REPLICATION_LAG_MAX_ENTRIES;
 
         use crate::config::check::*;
@@ -317,6 +348,9 @@ mod tests {
             ("storage_options.disk_reserve_bytes", [DISK_RESERVE_MIN_BYTES, DISK_RESERVE_MAX_BYTES]),
             ("storage_options.scrub_interval_s", [SCRUB_MIN_INTERVAL_S, SCRUB_MAX_INTERVAL_S]),
             ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
+            ("kv.max_txn_ops", [1, TXN_OPS_CEILING_COUNT as u64]),
+            ("kv.max_request_bytes", [REQUEST_MIN_BYTES, REQUEST_CEILING_BYTES as u64]),
+            ("advertise_client_urls", [CLIENT_URLS_MAX_COUNT as u64; 2]),
         ] {
             let allowed = find(name).unwrap().allowed;
             assert!(bounds.iter().all(|bound| allowed.contains(&bound.to_string())), "{name}: {allowed}");

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - Nothing is done while the disk has room for data.
-//! - One attempt is made when room gets short, and one for each compaction since. An attempt is followed by a pause of
+//! - One attempt is made when room gets short, and up to two for each compaction since. An attempt is followed by a pause of
 //!   `ROOM_PAUSE_FACTOR` times as long.
 
 use std::time::{Duration, Instant};
@@ -33,14 +33,15 @@ pub async fn make(service: KvService) {
     let parts = &service.0.parts;
     let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut tried: Option<Revision> = None;
+    let mut tried: Option<(Revision, bool)> = None;
     loop {
         ticks.tick().await;
         if parts.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
             tried = None;
             continue;
         }
-        let compacted = parts.reader.compacted_revision();
+        // A compaction frees its space only once the history is purged.
+        let compacted = (parts.reader.compacted_revision(), parts.reader.is_purged().await.unwrap_or(false));
         if tried == Some(compacted) {
             continue;
         }

@@ -114,6 +114,11 @@ impl Node {
         self
     }
 
+    /// Where the test reaches a node that is on a host of its own.
+    pub fn door_addr(&self) -> SocketAddr {
+        self.door.as_ref().expect("the node is on a host").addr()
+    }
+
     /// Where its iroh endpoint is, or will be.
     pub fn iroh_addr(&self) -> SocketAddr {
         self.iroh_addr

@@ -488,6 +488,41 @@ fn settings_of_hiqlite_that_no_node_could_run_with_are_refused() {
 }
 
 #[test]
+fn limits_of_requests_come_from_every_layer_and_are_checked() {
+    assert_eq!(Given::default().config().kv.limits(), RequestLimits::default());
+    let given =
+        Given::file("[kv]\nmax_txn_ops = 5\nmax_request_bytes = 4096").and_flags(&["--max-txn-ops", "10000"]);
+    assert_eq!(
+        given.config().kv.limits(),
+        RequestLimits { txn_ops_max_count: 10_000, request_max_bytes: 4096 }
+    );
+    Given::flags(&["--max-txn-ops", "0"]).refused(&[
+        "kv.max_txn_ops = 0",
+        "flag --max-txn-ops",
+        "1 to 65536",
+    ]);
+    Given::flags(&["--max-request-bytes", "2MB"]).refused(&["flag --max-request-bytes", "10485760"]);
+    Given::env("ASPEN_KV__MAX_REQUEST_BYTES", "10485761").refused(&["kv.max_request_bytes", "10 MiB"]);
+    if cfg!(feature = "hiqlite") {
+        let hiqlite = |flag| Given::flags(&["--control-backend", "hiqlite", flag, "2048"]);
+        hiqlite("--max-txn-ops").refused(&["kv.max_txn_ops", "hiqlite has a fixed limit of 128"]);
+        hiqlite("--max-request-bytes").refused(&["kv.max_request_bytes", "fixed limit of 1572864"]);
+    }
+}
+
+#[test]
+fn addresses_for_clients_and_probes_are_checked() {
+    let config = Given::env("ASPEN_ADVERTISE_CLIENT_URLS", "http://a:1, https://b:2").config();
+    assert_eq!(config.host_names(), ["a", "b"].map(|name| name.parse().unwrap()));
+    let urls = |urls: &str| Given::flags(&["--advertise-client-urls", urls]);
+    urls("http://a:1,b:2").refused(&["flag --advertise-client-urls", "does not begin with http://"]);
+    urls(&"http://a:1,".repeat(17)).refused(&["it has 17 URLs", "up to 16"]);
+    Given::file("allowed_hosts = ['a:1']").refused(&["allowed_hosts", "leave out the scheme and the port"]);
+    Given::flags(&["--metrics-addr", "127.0.0.1:4600"]).refused(&["metrics_addr", "same as http_addr"]);
+    Given::flags(&["--metrics-addr", "127.0.0.1:0"]).refused(&["metrics_addr", "port 0"]);
+}
+
+#[test]
 fn the_printed_configuration_shows_every_layer() {
     let given = Given::file("data_dir = '/srv/aspen'\n[kv]\nhistory_revisions = 5\n");
     let given = given.and_env("ASPEN_PEERS", "ticket1,ticket2").and_flags(&["--node-id", "3"]);

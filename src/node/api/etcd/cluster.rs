@@ -1,5 +1,7 @@
 //! Members, as clients of etcd see them. They come and go by tickets, and not by this API.
 
+use std::time::Duration;
+
 use aspen_model::messages::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
@@ -8,29 +10,39 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::{ClusterError, MembershipChange, NodeId, Role};
 use tonic::Status;
 
-use super::{Caller, Etcd, Refusal};
+use super::{Caller, Etcd, Refusal, wildcard};
 use crate::api::connection::Channel;
+
+/// Age at which a member list asks a member for its URLs again. A restart with other URLs takes longer.
+const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
 
 impl Etcd {
     fn members(&self, caller: &Caller) -> Vec<Member> {
         let status = self.api.cluster.status();
         let url = |addr: std::net::SocketAddr| format!("http://{addr}");
+        let connection = &caller.credentials().connection;
+        let own = status.members.iter().find(|member| member.node_id == status.node_id);
         // Programs that discover members must be told an address that works from where they are.
-        let client_url =
-            |id, addr: Option<std::net::SocketAddr>| match &caller.credentials().connection.channel {
-                Channel::Plain => addr.map(url),
-                Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
+        let client_urls = |member: &aspen_model::Member| {
+            let advertised = self.api.client_urls.of(member.node_id);
+            let addr = wildcard::client_addr(member, own, connection.caller.local_ip());
+            let derived = match &connection.channel {
                 // A tunnel leads to this member only; under another's name it would make a dead member look healthy. But clients
                 // skip learners, so the tunnel of a learner must stand for the voters too.
                 Channel::Tunnel { listen, .. } => {
-                    (id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
+                    (member.node_id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
                 }
+                _ if !advertised.is_empty() => return advertised,
+                Channel::Plain => addr.map(url),
+                Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
             };
+            derived.into_iter().collect()
+        };
         let members = status.members.iter().map(|member| Member {
             id: member.node_id.0,
             name: format!("node-{}", member.node_id),
             peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
-            client_ur_ls: client_url(member.node_id, member.http_addr).into_iter().collect(),
+            client_ur_ls: client_urls(member),
             is_learner: member.role == Role::Learner,
         });
         members.collect()
@@ -62,6 +74,8 @@ pub(super) async fn list(
     if request.linearizable {
         etcd.catch_up().await?;
     }
+    let max_age = Duration::from_millis(CLIENT_URLS_MAX_AGE_MS);
+    etcd.api.client_urls.refresh(&*etcd.api.agents, &etcd.api.cluster.status(), max_age).await;
     Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
 }
 

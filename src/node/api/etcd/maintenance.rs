@@ -1,5 +1,7 @@
 //! What operators ask of one member.
 
+use std::io::ErrorKind;
+
 use aspen_model::clock::now_ms;
 use aspen_model::messages::etcdserverpb::alarm_request::AlarmAction;
 use aspen_model::messages::etcdserverpb::{
@@ -8,17 +10,19 @@ use aspen_model::messages::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use aspen_model::{
-    BackupOrigin, ClusterError, DiskState, KeyRange, NodeId, NodeState, RangeRequest, Revision, Role,
-    next_key,
+    BackupOrigin, ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision,
+    Role, next_key,
 };
 use aspen_raft::interface::KeyValueStore;
+use aspen_raft::service::defragment::DefragmentError;
 use aspen_store::auth::Access;
 use aspen_store::backup::etcd_padding;
+use aspen_store::state_disk::ShrinkError;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
 use sha2::{Digest, Sha256};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::method::Messages;
 use super::{Caller, ETCD_VERSION, Etcd, Refusal};
@@ -65,14 +69,36 @@ pub(super) async fn alarm(
     Ok(AlarmResponse { header, alarms: alarms.collect() })
 }
 
-/// Space is given back without being asked for.
+/// Returns this member's unused disk space, and answers when that is done.
 pub(super) async fn defragment(
-    _: Etcd,
+    etcd: Etcd,
     caller: Caller,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Refusal> {
-    caller.ensure_root_if_user()?;
-    Ok(DefragmentResponse::default())
+    etcd.ensure_all_keys(&caller, Access::Write)?;
+    let (service, stopping) = (etcd.service()?.clone(), etcd.api.stopping.clone());
+    let turn = etcd.defragmenting.clone().lock_owned().await;
+    // It goes on if the client gives up, as etcdctl does after 5 s by default.
+    let work = tokio::spawn(async move {
+        let _turn = turn;
+        let ended = stopping.run_until_cancelled(service.defragment()).await.ok_or_else(Refusal::stopping)?;
+        ended.inspect_err(|error| tracing::warn!("defragmentation failed: {error}")).map_err(not_defragmented)
+    });
+    work.await.map_err(|panic| Status::internal(panic.to_string()))??;
+    Ok(DefragmentResponse { header: etcd.header_now()? })
+}
+
+fn not_defragmented(error: DefragmentError) -> Refusal {
+    let code = match &error {
+        DefragmentError::Node(error) => return error.clone().into(),
+        DefragmentError::Shrink(ShrinkError::NoRoom { .. })
+        | DefragmentError::Purge(KvError::DiskFull { .. }) => Code::ResourceExhausted,
+        DefragmentError::Snapshot(error) if error.kind() == ErrorKind::StorageFull => Code::ResourceExhausted,
+        DefragmentError::Purge(_) => Code::Unavailable,
+        DefragmentError::Shrink(ShrinkError::TooFarBehind | ShrinkError::Superseded) => Code::Aborted,
+        DefragmentError::Shrink(_) | DefragmentError::Snapshot(_) => Code::Internal,
+    };
+    Status::new(code, error.to_string()).into()
 }
 
 pub(super) async fn hash(etcd: Etcd, caller: Caller, _: HashRequest) -> Result<HashResponse, Refusal> {

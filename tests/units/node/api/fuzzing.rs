@@ -57,6 +57,8 @@ fn server() -> (Runtime, Router) {
         render_metrics: Arc::new(String::new),
         render_iroh_metrics: Arc::new(String::new),
         access: crate::access::Access::default(),
+        host_names: Vec::new(),
+        client_urls: Arc::default(),
     };
     let router = super::fakes::over(Api::new(state), connection_of(0));
     (runtime, router)

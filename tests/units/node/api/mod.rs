@@ -34,6 +34,8 @@ fn state(kv: FakeStore) -> ApiState {
         render_metrics: Arc::new(|| "aspen_up 1\n".to_owned()),
         render_iroh_metrics: Arc::new(|| "iroh_up 1\n".to_owned()),
         access: Access::default(),
+        host_names: Vec::new(),
+        client_urls: Arc::default(),
     }
 }
 

@@ -1,0 +1,104 @@
+//! Chooses the address at which a client finds a member that listens on a wildcard address and advertises no URL.
+
+use std::net::{IpAddr, SocketAddr};
+
+use aspen_model::Member;
+
+/// The client address of `member`, for a client that has reached the answering member `own` at the address `local`.
+pub(super) fn client_addr(
+    member: &Member,
+    own: Option<&Member>,
+    local: Option<IpAddr>,
+) -> Option<SocketAddr> {
+    let listens = member.http_addr?;
+    if !listens.ip().is_unspecified() {
+        return Some(listens);
+    }
+    let ips = |member: &Member| member.addresses.iter().map(SocketAddr::ip).collect::<Vec<_>>();
+    let ip = match local {
+        Some(local) if own.is_some_and(|own| own.node_id == member.node_id) => local,
+        _ => {
+            // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6.
+            let candidates = ips(member).into_iter().filter(|ip| ip.is_ipv4() || listens.is_ipv6());
+            nearest(candidates, &own.map(ips).unwrap_or_default(), local)?
+        }
+    };
+    Some(SocketAddr::new(ip, listens.port()))
+}
+
+/// The candidate most likely to be in the client's network.
+fn nearest(
+    candidates: impl Iterator<Item = IpAddr>,
+    own: &[IpAddr],
+    local: Option<IpAddr>,
+) -> Option<IpAddr> {
+    // A client on this machine can use all of its networks.
+    let networks =
+        local.filter(|local| !local.is_loopback()).map_or_else(|| own.to_vec(), |local| vec![local]);
+    candidates.max_by_key(|ip| {
+        let shared_bits = networks.iter().filter_map(|network| common_prefix_bits(*ip, *network)).max();
+        // An address that two machines have belongs to a local bridge, such as Docker's.
+        (
+            !ip.is_loopback(),
+            !own.contains(ip),
+            ip.is_ipv4() == local.is_none_or(|local| local.is_ipv4()),
+            shared_bits,
+        )
+    })
+}
+
+fn common_prefix_bits(a: IpAddr, b: IpAddr) -> Option<u32> {
+    match (a, b) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{NodeId, Role};
+
+    use super::*;
+
+    fn member(id: u64, listens: &str, ips: &[&str]) -> Member {
+        Member {
+            node_id: NodeId(id),
+            role: Role::Follower,
+            public_key: None,
+            addresses: ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 4601)).collect(),
+            relay_url: None,
+            http_addr: Some(listens.parse().unwrap()),
+            backend: None,
+            matched_index: None,
+            last_heard_ms: None,
+            supports_version: None,
+        }
+    }
+
+    #[test]
+    fn a_wildcard_becomes_the_members_address_in_the_clients_network() {
+        let own = member(1, "0.0.0.0:2379", &["10.0.0.1", "172.17.0.1", "192.0.2.1"]);
+        let ips = ["10.0.0.2", "172.17.0.1", "192.0.2.200", "2001:db8::2"];
+        let (v4, v6) = (member(2, "0.0.0.0:2380", &ips), member(3, "[::]:2381", &ips));
+        for (member, local, expected) in [
+            (&own, "192.0.2.1", Some("192.0.2.1:2379")),
+            (&own, "127.0.0.1", Some("127.0.0.1:2379")),
+            (&v4, "192.0.2.1", Some("192.0.2.200:2380")),
+            (&v4, "10.0.0.1", Some("10.0.0.2:2380")),
+            (&v4, "127.0.0.1", Some("10.0.0.2:2380")),
+            (&v6, "10.0.0.1", Some("10.0.0.2:2381")),
+            (&v6, "2001:db8::1", Some("[2001:db8::2]:2381")),
+            (&member(4, "0.0.0.0:2379", &["2001:db8::4"]), "10.0.0.1", None),
+            (&member(5, "198.51.100.5:2379", &ips), "10.0.0.1", Some("198.51.100.5:2379")),
+        ] {
+            let chosen = client_addr(member, Some(&own), Some(local.parse().unwrap()));
+            assert_eq!(
+                chosen.map(|addr| addr.to_string()).as_deref(),
+                expected,
+                "{} at {local}",
+                member.node_id
+            );
+        }
+    }
+}

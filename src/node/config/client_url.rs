@@ -1,0 +1,158 @@
+//! The URLs and host names under which clients reach a node.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use axum::http::Uri;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+/// Longest name in the DNS.
+const HOST_NAME_MAX_BYTES: usize = 253;
+
+/// A URL of the client port, as clients of etcd take it: a scheme, a host and a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientUrl {
+    text: String,
+    host: String,
+}
+
+/// A host name that requests may be addressed to, in lower case, or `*` for all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AllowedHost(String);
+
+/// Text that is no [`ClientUrl`]. The messages leave the text out, because it may contain a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseClientUrlError {
+    /// It has no scheme, or another one.
+    #[error("a URL does not begin with http:// or https://")]
+    Scheme,
+    /// Its host is malformed.
+    #[error("a URL has no valid host name or IP address")]
+    Host,
+    /// Clients of gRPC do not agree on a default port.
+    #[error("a URL has no port from 1 to 65535")]
+    Port,
+    /// Its host is 0.0.0.0 or `[::]`.
+    #[error("a URL has a wildcard address, which no client can connect to")]
+    Wildcard,
+    /// It has more than clients of etcd accept.
+    #[error("a URL has a user, a path, a query or a fragment")]
+    Excess,
+}
+
+/// Text that is no [`AllowedHost`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is no host name: leave out the scheme and the port")]
+pub struct ParseAllowedHostError(String);
+
+impl ClientUrl {
+    /// The URL, without a slash at its end.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// Its host.
+    pub fn host(&self) -> AllowedHost {
+        AllowedHost::new(&self.host)
+    }
+}
+
+impl FromStr for ClientUrl {
+    type Err = ParseClientUrlError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+        let authority = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+        if authority.ok_or(Self::Err::Scheme)?.contains(['@', '/', '?', '#']) {
+            return Err(Self::Err::Excess);
+        }
+        let uri: Uri = text.parse().map_err(|_| Self::Err::Host)?;
+        let host = uri.host().ok_or(Self::Err::Host)?.to_owned();
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() => return Err(Self::Err::Wildcard),
+            Err(_) if !is_host_name(&host) => return Err(Self::Err::Host),
+            _ => {}
+        }
+        uri.port_u16().filter(|port| *port > 0).ok_or(Self::Err::Port)?;
+        Ok(Self { text, host })
+    }
+}
+
+impl AllowedHost {
+    fn new(name: &str) -> Self {
+        Self(name.trim_end_matches('.').to_ascii_lowercase())
+    }
+
+    /// Whether it allows a host name, which is given without a port.
+    pub fn allows(&self, name: &str) -> bool {
+        self.0 == "*" || self.0.eq_ignore_ascii_case(name.trim_end_matches('.'))
+    }
+}
+
+impl FromStr for AllowedHost {
+    type Err = ParseAllowedHostError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_valid = text == "*" || is_host_name(text) || text.parse::<IpAddr>().is_ok();
+        is_valid.then(|| Self::new(text)).ok_or_else(|| ParseAllowedHostError(text.to_owned()))
+    }
+}
+
+fn is_host_name(text: &str) -> bool {
+    // Names of containers may have underscores.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
+    text.len() <= HOST_NAME_MAX_BYTES && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
+}
+
+impl<'de> Deserialize<'de> for ClientUrl {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for AllowedHost {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ParseClientUrlError::{Excess, Host, Port, Scheme, Wildcard};
+    use super::*;
+
+    #[test]
+    fn a_url_has_a_scheme_a_host_and_a_port_and_nothing_else() {
+        for (given, parsed) in [
+            ("HTTPS://Berlin.example.com:2379/", Ok("https://berlin.example.com:2379")),
+            ("http://[2001:db8::1]:80", Ok("http://[2001:db8::1]:80")),
+            ("http://etcd_1:2379", Ok("http://etcd_1:2379")),
+            ("berlin:2379", Err(Scheme)),
+            ("unix:///run/etcd.sock", Err(Scheme)),
+            ("http://:2379", Err(Host)),
+            ("http://a b:2379", Err(Host)),
+            ("http://berlin", Err(Port)),
+            ("http://berlin:0", Err(Port)),
+            ("http://berlin:65536", Err(Port)),
+            ("http://0.0.0.0:2379", Err(Wildcard)),
+            ("http://[::]:2379", Err(Wildcard)),
+            ("http://ann@berlin:2379", Err(Excess)),
+            ("http://berlin:2379/v3", Err(Excess)),
+        ] {
+            assert_eq!(given.parse::<ClientUrl>().map(|url| url.text), parsed.map(str::to_owned), "{given}");
+        }
+    }
+
+    #[test]
+    fn a_host_name_matches_in_any_case_and_never_in_part() {
+        let host: AllowedHost = "Aspen.internal".parse().unwrap();
+        assert!(host.allows("aspen.INTERNAL."));
+        assert!(!host.allows("aspen.internal.example.com") && !host.allows("my.aspen.internal"));
+        assert!("*".parse::<AllowedHost>().unwrap().allows("any"));
+        for bad in ["", "aspen:4600", "http://aspen", "*.internal"] {
+            assert!(bad.parse::<AllowedHost>().is_err(), "{bad}");
+        }
+    }
+}

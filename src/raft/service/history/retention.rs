@@ -1,0 +1,149 @@
+//! Decides which history the automatic compaction takes by default.
+//!
+//! Revisions carry no time. A revision's age counts from when this process first saw it applied, on the monotonic
+//! clock. That is never before it was written, so after a restart or on a node that lagged history only looks younger
+//! than it is.
+//!
+//! # Invariants
+//! - Unless a disk is short of space, a revision stays readable for `KEEP_MS` after it was the newest one.
+//! - Older history exceeds `HISTORY_DEFAULT_REVISIONS` in all, or `OLD_MAX_BYTES`, by at most a tenth.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aspen_model::Revision;
+use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
+use aspen_store::state::HistoryCursor;
+use tokio::time::Instant;
+
+use super::CHECK_INTERVAL_MS;
+
+/// Age below which history is kept. Kubernetes compacts every 5 minutes, and counts on the 5 minutes before that.
+const KEEP_MS: u64 = 15 * 60 * 1_000;
+
+/// Bytes of overwritten and deleted values in older history. Every snapshot copies them.
+const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Part of its reserve, as a divisor, that a disk which is short of space spends on history.
+const SHORT_DISK_RESERVE_DIVISOR: u64 = 4;
+
+/// Bytes of history that are accounted for as one chunk, so that there are a few hundred chunks at most.
+const CHUNK_MIN_BYTES: u64 = 512 * 1024;
+
+/// The revisions that can be read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Extent {
+    pub(super) newest: Revision,
+    pub(super) compacted: Revision,
+}
+
+/// The revision to compact at, if the history is more than a tenth over `keep` revisions.
+pub(super) fn over_count(Extent { newest, compacted }: Extent, keep: u64) -> Option<Revision> {
+    (newest.0.saturating_sub(compacted.0) > keep + keep / 10).then(|| Revision(newest.0 - keep))
+}
+
+/// The limit in bytes, given the reserve of a disk that is short of space.
+pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
+    short_disk_reserve
+        .map_or(OLD_MAX_BYTES, |reserve| OLD_MAX_BYTES.min(reserve / SHORT_DISK_RESERVE_DIVISOR))
+}
+
+/// What one node knows of the age and the size of the history.
+#[derive(Default)]
+pub(super) struct Retention {
+    /// When revisions were first seen, the oldest first: one for each check within `KEEP_MS`.
+    recent: VecDeque<(Instant, Revision)>,
+    /// A revision that existed `KEEP_MS` ago.
+    old: Revision,
+    sizes: Option<Sizes>,
+}
+
+impl Retention {
+    /// Notes the newest revision of this moment.
+    pub(super) fn note(&mut self, newest: Revision) {
+        let now = Instant::now();
+        if self.recent.back().is_none_or(|(_, last)| *last != newest) {
+            self.recent.push_back((now, newest));
+        }
+        while let Some(&(seen, revision)) = self.recent.front()
+            && now - seen >= Duration::from_millis(KEEP_MS)
+        {
+            self.old = revision;
+            self.recent.pop_front();
+        }
+    }
+
+    /// Whether a compaction at this revision may take history of the last `KEEP_MS`.
+    pub(super) fn is_recent(&self, revision: Revision) -> bool {
+        revision > self.old
+    }
+
+    /// The revision to compact at now, if any. `measure` is [`aspen_store::state::StateReader::measure_history`].
+    pub(super) async fn due<E, F: Future<Output = Result<(HistoryCursor, u64), E>>>(
+        &mut self,
+        extent: Extent,
+        short_disk_reserve: Option<u64>,
+        measure: impl Fn(HistoryCursor, Revision) -> F,
+    ) -> Result<Option<Revision>, E> {
+        let limit = if short_disk_reserve.is_some() { extent.newest } else { self.old };
+        let by_count = over_count(extent, HISTORY_DEFAULT_REVISIONS).unwrap_or_default().min(limit);
+        // What goes anyway is not measured.
+        let start = HistoryCursor::after(by_count.max(extent.compacted));
+        let end = HistoryCursor::after(limit);
+        // What was measured while a disk was short of space includes recent history.
+        let sizes = self.sizes.take().filter(|sizes| (start..=end).contains(&sizes.measured));
+        let sizes = self.sizes.insert(sizes.unwrap_or_else(|| Sizes::starting_at(start)));
+        sizes.forget_up_to(start.revision());
+        // A long history is measured over several checks, and compacted as that goes on.
+        let until = Instant::now() + Duration::from_millis(CHECK_INTERVAL_MS);
+        while sizes.measured < end && Instant::now() < until {
+            let (cursor, bytes) = measure(sizes.measured, limit).await?;
+            sizes.add(cursor, bytes);
+        }
+        sizes.trim_to(max_bytes(short_disk_reserve));
+        Ok(Some(by_count.max(sizes.over)).filter(|due| *due > extent.compacted))
+    }
+}
+
+/// The bytes that compactions would free.
+struct Sizes {
+    measured: HistoryCursor,
+    /// Revisions, the oldest first, each with the bytes that a compaction there frees beyond the one before.
+    chunks: VecDeque<(Revision, u64)>,
+    /// History up to this revision is over the limit.
+    over: Revision,
+}
+
+impl Sizes {
+    fn starting_at(measured: HistoryCursor) -> Self {
+        Self { measured, chunks: VecDeque::new(), over: Revision::default() }
+    }
+
+    fn forget_up_to(&mut self, compacted: Revision) {
+        self.chunks.retain(|(revision, _)| *revision > compacted);
+    }
+
+    fn add(&mut self, measured: HistoryCursor, bytes: u64) {
+        self.measured = measured;
+        match self.chunks.back_mut() {
+            _ if bytes == 0 => {}
+            Some(last) if last.1 < CHUNK_MIN_BYTES => *last = (measured.revision(), last.1 + bytes),
+            _ => self.chunks.push_back((measured.revision(), bytes)),
+        }
+    }
+
+    fn trim_to(&mut self, max_bytes: u64) {
+        let mut total: u64 = self.chunks.iter().map(|(_, bytes)| bytes).sum();
+        if total <= max_bytes + max_bytes / 10 {
+            return;
+        }
+        while total > max_bytes
+            && let Some((revision, bytes)) = self.chunks.pop_front()
+        {
+            (self.over, total) = (revision, total - bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
