@@ -2,10 +2,14 @@
 # Sourced by the scripts beside it: runs a scenario with real programs in namespaces of its own.
 
 source scripts/debian.sh
+source scripts/python-env.sh
 source scripts/tested-build.sh
 PATH+=:/usr/sbin:/sbin
 
 KUBERNETES_VERSION=1.34
+# Its client of etcd is the Go client 3.5.0, which connects differently from later ones.
+# shellcheck disable=SC2034 # The scripts that source this file use it.
+KUBERNETES_OLD_VERSION=1.23
 # A slow registry must not take the time of the tests.
 KUBERNETES_INSTALL_TIMEOUT_S=180
 
@@ -23,25 +27,50 @@ isolated() {
 
 has_kubernetes() { hash kube-apiserver kube-controller-manager kubectl 2>/dev/null; }
 
-# find_kubernetes: puts the programs of Kubernetes on the PATH. micromamba installs missing ones in the target directory.
-find_kubernetes() {
+# install_kubernetes VERSION: prints the directory of that version's programs, which micromamba installs in the
+# target directory if they are missing.
+install_kubernetes() {
   local prefix
-  has_kubernetes && return
-  prefix="$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/kubernetes-$KUBERNETES_VERSION")"
-  PATH="$prefix/bin:$PATH"
-  if ! has_kubernetes && command -v micromamba >/dev/null; then
+  prefix="$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/kubernetes-$1")"
+  if [[ ! -x $prefix/bin/kube-apiserver ]] && command -v micromamba >/dev/null; then
     timeout "$KUBERNETES_INSTALL_TIMEOUT_S" micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge \
-      kubernetes-{server,client}="$KUBERNETES_VERSION" >&2 || rm -rf "$prefix"
+      kubernetes-{server,client}="$1" >&2 || rm -rf "$prefix"
   fi
+  [[ -x $prefix/bin/kube-apiserver ]] && echo "$prefix/bin"
+}
+
+# find_kubernetes: puts the programs of Kubernetes on the PATH, unless they are there.
+find_kubernetes() {
+  local programs
+  has_kubernetes && return
+  programs="$(install_kubernetes "$KUBERNETES_VERSION")" && PATH="$programs:$PATH"
   has_kubernetes
 }
 
-# run_scenario FILE: runs a Python scenario in a temporary home directory, with Aspen's programs on the PATH.
-run_scenario() {
+# find_api_server VERSION: prints the path of kube-apiserver in that version.
+find_api_server() {
+  local programs
+  if [[ $(kube-apiserver --version 2>/dev/null) == *" v$1."* ]]; then
+    command -v kube-apiserver
+  else
+    programs="$(install_kubernetes "$1")" && echo "$programs/kube-apiserver"
+  fi
+}
+
+# prepare_grpc_scenario: installs what a scenario needs that uses tests/support/python/etcd_grpc.py.
+prepare_grpc_scenario() {
+  local said
+  said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
+  said="$(isolated true 2>&1)" || cannot "$said"
+  use_python_env grpc tests/support/python/requirements.txt
+}
+
+# run_scenario FILE ARGUMENT...: runs a Python scenario in a temporary home directory, with Aspen's programs on the PATH.
+run_scenario() (
   find_binaries
   scratch="$(mktemp -d)"
   trap 'rm -rf "$scratch"' EXIT
   # An empty environment keeps the user's proxies and settings away from the programs.
   isolated env -i "PATH=$(realpath "$ASPEN_BINARIES"):$PATH" "HOME=$scratch" "PYTHONPATH=$PWD/tests/support/python" \
-    python3 -Bu "$1"
-}
+    python3 -Bu "$PWD/$1" "${@:2}"
+)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a Kubernetes API server and a controller manager on three nodes of Aspen, and uses them with kubectl while nodes
-# are killed.
+# are killed. Then it runs the small form of scripts/kubernetes-at-size.sh, with this API server and with an old one.
 #
 #   scripts/test-kubernetes.sh            runs the test
 #   scripts/test-kubernetes.sh --check    only finds out whether it can run here
@@ -17,4 +17,16 @@ source scripts/isolated.sh
 said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
 said="$(isolated true 2>&1)" || cannot "$said"
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
-[[ $* == --check ]] || run_scenario tests/kubernetes/run.py
+[[ $* != --check ]] || exit 0
+
+find_binaries
+run_scenario tests/kubernetes/run.py
+
+prepare_grpc_scenario
+servers=(--api-server "$(command -v kube-apiserver)")
+if old="$(find_api_server "$KUBERNETES_OLD_VERSION")"; then
+  servers+=(--api-server "$old")
+else
+  echo "skip  Kubernetes $KUBERNETES_OLD_VERSION: micromamba is missing, or cannot install it"
+fi
+run_scenario tests/kubernetes/at_size.py --size small --store aspen --restarts 1 "${servers[@]}"

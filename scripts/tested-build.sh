@@ -25,3 +25,10 @@ find_binaries() {
   build_tested
   ASPEN_BINARIES="${CARGO_TARGET_DIR:-target}/debug"
 }
+
+# find_release_binaries: the same with the profile release, for scripts that measure or put the nodes under heavy load.
+find_release_binaries() {
+  [[ -z ${ASPEN_BINARIES:-} ]] || return 0
+  cargo build --locked --release --bins
+  ASPEN_BINARIES="${CARGO_TARGET_DIR:-target}/release"
+}

@@ -7,50 +7,19 @@ from pathlib import Path
 from api_server import ApiServer
 from host import Host, wait_for
 from scenario import phase, run
+from stores import Aspen
 
-PORTS = {1: 4610, 2: 4620, 3: 4630}
-ADDRESSES = ",".join(f"http://127.0.0.1:{port}" for port in PORTS.values())
-# The machine that runs the test may have little room left.
-DISK_RESERVE_BYTES = 32 * 1024 * 1024
 NAMESPACE = "/api/v1/namespaces/shop"
 # Without its cache the API server passes these pages and watches on to the store.
-API_SERVER_FLAGS = (
-    f"--etcd-servers {ADDRESSES} --watch-cache-sizes configmaps#0 --event-ttl 5s --advertise-address 192.0.2.1"
-)
+API_SERVER_FLAGS = "--watch-cache-sizes configmaps#0 --event-ttl 5s --advertise-address 192.0.2.1"
 OBJECTS_COUNT = 120
 PAGE_SIZE = 50
 
 
-class Cluster:
-    def __init__(self, host: Host):
-        self.host, self.nodes = host, {}
-        settings = f"storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
-        for node_id, port in PORTS.items():
-            key = host.run(f"aspen-node keygen --out node{node_id}.key")
-            settings += f'[[peers]]\nnode_id = {node_id}\npublic_key = "{key}"\naddresses = ["127.0.0.1:{port}"]\n'
-        Path("aspen.toml").write_text(settings)
-        self.start(*PORTS)
-
-    def start(self, *node_ids: int) -> None:
-        for node_id in node_ids:
-            name, address = f"node{node_id}", f"127.0.0.1:{PORTS[node_id]}"
-            self.nodes[node_id] = self.host.start(
-                name,
-                f"aspen-node --config aspen.toml --bootstrap static --node-id {node_id} --data-dir {name}"
-                f" --secret-key-file {name}.key --http-addr {address} --iroh-addr {address}",
-            )
-        for port in PORTS.values():
-            wait_for("the nodes to serve", lambda: self.host.succeeds(f"aspen --addr 127.0.0.1:{port} put ready yes"))
-
-    def leader(self) -> int | None:
-        members = json.loads(self.host.run(f"aspen --addr {ADDRESSES} --json member list"))
-        return next((member["node_id"] for member in members if member["role"] == "leader"), None)
-
-
 class ControlPlane:
-    def __init__(self, host: Host):
+    def __init__(self, host: Host, cluster: Aspen):
         self.host = host
-        self.server = ApiServer(host, API_SERVER_FLAGS)
+        self.server = ApiServer(host, f"--etcd-servers {cluster.urls()} {API_SERVER_FLAGS}")
         self.server.write_kubeconfig(Path(".kube/config"))
         # With an election it would end itself when the test stops the API server.
         self.manager = host.start(
@@ -98,24 +67,25 @@ def list_in_pages(plane: ControlPlane) -> str:
     return path
 
 
-def kill_leader_while_scaling(cluster: Cluster, plane: ControlPlane) -> None:
+def kill_leader_while_scaling(cluster: Aspen, plane: ControlPlane) -> None:
     watch = plane.host.start("watch", "kubectl -n shop get pods --watch --output name")
     wait_for("the watch's first lines", watch.lines)
-    leader = wait_for("a leader", cluster.leader)
+    leader = cluster.leader()
     plane.scale(60)
-    cluster.nodes[leader].crash()
+    cluster.programs[leader].crash()
     plane.await_pods(60)
     plane.scale(70)
     plane.await_pods(70)
     pods = {f"pod/{name}" for name in plane.versions("pods")}
     wait_for("the watch to show all pods", lambda: watch.assert_running() or pods <= set(watch.lines()))
-    cluster.start(leader)
+    cluster.start([leader])
 
 
 def play() -> None:
     host = Host(os.getpid())
     with phase("the API server and the controller manager start on three nodes"):
-        cluster, plane = Cluster(host), ControlPlane(host)
+        cluster = Aspen(host)
+        plane = ControlPlane(host, cluster)
     with phase("the controllers fill a new namespace, and create the pods of a deployment"):
         host.run("kubectl create namespace shop")
         plane.read("serviceaccounts/default")
@@ -136,9 +106,9 @@ def play() -> None:
         wait_for("the event to expire", lambda: "brief" not in plane.versions("events"))
     with phase("the objects are the same after SIGKILL of the API server and of all nodes"):
         before = plane.versions("configmaps")
-        for program in (plane.server.program, *cluster.nodes.values()):
+        for program in (plane.server.program, *cluster.programs.values()):
             program.crash()
-        cluster.start(*PORTS)
+        cluster.start(cluster.members)
         plane.server.flags += " --etcd-compaction-interval 3s"
         plane.server.start()
         assert plane.versions("configmaps") == before

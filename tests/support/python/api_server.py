@@ -7,14 +7,14 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-from host import Host, wait_for
+from host import PATIENCE_S, Host, wait_for
 
 URL = "https://127.0.0.1:6443"
 
 
 class ApiServer:
-    def __init__(self, host: Host, flags: str):
-        self.host, self.flags, self.token = host, flags, secrets.token_hex()
+    def __init__(self, host: Host, flags: str, binary: str = "kube-apiserver"):
+        self.host, self.flags, self.binary, self.token = host, flags, binary, secrets.token_hex()
         Path("tokens.csv").write_text(f"{self.token},admin,1,system:masters\n")
         Path("headers").write_text(f"authorization: Bearer {self.token}\n")
         host.run(
@@ -24,15 +24,15 @@ class ApiServer:
         self.tls = ssl.create_default_context(cafile="kube.pem")
         self.start()
 
-    def start(self) -> None:
+    def start(self, timeout_s: float = PATIENCE_S) -> None:
         self.program = self.host.start(
             "kube-apiserver",
-            f"kube-apiserver {self.flags} --token-auth-file tokens.csv"
+            f"{self.binary} {self.flags} --token-auth-file tokens.csv"
             " --tls-cert-file kube.pem --tls-private-key-file kube.key --service-cluster-ip-range 10.96.0.0/24"
             f" --service-account-issuer {URL} --service-account-key-file kube.key"
             " --service-account-signing-key-file kube.key",
         )
-        wait_for("the API server to be ready", lambda: self.request("/readyz"))
+        wait_for("the API server to be ready", lambda: self.request("/readyz"), timeout_s)
 
     def write_kubeconfig(self, path: Path) -> None:
         cluster = {"server": URL, "certificate-authority": str(Path("kube.pem").resolve())}

@@ -7,6 +7,14 @@ import time
 from pathlib import Path
 
 
+NOTES: list[str] = []
+
+
+def note(text: str) -> None:
+    """Has a line printed below that of the current phase."""
+    NOTES.append(text)
+
+
 @contextlib.contextmanager
 def phase(name: str):
     began, outcome = time.monotonic(), "FAIL"
@@ -15,6 +23,13 @@ def phase(name: str):
         outcome = "ok"
     finally:
         print(f"{outcome:<4} {time.monotonic() - began:5.1f} s  {name}")
+        while NOTES:
+            print(f"{'':14}{NOTES.pop(0)}")
+
+
+def print_logs() -> None:
+    for log in sorted(Path().glob("*.log")):
+        print(f"--- {log}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
 
 
 def run(play) -> None:
@@ -25,6 +40,5 @@ def run(play) -> None:
     try:
         play()
     except Exception:
-        for log in sorted(Path().glob("*.log")):
-            print(f"--- {log}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
+        print_logs()
         raise

@@ -1,0 +1,137 @@
+"""Clusters of Aspen or of etcd on loopback, with their data in the working directory."""
+
+import json
+import shutil
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from http.client import HTTPException
+from pathlib import Path
+from typing import Any, Self
+from urllib.request import Request, urlopen
+
+from host import PATIENCE_S, Host, Program, wait_for
+
+# The machine that runs the test may have little disk space left.
+DISK_RESERVE_BYTES = 32 * 1024 * 1024
+# etcd's default of 2 GiB is less than some scenarios store.
+ETCD_QUOTA_BYTES = 8 * 1024**3
+
+
+class Store(ABC):
+    """Members are numbered from 1. The end of a `with` block removes them."""
+
+    name: str
+
+    def __init__(self, host: Host, size: int):
+        self.host = host
+        self.members = list(range(1, size + 1))
+        self.programs: dict[int, Program] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.remove()
+
+    def remove(self) -> None:
+        """Kills the members and deletes their data."""
+        for member, program in self.programs.items():
+            program.kill()
+            program.wait(PATIENCE_S)
+            shutil.rmtree(f"{self.name}{member}", ignore_errors=True)
+
+    @abstractmethod
+    def command(self, member: int) -> str: ...
+
+    @staticmethod
+    def address(member: int) -> str:
+        return f"127.0.0.1:{4600 + 10 * member}"
+
+    def urls(self) -> str:
+        return ",".join(f"http://{self.address(member)}" for member in self.members)
+
+    def running(self) -> list[int]:
+        return [member for member, program in self.programs.items() if program.poll() is None]
+
+    def start(self, members: Iterable[int]) -> None:
+        """Returns when all running members serve linearizable reads."""
+        for member in members:
+            self.programs[member] = self.host.start(f"{self.name}{member}", self.command(member))
+        for member in {*members, *self.running()}:
+            wait_for(f"member {member} to serve", lambda member=member: self._serves(member))
+
+    def _serves(self, member: int) -> bool:
+        self.programs[member].assert_running()
+        return self.request(member, "/v3/kv/range", {"key": "AA=="}) is not None
+
+    def request(self, member: int, path: str, body: dict[str, Any] | None = None) -> Any:
+        """Sends a GET, or a POST if there is a body. Returns the reply's JSON, or None after any failure."""
+        data = None if body is None else json.dumps(body).encode()
+        request = Request(f"http://{self.address(member)}{path}", data, {"content-type": "application/json"})
+        try:
+            with urlopen(request, timeout=30) as reply:
+                return json.load(reply)
+        except (OSError, HTTPException):
+            return None
+
+    def leader(self) -> int:
+        def find() -> int | None:
+            for member in self.running():
+                status = self.request(member, "/v3/maintenance/status", {})
+                if status and status.get("leader") == status["header"]["member_id"]:
+                    return member
+            return None
+
+        return wait_for("a leader", find)
+
+    def peak_memory_mb(self) -> int:
+        """The highest VmHWM of the running members. It includes the resident pages of mapped files."""
+        statuses = (Path(f"/proc/{self.programs[member].pid}/status").read_text() for member in self.running())
+        return max(int(status.partition("VmHWM:")[2].split()[0]) for status in statuses) * 1024 // 10**6
+
+    def reset_peak_memory(self) -> None:
+        """Lowers the VmHWM of the running members to the memory that they hold at present."""
+        for member in self.running():
+            Path(f"/proc/{self.programs[member].pid}/clear_refs").write_text("5")
+
+
+class Aspen(Store):
+    name = "aspen"
+
+    def __init__(self, host: Host, size: int = 3, settings: str = "", program: str = "aspen-node"):
+        super().__init__(host, size)
+        # The program that each member runs from its next start on.
+        self.program_of = dict.fromkeys(self.members, program)
+        settings += f"\nstorage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
+        for member in self.members:
+            Path(f"aspen{member}.key").unlink(missing_ok=True)
+            key = host.run(f"{program} keygen --out aspen{member}.key")
+            settings += f'[[peers]]\nnode_id = {member}\npublic_key = "{key}"\naddresses = ["{self.address(member)}"]\n'
+        Path("aspen.toml").write_text(settings)
+        self.start(self.members)
+
+    def command(self, member: int) -> str:
+        name, address = f"aspen{member}", self.address(member)
+        return (
+            f"{self.program_of[member]} --config aspen.toml --bootstrap static --node-id {member} --data-dir {name}"
+            f" --secret-key-file {name}.key --http-addr {address} --iroh-addr {address}"
+        )
+
+
+class Etcd(Store):
+    name = "etcd"
+
+    def __init__(self, host: Host, size: int = 3, flags: str = ""):
+        super().__init__(host, size)
+        self.flags = flags
+        self.start(self.members)
+
+    def command(self, member: int) -> str:
+        peers = {other: f"http://127.0.0.1:{4601 + 10 * other}" for other in self.members}
+        cluster = ",".join(f"etcd{other}={url}" for other, url in peers.items())
+        url = f"http://{self.address(member)}"
+        return (
+            f"etcd --name etcd{member} --data-dir etcd{member} --listen-client-urls {url} --advertise-client-urls {url}"
+            f" --listen-peer-urls {peers[member]} --initial-advertise-peer-urls {peers[member]}"
+            f" --initial-cluster {cluster} --quota-backend-bytes {ETCD_QUOTA_BYTES} {self.flags}"
+        )
