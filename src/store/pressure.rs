@@ -11,7 +11,7 @@ use super::space::{Fullness, Growth, NoRoom, ReservedRoom, Space};
 use super::state::StateReader;
 use crate::runtime;
 use crate::space::DISK_BYTES_PER_REQUEST_BYTE;
-use crate::syncs::{SYNC_SLOW_MS, SYNC_STALLED_MS};
+use crate::syncs::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, Syncs};
 
 /// Pause between two reads of the free disk space while nothing is written. In between, writes are counted.
 pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
@@ -20,7 +20,7 @@ pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 /// again. The leader gives up the connection later than that.
 const DISK_APPEND_WAIT_MS: u64 = 2_000;
 
-const _: () = assert!(DISK_WATCH_INTERVAL_MS < SYNC_SLOW_MS);
+const _: () = assert!(DISK_WATCH_INTERVAL_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
 /// The disk of one data directory.
@@ -80,6 +80,11 @@ impl Pressure {
     /// Its room.
     pub fn space(&self) -> &Arc<Space> {
         &self.space
+    }
+
+    /// The times of its syncs.
+    pub fn syncs(&self) -> &Syncs {
+        self.progress.syncs()
     }
 
     /// How it is, without a new look at its room.

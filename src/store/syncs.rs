@@ -4,10 +4,14 @@
 //! file that grows is synced on the way. A disk that hangs never returns from a sync, so its start is noted where
 //! a watcher can see it. The node's own work does not belong in there: the disk would be blamed for it.
 //!
+//! Time in which the process did not run (SIGSTOP, a frozen virtual machine) is not the disk's either. It shows as a gap
+//! between two calls of [`Syncs::heartbeat`], and is left out of all durations here.
+//!
 //! # Invariants
 //! One write to a file is under way at a time, and its syncs are within it: each file has one writer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Time after which a sync counts as slow. No sound disk takes as long.
@@ -21,7 +25,10 @@ pub const SYNC_STALLED_MS: u64 = 3_000;
 /// once.
 const DISK_COOL_DOWN_MS: u64 = 30_000;
 
-const _: () = assert!(SYNC_SLOW_MS < SYNC_STALLED_MS);
+/// Time after a heartbeat for which the process counts as running. A pause adds at most this much to a sync.
+pub(crate) const HEARTBEAT_GAP_MAX_MS: u64 = 750;
+
+const _: () = assert!(HEARTBEAT_GAP_MAX_MS < SYNC_SLOW_MS && SYNC_SLOW_MS < SYNC_STALLED_MS);
 
 /// A file whose syncs are watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,23 +54,55 @@ impl SyncedFile {
 /// The syncs of one data directory.
 #[derive(Debug)]
 pub struct Syncs {
-    /// Times are counted from here, so that they fit into an atomic number.
-    origin: Instant,
+    clock: Mutex<RunningClock>,
     /// Since when one is under way, by file; 0 if none is.
     since_us: [AtomicU64; 2],
     /// When the last one ended that took as long as a stalled one; 0 if there was none.
     stalled_us: AtomicU64,
 }
 
+/// Counts the time for which the process has run.
+#[derive(Debug)]
+struct RunningClock {
+    last_heartbeat: Instant,
+    /// The running time at the last heartbeat.
+    running: Duration,
+    /// How long the clock goes on without a heartbeat. It has no limit while nobody sends any.
+    gap_max: Duration,
+}
+
+impl RunningClock {
+    fn at(&self, now: Instant) -> Duration {
+        self.running + now.saturating_duration_since(self.last_heartbeat).min(self.gap_max)
+    }
+
+    fn restart(&mut self, now: Instant, gap_max: Duration) {
+        *self = Self { last_heartbeat: now, running: self.at(now), gap_max };
+    }
+}
+
 impl Default for Syncs {
     fn default() -> Self {
         // The series are there before the first event, which would be no increase otherwise.
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
-        Self { origin: Instant::now(), since_us: Default::default(), stalled_us: AtomicU64::new(0) }
+        let clock =
+            RunningClock { last_heartbeat: Instant::now(), running: Duration::ZERO, gap_max: Duration::MAX };
+        Self { clock: Mutex::new(clock), since_us: Default::default(), stalled_us: AtomicU64::new(0) }
     }
 }
 
 impl Syncs {
+    /// Notes that the process runs. The caller repeats this well within `HEARTBEAT_GAP_MAX_MS`, until it calls
+    /// [`Self::end_heartbeats`].
+    pub fn heartbeat(&self, now: Instant) {
+        self.clock().restart(now, Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
+    }
+
+    /// Counts all further time as running time.
+    pub fn end_heartbeats(&self, now: Instant) {
+        self.clock().restart(now, Duration::MAX);
+    }
+
     /// Runs a write, of which it is not known whether it syncs.
     pub fn watch<T>(&self, file: SyncedFile, write: impl FnOnce() -> T) -> T {
         let _under_way = UnderWay::begin(self, file);
@@ -72,9 +111,10 @@ impl Syncs {
 
     /// Runs a sync and times it.
     pub fn time<T>(&self, file: SyncedFile, sync: impl FnOnce() -> T) -> T {
-        let began = Instant::now();
+        let began = self.running(Instant::now());
         let synced = self.watch(file, sync);
-        metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(began.elapsed());
+        let took = self.running(Instant::now()).saturating_sub(began);
+        metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(took);
         synced
     }
 
@@ -104,14 +144,20 @@ impl Syncs {
     /// Time since what was noted there.
     fn elapsed(&self, noted: &AtomicU64, now: Instant) -> Option<Duration> {
         let noted = noted.load(Ordering::Acquire).checked_sub(1)?;
-        let now = now.saturating_duration_since(self.origin);
-        Some(now.saturating_sub(Duration::from_micros(noted)))
+        Some(self.running(now).saturating_sub(Duration::from_micros(noted)))
+    }
+
+    fn running(&self, now: Instant) -> Duration {
+        self.clock().at(now)
+    }
+
+    fn clock(&self) -> MutexGuard<'_, RunningClock> {
+        self.clock.lock().expect("no code panics while it holds this lock")
     }
 
     /// A moment as a number, never 0.
     fn number(&self, now: Instant) -> u64 {
-        let since_origin = now.saturating_duration_since(self.origin).as_micros();
-        u64::try_from(since_origin).expect("microseconds of any uptime fit 64 bits") + 1
+        u64::try_from(self.running(now).as_micros()).expect("microseconds of any uptime fit 64 bits") + 1
     }
 
     fn finish(&self, file: SyncedFile, took: Duration, now: Instant) {
@@ -144,20 +190,18 @@ fn stalled() -> Duration {
 struct UnderWay<'a> {
     syncs: &'a Syncs,
     file: SyncedFile,
-    started: Instant,
     /// A sync within a write is a part of it.
     is_whole: bool,
 }
 
 impl<'a> UnderWay<'a> {
     fn begin(syncs: &'a Syncs, file: SyncedFile) -> Self {
-        let started = Instant::now();
         let since_us = &syncs.since_us[file as usize];
         let is_whole = since_us.load(Ordering::Acquire) == 0;
         if is_whole {
-            since_us.store(syncs.number(started), Ordering::Release);
+            since_us.store(syncs.number(Instant::now()), Ordering::Release);
         }
-        Self { syncs, file, started, is_whole }
+        Self { syncs, file, is_whole }
     }
 }
 
@@ -165,7 +209,8 @@ impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         if self.is_whole {
             let now = Instant::now();
-            self.syncs.finish(self.file, now - self.started, now);
+            let took = self.syncs.under_way_to(self.file, now).unwrap_or_default();
+            self.syncs.finish(self.file, took, now);
         }
     }
 }
@@ -181,11 +226,11 @@ mod tests {
         let syncs = Syncs::default();
         assert_eq!(syncs.under_way(Instant::now()), None);
         let hanging = UnderWay::begin(&syncs, LOG);
-        let started = hanging.started;
+        let started = Instant::now();
         let later = |ms| started + Duration::from_millis(ms);
         let (file, time) = syncs.under_way(later(1_200)).unwrap();
-        assert_eq!((file, time.as_millis()), (LOG, 1_200));
-        assert!(!syncs.is_stalled(later(SYNC_STALLED_MS - 10)));
+        assert!(file == LOG && time >= Duration::from_millis(1_200), "{file:?} for {time:?}");
+        assert!(!syncs.is_stalled(later(SYNC_STALLED_MS / 2)));
         assert!(syncs.hangs(later(SYNC_STALLED_MS + 10)));
         syncs.time(SyncedFile::State, || {
             assert_eq!(syncs.under_way(later(2_000)).unwrap().0, LOG, "the one that hangs for longest");
@@ -204,6 +249,24 @@ mod tests {
         let almost = ended + cool_down - Duration::from_millis(10);
         assert!(syncs.is_stalled(almost) && !syncs.hangs(almost));
         assert!(!syncs.is_stalled(ended + cool_down + Duration::from_millis(10)));
+    }
+
+    #[test]
+    fn pause_of_the_process_is_not_counted_and_a_hang_after_it_is() {
+        let syncs = Syncs::default();
+        let _sync = UnderWay::begin(&syncs, LOG);
+        let paused = Instant::now();
+        syncs.heartbeat(paused);
+        let before = syncs.under_way_to(LOG, paused).unwrap();
+        let resumed = paused + Duration::from_secs(60);
+        let counted = Some(before + Duration::from_millis(HEARTBEAT_GAP_MAX_MS));
+        assert_eq!(syncs.under_way_to(LOG, resumed), counted, "before the next heartbeat");
+        syncs.heartbeat(resumed);
+        assert_eq!(syncs.under_way_to(LOG, resumed), counted, "after it");
+
+        let later = |beats| resumed + Duration::from_millis(500) * beats;
+        (1..=6).for_each(|beat| syncs.heartbeat(later(beat)));
+        assert!(syncs.hangs(later(6)));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, KvError, NodeId, limits};
 use aspen_store::pressure::DISK_WATCH_INTERVAL_MS;
+use aspen_store::syncs::{SYNC_STALLED_MS, Syncs};
 use bytesize::ByteSize;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
@@ -26,6 +27,7 @@ use crate::observe::{self, Route};
 /// Looks at the disk again and again. Runs until it is dropped.
 pub async fn watch(service: KvService) {
     let mut watch = Watch::new(Instant::now());
+    let heartbeats = Heartbeats(service.0.parts.disk.syncs());
     let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -35,7 +37,18 @@ pub async fn watch(service: KvService) {
             () = service.0.parts.disk.space().turned() => {}
             _ = ticks.tick() => {}
         }
-        watch.look(&service, Instant::now()).await;
+        let now = Instant::now();
+        heartbeats.0.heartbeat(now);
+        watch.look(&service, now).await;
+    }
+}
+
+/// Ends the heartbeats with the watch, so that a disk that hangs while the node stops is still noticed.
+struct Heartbeats<'a>(&'a Syncs);
+
+impl Drop for Heartbeats<'_> {
+    fn drop(&mut self) {
+        self.0.end_heartbeats(Instant::now());
     }
 }
 
@@ -192,6 +205,10 @@ fn say(own: NodeId, before: DiskState, status: &DiskStatus) {
         }
         DiskState::Slow => tracing::warn!(
             "a sync of node {own}'s disk has been under way for {sync_ms} ms: the disk is slow. Look at what else uses it, and at its health"
+        ),
+        // The sync ended between two checks.
+        DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
+            "the disk of node {own} is stalled (a sync took more than {SYNC_STALLED_MS} ms): the node must not lead for a while. Check the disk's health"
         ),
         DiskState::Stalled => tracing::error!(
             "the disk of node {own} is stalled (a sync has been under way for {sync_ms} ms): the node must not lead. Look at the disk's health; if it does not come back, restart the node on another one"
