@@ -249,6 +249,11 @@ impl AuthChange {
                 let permission = grant.perm.as_ref().ok_or(AuthError::NoPermission)?;
                 Type::try_from(permission.perm_type)
                     .map_err(|_| bad("it grants what this version does not know".to_owned()))?;
+                if permission.range().is_empty() {
+                    return Err(bad(
+                        "the range of the permission does not end after its first key".to_owned()
+                    ));
+                }
                 permission.range().validate()
             }
             Change::RevokePermission(revoke) => name(role, &revoke.role),

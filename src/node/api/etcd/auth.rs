@@ -19,7 +19,7 @@ use aspen_model::messages::etcdserverpb::{
     AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse,
 };
 use aspen_model::request::Op;
-use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, ROOT};
+use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, KvError, ROOT};
 use aspen_store::auth::AuthView;
 use aspen_store::runtime;
 use tokio::sync::Semaphore;
@@ -174,6 +174,22 @@ pub(super) async fn change_password(
     Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
 }
 
+pub(super) async fn grant_permission(
+    etcd: Etcd,
+    caller: Caller,
+    request: AuthRoleGrantPermissionRequest,
+) -> Result<AuthRoleGrantPermissionResponse, Refusal> {
+    let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
+    match etcd.change(&caller, Change::GrantPermission(request)).await {
+        Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
+        // Clients compare etcd's text for a range that holds no key.
+        Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
+            Err(Status::invalid_argument("etcdserver: invalid auth management").into())
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
 /// Methods that only pass a change on.
 macro_rules! changes {
     ($($method:ident: $request:ident => $change:ident -> $response:ident;)*) => {$(
@@ -190,7 +206,6 @@ changes! {
     revoke_role: AuthUserRevokeRoleRequest => RevokeRole -> AuthUserRevokeRoleResponse;
     add_role: AuthRoleAddRequest => AddRole -> AuthRoleAddResponse;
     delete_role: AuthRoleDeleteRequest => DeleteRole -> AuthRoleDeleteResponse;
-    grant_permission: AuthRoleGrantPermissionRequest => GrantPermission -> AuthRoleGrantPermissionResponse;
     revoke_permission: AuthRoleRevokePermissionRequest => RevokePermission -> AuthRoleRevokePermissionResponse;
 }
 
