@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use aspen_model::NodeId;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
+use super::handshake::STRANGER;
+
 /// Time for which a member must have refused this node before that is logged. A member that was away learns
 /// within a second who has joined meanwhile.
 const TURNED_AWAY_SAID_AFTER_MS: u64 = 5_000;
@@ -93,6 +95,14 @@ impl LinkError {
         matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. })
     }
 
+    /// Whether the node does not know this one, which is normal for a moment after a join.
+    fn is_unrecognized(&self) -> bool {
+        match self {
+            Self::Refused(reason) => reason.contains(STRANGER),
+            other => matches!(other, Self::TurnedAway { .. }),
+        }
+    }
+
     fn way(&self) -> Way {
         match self {
             Self::Unknown | Self::Connect(_) | Self::ConnectTimeout(_) | Self::Restarted => Way::NotFound,
@@ -139,9 +149,8 @@ impl Failures {
                 said.remove(&way);
             }
         }
-        // A member that was away may not have heard yet that this node joined.
         let patience = Duration::from_millis(TURNED_AWAY_SAID_AFTER_MS);
-        let is_due = way != Way::TurnedAway || since.elapsed() >= patience;
+        let is_due = !error.is_unrecognized() || since.elapsed() >= patience;
         if is_due && said.insert(way) {
             match way {
                 Way::NotFound | Way::OtherKey => {
@@ -250,6 +259,17 @@ mod tests {
         failures.note(PEER, Some(&lost_by(PEER)));
         failures.note_met(PEER);
         assert_eq!(failures.of(PEER), None, "it came with its data");
+    }
+
+    #[test]
+    fn refusal_of_a_node_that_is_no_member_yet_is_logged_only_if_it_lasts() {
+        let failures = Failures::default();
+        let refused = LinkError::Refused(format!("closed by peer: {STRANGER} (code 403)"));
+        failures.note(PEER, Some(&refused));
+        assert!(failures.lock()[&PEER].said.is_empty());
+        make_older(&failures, TURNED_AWAY_SAID_AFTER_MS);
+        failures.note(PEER, Some(&refused));
+        assert!(failures.lock()[&PEER].said.contains(&Way::Refused));
     }
 
     #[test]

@@ -19,6 +19,10 @@ use crate::strangers::STRANGER_LOG_INTERVAL_MS;
 /// about more of them.
 const STRANGERS_REMEMBERED_MAX_COUNT: usize = 64;
 
+/// Time after which a refused key is logged, if it is still unknown. A node that joins calls the members, and is called by
+/// them, before all of them have heard of it.
+const JOINING_GRACE_MS: u64 = 5_000;
+
 /// The code that a refused connection is closed with.
 pub const REFUSED: u32 = 403;
 
@@ -142,7 +146,13 @@ impl EndpointHooks for HandshakeCheck {
             if self.allowed_keys.book.is_alone_and_never_knew(&key) {
                 tracing::warn!(%key, "a connection was turned away: {reason}; {}", self.what_it_may_mean(call));
             } else {
-                tracing::warn!(%key, "a connection was turned away: {reason}");
+                let allowed_keys = self.allowed_keys.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(JOINING_GRACE_MS)).await;
+                    if allowed_keys.book.admitted(&key).is_none() {
+                        tracing::warn!(%key, "a connection was turned away: {reason}");
+                    }
+                });
             }
         }
         refuse(reason)
