@@ -44,6 +44,7 @@ mod nodes;
 mod own_cluster;
 mod pages;
 mod peers;
+mod prefixes;
 mod reply;
 mod request_id;
 mod rights;
@@ -261,6 +262,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/write", post(kv::write))
         .route("/read", post(kv::read))
         .route("/watch", get(watch::watch))
+        .route("/readable-prefixes", get(prefixes::readable))
         .route("/leases", get(leases::list).post(leases::grant))
         .route("/leases/{id}", get(leases::show).delete(leases::revoke))
         .route("/leases/{id}/renew", post(leases::renew))

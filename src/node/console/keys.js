@@ -5,7 +5,7 @@ import { ask } from "./dialogs.js";
 import { h, update } from "./dom.js";
 import { keyDetail } from "./key-detail.js";
 import { KeyList } from "./key-list.js";
-import { putIfUnchanged, readPrefix } from "./store.js";
+import { putIfUnchanged, readablePrefixes, readPrefix } from "./store.js";
 import { valueEditor } from "./value-editor.js";
 import { address, code, field, heading, primaryButton, searchBox } from "./widgets.js";
 
@@ -19,6 +19,8 @@ const SUGGESTION_READ_MAX_KEYS = 100;
 export function keysPage({ signal, parameters }) {
   let [prefix, key] = ["prefix", "key"].map((name) => unescaped(parameters.get(name) ?? ""));
   let typing, selection, detail;
+  // Without an answer, the list tries the prefix and shows what is wrong.
+  const permitted = readablePrefixes().catch(() => [""]);
   const [suggestions, side] = [h("div", { class: "row" }), h("div", { class: "side" })];
   const list = new KeyList(signal, select);
   const remember = () => history.replaceState(null, "", address("keys", { prefix: escaped(prefix), key: escaped(key) }));
@@ -49,10 +51,24 @@ export function keysPage({ signal, parameters }) {
     list.open(prefix);
     // The list shows the error if the prefix cannot be read.
     const longer = await longerPrefixes(prefix).catch(() => []);
+    const roots = await permitted;
     if (searched !== prefix) return;
     const link = (to, label) => h("a", { class: "chip", href: address("keys", { prefix: escaped(to) }) }, label);
-    const up = prefix !== "" && link(prefix.replace(/[^/]*\/?$/, ""), "↑ Up");
-    update(suggestions, up, longer.map((to) => link(to, code(escaped(to)))));
+    const parent = prefix.replace(/[^/]*\/?$/, "");
+    const up = prefix !== "" && roots.some((root) => parent.startsWith(root)) && link(parent, "↑ Up");
+    const others = roots.filter((root) => !prefix.startsWith(root)).slice(0, SUGGESTIONS_MAX_COUNT);
+    update(suggestions, up, [...longer, ...others].map((to) => link(to, code(escaped(to)))));
+  }
+
+  /** Opens the prefix of the address. Without one, it opens all keys, or a prefix that the person may read. */
+  async function showFirstPrefix() {
+    if (prefix === "") {
+      const roots = await permitted;
+      if (signal.aborted || typing) return;
+      prefix = roots.find((root) => key.startsWith(root)) ?? roots[0] ?? "";
+      search.value = escaped(prefix);
+    }
+    showPrefix();
   }
 
   const search = searchBox("Prefix", escaped(prefix), (text) => {
@@ -64,7 +80,7 @@ export function keysPage({ signal, parameters }) {
     }, TYPING_PAUSE_MS);
   });
   signal.addEventListener("abort", () => clearTimeout(typing));
-  showPrefix();
+  showFirstPrefix();
   showSide();
   return [
     heading("Keys", "Browse by prefix. Changes appear as they happen.", primaryButton("New key", () => create(prefix, select))),

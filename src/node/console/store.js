@@ -1,6 +1,6 @@
 // Reads, writes and watches keys, as byte strings.
 
-import { ApiError, chunks, parse, post } from "./api.js";
+import { ApiError, chunks, get, parse, post } from "./api.js";
 import { prefixEnd } from "./bytes.js";
 import { pause } from "./poll.js";
 
@@ -29,6 +29,9 @@ export function readPrefix(prefix, { start = prefix, ...options }) {
   return read({ range: { start: btoa(start), ...(end && { end: btoa(end) }), ...options } });
 }
 
+/** The prefixes whose keys the person may read, sorted. The empty prefix stands for all keys. */
+export const readablePrefixes = async () => (await get("/readable-prefixes")).prefixes.map((prefix) => atob(prefix));
+
 /** Runs an operation if the key is still as `seen`, which is undefined for an absent key. */
 async function ifUnchanged(key, seen, operation) {
   const compare = [{ key: btoa(key), target: "mod_revision", op: "equal", number: seen?.mod_revision ?? 0 }];
@@ -47,7 +50,11 @@ async function* watch({ key, prefix }, from, signal) {
   const decoder = new TextDecoder();
   let rest = "";
   for await (const chunk of chunks(`/watch?${query}`, WATCH_SILENCE_MS, signal)) {
-    const events = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
+    const text = decoder.decode(chunk, { stream: true });
+    rest += text;
+    // An event can have thousands of chunks, and only its first and last ones have a line feed.
+    if (!text.includes("\n")) continue;
+    const events = rest.split("\n\n");
     rest = events.pop();
     for (const event of events) {
       const data = parse(event.match(/^data: ?(.*)$/m)?.[1] ?? "{}");
