@@ -10,6 +10,7 @@ mod administration;
 mod agents;
 mod backup;
 mod bad_input;
+mod clock;
 mod command_line;
 #[cfg(feature = "hiqlite")]
 mod conformance;
@@ -36,6 +37,7 @@ mod relay;
 mod releases;
 mod revocation;
 mod shell;
+mod small_faults;
 mod strangers;
 mod support;
 mod systemd;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::clock::now_ms;
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
 use axum::http::{HeaderMap, header};
@@ -22,6 +23,9 @@ const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone)]
 pub(super) struct Credentials {
     token: Option<Vec<u8>>,
+    /// When the request arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
+    /// their sender again after each change of users, and outlive the token.
+    arrived_at_ms: u64,
     pub(super) connection: Arc<Connection>,
     /// The header by which a proxy shows.
     pub(super) proxy: Option<&'static str>,
@@ -41,6 +45,7 @@ impl Credentials {
         let token = sent.map(|sent| bare(sent.as_bytes()));
         Self {
             token,
+            arrived_at_ms: now_ms(),
             connection,
             proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
             needs_leader,
@@ -113,9 +118,8 @@ impl Shared {
             (Some(token), ..) if looks_like_client_token(token) => {
                 access.client_with_token(token).map_or(not_admitted, Who::Client)
             }
-            (Some(token), _, Some(users)) => {
-                user_token::user_of(users, token)?.map_or(Who::Nobody(AuthError::BadToken), Who::User)
-            }
+            (Some(token), _, Some(users)) => user_token::user_of(users, token, credentials.arrived_at_ms)?
+                .map_or(Who::Nobody(AuthError::BadToken), Who::User),
             (_, Channel::Tunnel { .. }, _) => through.take().map_or(not_admitted, Who::Client),
             (None, Channel::Tls(Some(certificate)), Some(users)) => {
                 users.user(&certificate.name)?.map_or(Who::Nobody(AuthError::Denied), Who::User)

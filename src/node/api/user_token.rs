@@ -21,8 +21,8 @@ pub(super) fn issue(key: &[u8], user: &User) -> String {
     parts.map(|part| HEXLOWER.encode(part)).join(".")
 }
 
-/// The user of a token; none if the token has ended, or never was one.
-pub(super) fn user_of(view: &AuthView, token: &[u8]) -> Result<Option<User>, StateError> {
+/// The user of a token that arrived at `arrived_at_ms`; none if the token had expired by then, or is not valid.
+pub(super) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Result<Option<User>, StateError> {
     let mut parts = token.split(|byte| *byte == b'.').map(|part| HEXLOWER.decode(part).ok());
     let (Some(Some(issued_at)), Some(Some(name)), Some(Some(mac)), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
@@ -36,7 +36,8 @@ pub(super) fn user_of(view: &AuthView, token: &[u8]) -> Result<Option<User>, Sta
     };
     let (Some(user), Some(key)) = (view.user(&name)?, view.token_key()?) else { return Ok(None) };
     let issued_at_ms = u64::from_be_bytes(issued_at);
-    let lives = now_ms().saturating_sub(issued_at_ms) < TOKEN_TTL_MS;
+    // In both directions: a token that was issued by a clock far ahead must not live until that date.
+    let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
     // The comparison takes the same time wherever the two differ.
     Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))
 }
