@@ -91,8 +91,9 @@ use aspen_model::limits;
 use aspen_raft::interface::{ClusterController, KeyValueStore, NodeAgents};
 use aspen_raft::service::KvService;
 
-/// Open HTTP connections: some more than requests in work, so that one request too many gets its refusal.
-pub const HTTP_CONNECTIONS_MAX_COUNT: usize = limits::CLIENT_REQUESTS_MAX_COUNT + 512;
+/// Open client connections, if the limit on open files has room for them: six for each node of the largest Kubernetes
+/// cluster.
+pub const HTTP_CONNECTIONS_MAX_COUNT: usize = 32_768;
 
 /// Connections beyond all others, open for one request each, so that probes are answered. A new one ends the
 /// oldest, which has long been answered: a probe takes a millisecond.
@@ -104,16 +105,15 @@ pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
 
-/// Requests that wait for a lock or for an election.
-const WAITS_MAX_COUNT: usize = 10_000;
+/// Requests that wait for a lock or for an election: one for each connection.
+const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
 
-/// Users who log in at a time. Anyone may try, and two passwords are checked at a time: the last one of so many still
-/// has its answer within seconds.
-const LOGINS_MAX_COUNT: usize = 256;
+/// Users who log in at a time. Anyone may try, and two passwords are checked at a time: the last one of so many waits
+/// for about as long as a request may take.
+const LOGINS_MAX_COUNT: usize = 2_048;
 
-/// Streams that are open at a time: a watch of its own for each of ten thousand programs, and a stream that renews
-/// leases for each.
-pub const STREAMS_MAX_COUNT: usize = 20_000;
+/// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
+pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
 
 /// Renders a page of figures in the text format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;

@@ -9,13 +9,24 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::api::{HTTP_CONNECTIONS_MAX_COUNT, HTTP_PROBES_MAX_COUNT};
 use crate::transport::relay::{RELAY_ARRIVALS_MAX_COUNT, RELAY_CLIENTS_MAX_COUNT};
 
-/// Files and sockets that the process must be allowed to have open: all HTTP connections, those of the relay
-/// (each takes two until it is admitted), and 1,024 for segments of the log, databases, snapshots, peers and the runtime.
-const OPEN_FILES_MIN_COUNT: u64 = (HTTP_CONNECTIONS_MAX_COUNT
-    + HTTP_PROBES_MAX_COUNT
-    + RELAY_CLIENTS_MAX_COUNT
-    + 2 * RELAY_ARRIVALS_MAX_COUNT) as u64
-    + 1_024;
+/// Files and sockets that are not for client connections: probes, the relay (each connection takes two until it is
+/// admitted), and 1,024 for segments of the log, databases, snapshots, peers and the runtime.
+const RESERVED_COUNT: usize =
+    HTTP_PROBES_MAX_COUNT + RELAY_CLIENTS_MAX_COUNT + 2 * RELAY_ARRIVALS_MAX_COUNT + 1_024;
+
+/// The limit below which the node warns. Unauthenticated connections can take half of what it leaves for clients.
+const OPEN_FILES_MIN_COUNT: u64 = RESERVED_COUNT as u64 + 4_096;
+
+/// Returns how many client connections the node accepts: as many as its limit on open files has room for, up to
+/// [`HTTP_CONNECTIONS_MAX_COUNT`].
+pub fn connections_max_count() -> usize {
+    let allowed = getrlimit(Resource::Nofile).current.and_then(|allowed| usize::try_from(allowed).ok());
+    connections_within(allowed.unwrap_or(usize::MAX))
+}
+
+fn connections_within(open_files: usize) -> usize {
+    open_files.saturating_sub(RESERVED_COUNT).max(open_files / 2).min(HTTP_CONNECTIONS_MAX_COUNT)
+}
 
 /// Raises the limit as far as the system allows, and warns where that is too little.
 pub fn raise_limit() {
@@ -28,5 +39,18 @@ pub fn raise_limit() {
             "the node may have {allowed} files and connections open, and needs {OPEN_FILES_MIN_COUNT} under \
              load: raise the limit with `ulimit -Hn`, or LimitNOFILE in its unit"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_files_for_the_rest_of_the_node() {
+        assert_eq!(connections_within(1_024), 512);
+        assert_eq!(connections_within(20_000), 20_000 - RESERVED_COUNT);
+        // The limit of the systemd units.
+        assert_eq!(connections_within(65_536), HTTP_CONNECTIONS_MAX_COUNT);
     }
 }

@@ -7,9 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use aspen_model::limits;
-use aspen_node::api::{
-    HTTP_CONNECTIONS_MAX_COUNT, HTTP_HEADER_MAX_BYTES, HTTP_PROBES_MAX_COUNT, STREAMS_MAX_COUNT,
-};
+use aspen_node::api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
 use aspen_node::open_files;
 use aspen_raft::reply_memory::REPLIES_MAX_BYTES;
 use bytes::Bytes;
@@ -26,6 +24,9 @@ use crate::support::http::{connect, exchange, request};
 use crate::support::node::Node;
 use crate::support::{PATIENCE, eventually, wait_until, wait_within};
 
+/// More connections than unauthenticated clients get, and than a node gets whose open files are limited to as many.
+const FLOOD_COUNT: usize = 4_096;
+
 /// Connections on which a request was begun that never goes on.
 fn open_silent(addr: SocketAddr, count: usize) -> Vec<TcpStream> {
     let open = |_| {
@@ -41,13 +42,14 @@ fn open_silent(addr: SocketAddr, count: usize) -> Vec<TcpStream> {
 fn probes_are_answered_while_silent_connections_take_all_places() {
     open_files::raise_limit();
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
+    let mut node =
+        Node::new(1, dir.path(), &[]).with_launcher(&["prlimit", &format!("--nofile={FLOOD_COUNT}")]);
     node.start_serving();
     let mut silent = Vec::new();
     wait_until("all places are taken", || {
         // They are closed in time, and those of an earlier round count no more.
         silent.clear();
-        silent = open_silent(node.http(), HTTP_CONNECTIONS_MAX_COUNT + HTTP_PROBES_MAX_COUNT);
+        silent = open_silent(node.http(), FLOOD_COUNT);
         let answer = node.get("/cluster");
         answer.status == 503 && answer.json()["error"]["code"] == "overloaded"
     });
@@ -75,7 +77,7 @@ fn one_address_without_the_token_keeps_nobody_else_out() {
     let probe = || hosts[2].within(|| TcpStream::connect(addr).is_ok());
     wait_until("the node listens", probe);
 
-    let silent = hosts[1].within(|| open_silent(addr, HTTP_CONNECTIONS_MAX_COUNT));
+    let silent = hosts[1].within(|| open_silent(addr, FLOOD_COUNT));
     let bearing = format!("authorization: Bearer {token}\r\n");
     let started = std::time::Instant::now();
     let answer = hosts[2].within(|| request(addr, "GET", "/cluster", &bearing, b""));
@@ -194,16 +196,15 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     node.start_serving();
     // Of the key "a".
     let watch = grpc("/etcdserverpb.Watch/Watch", b"\x0a\x03\x0a\x01a");
-    let mut streams = Vec::new();
-    for _ in 0..2 {
-        let client = http2(node.http()).await;
-        let begun = (0..STREAMS_MAX_COUNT / 2).map(|_| client.clone().send_request(watch.clone()));
+    let (mut client, mut streams) = (http2(node.http()).await, Vec::new());
+    while streams.len() < STREAMS_MAX_COUNT {
+        let begun = (0..1_024).map(|_| client.clone().send_request(watch.clone()));
         streams.extend(futures::future::try_join_all(begun).await.unwrap());
     }
     assert!(streams.iter().all(|stream| !stream.headers().contains_key("grpc-status")));
-    let mut client = http2(node.http()).await;
     let refused = client.send_request(watch.clone()).await.unwrap();
     assert_eq!(refused.headers()["grpc-status"], "8", "{refused:?}");
+    assert!(refused.headers()["grpc-message"].to_str().unwrap().contains("open%20streams"), "{refused:?}");
     node.put("a", "other requests are served");
     streams.pop();
     eventually("there is room for another stream", async || {

@@ -14,6 +14,7 @@ mod clock;
 mod command_line;
 #[cfg(feature = "hiqlite")]
 mod conformance;
+mod connections;
 mod damage;
 mod discovery;
 mod disk_pressure;

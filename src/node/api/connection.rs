@@ -4,30 +4,26 @@
 //! connections must not use up the places of clients with the token, nor those of probes.
 //!
 //! # Invariants
-//! * `HTTP_CONNECTIONS_MAX_COUNT` in all, of which one source has
-//!   `HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT`. This machine, with all its addresses, is one source: its
-//!   proxies speak for many.
-//! * Strangers have `HTTP_STRANGERS_MAX_COUNT` of them, and one source of strangers
+//! * There are as many connections as [`crate::open_files::connections_max_count`] allows. One source leaves a
+//!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
+//! * Strangers have `HTTP_STRANGERS_MAX_COUNT` of them, half of all at most, and one source of strangers
 //!   `HTTP_STRANGERS_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
-//! * Where no place is left, a connection is served one request, which is answered if it is a probe's. Of those, the
-//!   newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its request at once.
+//! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
+//!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
+//!   request at once.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
-use aspen_model::{PublicKey, limits};
+use aspen_model::PublicKey;
 use tokio_util::sync::CancellationToken;
 
+use super::HTTP_PROBES_MAX_COUNT;
 use super::reply::Untaken;
 use super::socket_owner::SocketOwner;
 use super::tls::ClientCertificate;
-use super::{HTTP_CONNECTIONS_MAX_COUNT, HTTP_PROBES_MAX_COUNT};
 use crate::strangers::{Place, Places, Source};
-
-/// Connections from one address; this machine is one address. All requests can come from there, as behind a
-/// proxy, and other clients still get in.
-const HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = limits::CLIENT_REQUESTS_MAX_COUNT + 256;
 
 /// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
 /// token.
@@ -37,15 +33,13 @@ const HTTP_STRANGERS_MAX_COUNT: usize = 2_048;
 /// up all.
 pub(super) const HTTP_STRANGERS_OF_SOURCE_MAX_COUNT: usize = 256;
 
-const _: () = assert!(HTTP_CONNECTIONS_MAX_COUNT > HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT);
-const _: () = assert!(HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT > limits::CLIENT_REQUESTS_MAX_COUNT);
-const _: () = assert!(HTTP_STRANGERS_MAX_COUNT * 2 <= HTTP_CONNECTIONS_MAX_COUNT);
 const _: () = assert!(HTTP_STRANGERS_OF_SOURCE_MAX_COUNT * 8 <= HTTP_STRANGERS_MAX_COUNT);
 
 const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 /// The places for connections.
 pub(super) struct ConnectionPlaces {
+    max_count: usize,
     all: Places,
     strangers: Places,
     /// The connections without a place, the oldest first. Each ends when its token is cancelled.
@@ -80,23 +74,47 @@ pub(super) struct Connection {
     pub(super) caller: SocketOwner,
     /// Set until a request was let in, where it comes from another machine.
     stranger: Mutex<Option<Place>>,
+    /// Cancelled once a request was authorized, or the client has shown a certificate.
+    pub(super) authenticated: CancellationToken,
     /// Whether it is to be answered only if it is a probe.
     pub(super) is_for_probe: bool,
     pub(super) untaken: Untaken,
 }
 
-impl Default for ConnectionPlaces {
-    fn default() -> Self {
-        let all = Places::new(HTTP_CONNECTIONS_MAX_COUNT, HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT);
-        let strangers = Places::new(HTTP_STRANGERS_MAX_COUNT, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
-        Self { all, strangers, probes: VecDeque::new() }
-    }
+/// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
+fn of_source_max_count(max_count: usize) -> usize {
+    max_count - max_count / 16
+}
+
+fn strangers_max_count(max_count: usize) -> usize {
+    HTTP_STRANGERS_MAX_COUNT.min(max_count / 2)
+}
+
+fn is_of_this_machine(addr: SocketAddr) -> bool {
+    addr.ip().to_canonical().is_loopback()
 }
 
 impl ConnectionPlaces {
+    pub(super) fn new(max_count: usize) -> Self {
+        let all = Places::new(max_count, of_source_max_count(max_count));
+        let strangers = Places::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
+        Self { max_count, all, strangers, probes: VecDeque::new() }
+    }
+
+    /// Names the limit that left no place for a connection from `addr`.
+    pub(super) fn limit_reached(&self, addr: SocketAddr) -> String {
+        if !is_of_this_machine(addr) && self.strangers.free_room().is_none() {
+            format!("{} unauthenticated connections", strangers_max_count(self.max_count))
+        } else if self.all.free_room().is_some() {
+            format!("{} connections from one address", of_source_max_count(self.max_count))
+        } else {
+            format!("{} connections", self.max_count)
+        }
+    }
+
     /// Decides on a connection; none: it must be closed, because its source has all that strangers may have.
     pub(super) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
-        let is_own = addr.ip().to_canonical().is_loopback();
+        let is_own = is_of_this_machine(addr);
         let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
         let stranger = match self.strangers.free_room() {
             _ if is_own => None,
@@ -132,6 +150,7 @@ impl Connection {
             channel: Channel::Plain,
             caller,
             stranger: Mutex::new(stranger),
+            authenticated: CancellationToken::new(),
             is_for_probe,
             untaken: Untaken::default(),
         }
@@ -150,15 +169,20 @@ impl Connection {
         self.stranger.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Frees the place among strangers, once a request was authorized.
+    /// Frees the place among strangers and lifts their limits, once a request was authorized.
     pub(super) fn release_stranger_place(&self) {
-        self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if !self.authenticated.is_cancelled() {
+            self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.authenticated.cancel();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MAX_COUNT: usize = 5_000;
 
     fn admit(places: &mut ConnectionPlaces, from: &str) -> Option<ConnectionPlace> {
         places.admit(format!("{from}:50000").parse().unwrap())
@@ -170,7 +194,7 @@ mod tests {
 
     #[test]
     fn one_address_takes_its_part_of_the_strangers_places_until_it_shows_the_token() {
-        let mut places = ConnectionPlaces::default();
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
         let of_source = HTTP_STRANGERS_OF_SOURCE_MAX_COUNT;
         let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut places, "192.0.2.1")).collect();
         assert!(silent.iter().all(|place| is_placed(place.as_ref())));
@@ -187,18 +211,19 @@ mod tests {
 
     #[test]
     fn strangers_from_everywhere_leave_room_for_this_machine_and_for_probes() {
-        let mut places = ConnectionPlaces::default();
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
         let addresses = (0..HTTP_STRANGERS_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
         let strangers: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
         assert!(strangers.iter().all(|place| is_placed(place.as_ref())));
         assert!(!is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+        assert_eq!(places.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
         assert!(is_placed(admit(&mut places, "127.0.0.1").as_ref()));
     }
 
     #[test]
     fn all_addresses_of_this_machine_are_one_source() {
-        let mut places = ConnectionPlaces::default();
-        let addresses = (0..HTTP_CONNECTIONS_OF_SOURCE_MAX_COUNT).map(|n| format!("127.0.0.{}", n % 200));
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let addresses = (0..of_source_max_count(MAX_COUNT)).map(|n| format!("127.0.0.{}", n % 200));
         let own: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
         assert!(own.iter().all(|place| is_placed(place.as_ref())));
         assert!(!is_placed(admit(&mut places, "127.0.0.1").as_ref()));
@@ -207,7 +232,7 @@ mod tests {
 
     #[test]
     fn of_connections_without_a_place_the_newest_are_kept() {
-        let mut places = ConnectionPlaces::default();
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
         let mut probe = || match places.admit_for_probe() {
             ConnectionPlace::ForProbe(given_up) => given_up,
             ConnectionPlace::Placed { .. } => panic!("there is no place"),

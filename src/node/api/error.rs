@@ -70,6 +70,8 @@ pub(super) enum ApiError {
         "the node has all the connections open that it takes, {max_count} in all, and answers only probes on further ones"
     )]
     ConnectionsFull { max_count: usize },
+    #[error("the node has reached its limit of {max_count} {what}")]
+    TooMany { what: &'static str, max_count: usize },
     #[error("the node holds {} of request bodies, the most it takes", ByteSize(*max_bytes as u64))]
     BodiesFull { max_bytes: usize },
     #[error("the request took longer than {waited_ms} ms; if it was a write, it may or may not take effect")]
@@ -103,6 +105,7 @@ impl ApiError {
             Self::UnknownPath { .. } => StatusCode::NOT_FOUND,
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
+            Self::TooMany { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::OtherCluster { .. } => StatusCode::MISDIRECTED_REQUEST,
             Self::FromPage { .. }
             | Self::ForeignHost { .. }
@@ -156,6 +159,7 @@ impl ApiError {
                 "not_operator",
                 "ask the node directly and on its own machine, or give it an http_token_file and send the token",
             ),
+            Self::TooMany { .. } => ("overloaded", "try again when some have ended, or use another member"),
             Self::ConnectionsFull { .. } => {
                 ("overloaded", "close connections that are not used, and try again in a moment")
             }
@@ -179,6 +183,7 @@ impl ApiError {
                 vec![("max_bytes", (*max_bytes).into())]
             }
             Self::ConnectionsFull { max_count } => vec![("max_count", (*max_count).into())],
+            Self::TooMany { max_count, .. } => vec![("in_work", (*max_count).into())],
             Self::OtherCluster { own, asked } => {
                 vec![("own", own.to_string().into()), ("asked", asked.to_string().into())]
             }

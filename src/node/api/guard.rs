@@ -23,7 +23,7 @@ use super::connection::Channel;
 use super::error::{ApiError, OwnFault};
 use super::etcd::{self, Kind};
 use super::request_id::{self, RequestId};
-use super::{HTTP_CONNECTIONS_MAX_COUNT, LOGINS_MAX_COUNT, Shared, WAITS_MAX_COUNT, body, pages};
+use super::{Shared, body, pages};
 use crate::access::looks_like_client_token;
 
 /// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
@@ -141,13 +141,13 @@ async fn answer<F: Future<Output = Response>>(
     // Where there is a token, the request has shown it by now.
     let is_strangers = !shared.api.access.needs_token();
     if is_counted && is_strangers && sender.connection.is_for_probe {
-        return Err(ApiError::ConnectionsFull { max_count: HTTP_CONNECTIONS_MAX_COUNT });
+        return Err(ApiError::ConnectionsFull { max_count: crate::open_files::connections_max_count() });
     }
     let _permit = match kind {
         _ if !is_counted => None,
         Kind::Usual => Some(let_in(&shared.requests, shared.bounds.requests_max_count)?),
-        Kind::Waits => Some(let_in(&shared.waits, WAITS_MAX_COUNT)?),
-        Kind::LogsIn => Some(let_in(&shared.logins, LOGINS_MAX_COUNT)?),
+        Kind::Waits => Some(shared.wait_permit()?),
+        Kind::LogsIn => Some(shared.login_permit()?),
     };
     if !is_open(route)
         && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())

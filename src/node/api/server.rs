@@ -4,14 +4,22 @@
 //! What bounds a slow or a silent client, from the first byte to the last:
 //! * connections: see [`super::connection`],
 //! * a request's head: `HTTP_HEADER_MAX_BYTES`,
-//! * its arrival, and idling between requests: [`limits::HTTP_HEADER_TIMEOUT_MS`],
+//! * its arrival, and idling until a request was authorized: [`limits::HTTP_HEADER_TIMEOUT_MS`],
+//! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
 //! * a request's body and the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
-//! * with HTTP/2, which clients of etcd keep open and silent: an answer to a ping each `HTTP2_PING_INTERVAL_MS`, and a
+//! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
 //!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] where a stranger opened the connection,
 //! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
 //! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
 //!
 //! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
+
+mod authority;
+mod frames;
+mod http2;
+mod idle;
+#[cfg(test)]
+mod tests;
 
 use std::io::{self, Cursor};
 use std::net::SocketAddr;
@@ -25,14 +33,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::Request;
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
-use tokio_io_timeout::TimeoutStream;
+use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -41,19 +50,22 @@ use super::gathered::Gathered;
 use super::socket_owner::SocketOwner;
 use super::tls::Tls;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
-use crate::ACCEPT_RETRY_MS;
 use crate::api::connection::HTTP_STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::strangers::{Place, SeldomLine};
+use crate::{ACCEPT_RETRY_MS, open_files};
+use idle::HeadTimer;
 
 /// Time for the head of a probe's request. A probe sends it at once.
 const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
 
-/// Pause after which a silent HTTP/2 connection is asked whether its other end is there. It is closed if it does not say
-/// so within as long again.
-const HTTP2_PING_INTERVAL_MS: u64 = 10_000;
+/// Silence after which TCP probes a client, and the pause between its probes, as in etcd. The probes end the idle
+/// connections of machines that are gone.
+const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 
-/// Requests and streams of one HTTP/2 connection. Programs open one connection for all that they do.
-const HTTP2_STREAMS_MAX_COUNT: u32 = 10_000;
+/// Unsent bytes that the kernel queues for a connection. Its default is megabytes: a small reply would wait behind them,
+/// and a client that reads slowly would seem to read nothing until a third of them were sent.
+#[cfg(target_os = "linux")]
+const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
 /// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -122,8 +134,9 @@ pub async fn serve(
     let _files =
         tls.clone().map(|tls| AbortOnDropHandle::new(tokio::spawn(async move { tls.follow_files().await })));
     let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
-    let mut places = ConnectionPlaces::default();
-    let mut closed = SeldomLine::default();
+    let max_count = open_files::connections_max_count();
+    let mut places = ConnectionPlaces::new(max_count);
+    let (mut closed, mut full) = (SeldomLine::default(), SeldomLine::default());
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
@@ -145,6 +158,14 @@ pub async fn serve(
             }
         };
         if let Some(place) = places.admit(addr) {
+            if let ConnectionPlace::ForProbe(_) = place
+                && let Some(count) = full.note(Instant::now())
+            {
+                tracing::warn!(
+                    "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
+                    places.limit_reached(addr)
+                );
+            }
             connections.spawn(serve_in(place, stream, server.clone()));
         } else if let Some(count) = closed.note(Instant::now()) {
             tracing::warn!(
@@ -185,8 +206,17 @@ async fn serve_tunneled(
     serve_http(halves, Arc::new(known), &server).await;
 }
 
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    let (socket, interval) = (SockRef::from(stream), Duration::from_millis(TCP_KEEPALIVE_INTERVAL_MS));
+    // Sandboxes such as gVisor lack this option, and the node works without it.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX_BYTES).ok();
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval))?;
+    stream.set_nodelay(true)
+}
+
 async fn serve_in(place: ConnectionPlace, stream: TcpStream, server: Arc<Server>) {
-    let caller = match stream.set_nodelay(true).and_then(|()| SocketOwner::of(&stream)) {
+    let caller = match configure(&stream).and_then(|()| SocketOwner::of(&stream)) {
         Ok(caller) => caller,
         Err(error) => {
             tracing::debug!(%error, "an HTTP connection ended before its first byte");
@@ -258,46 +288,43 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let first = unless(shutdown, tokio::time::timeout(header_timeout, first_bytes(&mut read))).await;
     let Some(Ok(Ok(first))) = first else { return };
     let is_http2 = first.starts_with(&HTTP2_PREFACE);
-    let stream = tokio::io::join(Cursor::new(first).chain(read), write);
+    let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
     // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
     let service = service_fn(move |request: Request<Incoming>| {
         Box::pin(api.clone().answer(of_connection.clone(), request.map(Body::new))).never_error()
     });
-    let mut stream = TimeoutStream::new(stream);
+    let mut write = TimeoutWriter::new(write);
     let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
-    stream.set_write_timeout(Some(write_timeout));
-    let stream = Box::pin(stream);
+    write.set_timeout(Some(write_timeout));
+    let write = Box::pin(write);
     if !is_http2 {
+        let timer = HeadTimer::new(known.authenticated.clone());
+        let stream = timer.observe(read, write);
         let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
+            .timer(timer)
             .header_read_timeout(header_timeout)
             .max_header_size(HTTP_HEADER_MAX_BYTES)
             .keep_alive(!is_for_probe)
             .serve_connection(TokioIo::new(stream), service);
         return finish(connection, shutdown).await;
     }
-    if is_for_probe {
-        return;
-    }
-    let ping_interval = Duration::from_millis(HTTP2_PING_INTERVAL_MS);
-    let connection = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .auto_date_header(false)
-        .keep_alive_interval(ping_interval)
-        .keep_alive_timeout(ping_interval)
-        .max_concurrent_streams(HTTP2_STREAMS_MAX_COUNT)
-        .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"))
-        .serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    let throttled_until = (is_for_probe || known.is_strangers()).then(|| known.authenticated.clone());
+    let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
+    let connection = http2::builder().serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    // Requests in work on the same connection get the time that they have when the node stops.
+    let ending = shutdown.child_token();
     // The others idle for as long as they like.
     let let_in = async {
         tokio::time::sleep(header_timeout).await;
+        // A connection over the limit lives just long enough for its first calls to be answered.
+        if is_for_probe {
+            ending.cancel();
+        }
         if !known.is_strangers() {
             std::future::pending::<()>().await;
         }
     };
-    // Requests in work on the same connection get the time that they have when the node stops.
-    let ending = shutdown.child_token();
     let replies_are_taken = async {
         while known.untaken.next_turn() {
             tokio::time::sleep(write_timeout).await;

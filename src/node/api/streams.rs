@@ -1,17 +1,31 @@
-//! Bounds the streams of clients, and ends them.
+//! Limits what clients keep open for long: streams, calls that wait for a lock, and logins. It also ends streams.
 
 use aspen_model::{AuthError, KvError};
 use futures::{Stream, StreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 
 use super::caller::Credentials;
-use super::{STREAMS_MAX_COUNT, Shared};
+use super::error::ApiError;
+use super::{LOGINS_MAX_COUNT, STREAMS_MAX_COUNT, Shared, WAITS_MAX_COUNT};
 
 impl Shared {
     /// A place for a stream, to be held until it ends.
-    pub(super) fn stream_place(&self) -> Result<OwnedSemaphorePermit, KvError> {
+    pub(super) fn stream_place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         let place = self.streams.clone().try_acquire_owned();
-        place.map_err(|_| KvError::Overloaded { in_work: STREAMS_MAX_COUNT })
+        let what = "open streams (watches, lease renewals and observed elections)";
+        place.map_err(|_| ApiError::TooMany { what, max_count: STREAMS_MAX_COUNT })
+    }
+
+    /// A permit for a call that waits for a lock or an election.
+    pub(super) fn wait_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        let what = "calls that wait for a lock or an election";
+        self.waits.try_acquire().map_err(|_| ApiError::TooMany { what, max_count: WAITS_MAX_COUNT })
+    }
+
+    /// A permit for a login, which waits for its turn to have its password checked.
+    pub(super) fn login_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        let what = "logins in progress";
+        self.logins.try_acquire().map_err(|_| ApiError::TooMany { what, max_count: LOGINS_MAX_COUNT })
     }
 
     /// Waits until the node stops or the sender's token is revoked, and returns the error for the client.

@@ -17,8 +17,9 @@ use super::{Caller, Etcd, Refusal};
 /// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.
 const ID_MAX: i64 = (1 << 53) - 1;
 
-/// Renewals of one stream that are under way at a time.
-const RENEWALS_MAX_COUNT: usize = 64;
+/// Renewals of one stream that are in progress at a time. They share a round trip to the leader, so a burst of 10,000
+/// takes ten.
+const RENEWALS_MAX_COUNT: usize = 1_024;
 
 impl Etcd {
     /// Grants a lease. The cluster chooses its id where the client does not.

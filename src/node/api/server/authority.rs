@@ -1,0 +1,168 @@
+//! Removes an `:authority` that is no valid host from the header blocks of one HTTP/2 connection.
+//!
+//! gRPC clients put their whole target there, such as `#initially=[http://a:1]` or `/run/etcd.sock`. etcd ignores the
+//! value, h2 resets the stream. h2 accepts a request without the field, so the field is removed and nothing is put in its
+//! place: no request gets a host that its client did not send.
+//!
+//! A block is HPACK (RFC 7541). A field either refers to a table entry by its index, or is a literal, which may become the
+//! newest entry (index 62). A removed literal never enters h2's table, so the indices of older entries are lowered:
+//!
+//! ```text
+//! 41 02 "/a"        :authority /a, becomes entry 62    removed
+//! 40 01 "k" 01 "v"  k: v, becomes entry 62             unchanged
+//! bf                entry 63, which is :authority /a   removed
+//! c0                entry 64, from an earlier block    bf
+//! ```
+//!
+//! # Invariants
+//! * Indices count from the newest entry, and h2 stores a part of what the client stores. So h2 still has every entry
+//!   that the client may refer to, and neither sizes nor evictions need to be tracked here.
+//! * Only the value of a literal `:authority` is decoded. Most clients send one for each connection.
+//! * A block never grows.
+
+use axum::http::uri::Authority;
+use httlib_huffman::DecoderSpeed;
+
+/// Size of the table that the client may use. It is the default of HTTP/2.
+pub(super) const TABLE_MAX_BYTES: u32 = 4_096;
+
+/// Size of an entry whose name and value are empty.
+const ENTRY_MIN_BYTES: u32 = 32;
+
+const _: () = assert!(TABLE_MAX_BYTES / ENTRY_MIN_BYTES <= u128::BITS);
+
+/// The static entry `:authority`, whose value is empty.
+const AUTHORITY_INDEX: u32 = 1;
+
+/// The newest entry of the dynamic table.
+const NEWEST_INDEX: u32 = 62;
+
+const NAME: &[u8] = b":authority";
+
+/// `NAME` in Huffman code. A string has only one such encoding.
+const NAME_IN_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+
+/// What is known of the client's dynamic table: one bit for each entry, the lowest for the newest.
+#[derive(Debug, Default)]
+pub(super) struct AuthorityFilter {
+    /// Entries whose name is `:authority`.
+    authorities: u128,
+    /// Those of them that h2 never got.
+    removed: u128,
+}
+
+impl AuthorityFilter {
+    /// Appends the filtered block to `output`. Returns `None` if the block is malformed.
+    pub(super) fn filter(&mut self, mut block: &[u8], output: &mut Vec<u8>) -> Option<()> {
+        while let Some(&first) = block.first() {
+            match first {
+                0x80.. => {
+                    let index = take_integer(&mut block, 0x7f)?;
+                    if index != AUTHORITY_INDEX && self.removed & bit_of(index)? == 0 {
+                        put_integer(output, 0x80, 0x7f, self.lowered(index)?);
+                    }
+                }
+                0x40.. => {
+                    let (is_authority, is_removed) = self.filter_literal(&mut block, 0x3f, output)?;
+                    self.authorities = (self.authorities << 1) | u128::from(is_authority);
+                    self.removed = (self.removed << 1) | u128::from(is_removed);
+                }
+                // A new size of the table.
+                0x20.. => put_integer(output, 0x20, 0x1f, take_integer(&mut block, 0x1f)?),
+                // A literal that does not enter the table.
+                _ => _ = self.filter_literal(&mut block, 0x0f, output)?,
+            }
+        }
+        Some(())
+    }
+
+    /// Returns whether the literal is an `:authority`, and whether it was removed.
+    fn filter_literal(&self, block: &mut &[u8], mask: u8, output: &mut Vec<u8>) -> Option<(bool, bool)> {
+        let kind = block.first()? & !mask;
+        let index = take_integer(block, mask)?;
+        let strings = *block;
+        let (is_authority, index) = match index {
+            0 => (Text::take(block)?.is_authority_name(), 0),
+            _ if index == AUTHORITY_INDEX || self.authorities & bit_of(index)? != 0 => {
+                (true, AUTHORITY_INDEX)
+            }
+            _ => (false, self.lowered(index)?),
+        };
+        let value = Text::take(block)?;
+        let is_removed = is_authority && !value.is_valid_authority();
+        if !is_removed {
+            put_integer(output, kind, mask, index);
+            output.extend_from_slice(&strings[..strings.len() - block.len()]);
+        }
+        Some((is_authority, is_removed))
+    }
+
+    /// The index that an entry of the client has in h2's table.
+    fn lowered(&self, index: u32) -> Option<u32> {
+        let newer = bit_of(index)?.saturating_sub(1);
+        Some(index - (self.removed & newer).count_ones())
+    }
+}
+
+/// The bit of an entry: 0 for a static one, and `None` beyond the largest table.
+fn bit_of(index: u32) -> Option<u128> {
+    index.checked_sub(NEWEST_INDEX).map_or(Some(0), |age| 1_u128.checked_shl(age))
+}
+
+/// A name or a value, as it was sent.
+struct Text<'a> {
+    bytes: &'a [u8],
+    is_huffman: bool,
+}
+
+impl<'a> Text<'a> {
+    fn take(block: &mut &'a [u8]) -> Option<Self> {
+        let is_huffman = block.first()? & 0x80 != 0;
+        let length = usize::try_from(take_integer(block, 0x7f)?).ok()?;
+        Some(Self { bytes: block.split_off(..length)?, is_huffman })
+    }
+
+    fn is_authority_name(&self) -> bool {
+        self.bytes == if self.is_huffman { NAME_IN_HUFFMAN } else { NAME }
+    }
+
+    /// Applies the parser that h2 applies.
+    fn is_valid_authority(&self) -> bool {
+        if !self.is_huffman {
+            return Authority::try_from(self.bytes).is_ok();
+        }
+        let mut decoded = Vec::with_capacity(2 * self.bytes.len());
+        httlib_huffman::decode(self.bytes, &mut decoded, DecoderSpeed::FourBits).is_ok()
+            && Authority::try_from(decoded).is_ok()
+    }
+}
+
+/// Reads an integer that begins in the `mask` bits of the first byte. Like h2, it accepts five bytes at most.
+fn take_integer(block: &mut &[u8], mask: u8) -> Option<u32> {
+    let mut value = u32::from(block.split_off_first()? & mask);
+    if value < u32::from(mask) {
+        return Some(value);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = block.split_off_first()?;
+        value += u32::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+/// Writes an integer that begins in the `mask` bits of the first byte. `kind` has the other bits of that byte.
+pub(super) fn put_integer(output: &mut Vec<u8>, kind: u8, mask: u8, value: u32) {
+    let low_byte = |value: u32| value.to_le_bytes()[0];
+    let Some(mut rest) = value.checked_sub(u32::from(mask)) else {
+        return output.push(kind | low_byte(value));
+    };
+    output.push(kind | mask);
+    while rest >= 0x80 {
+        output.push(0x80 | low_byte(rest));
+        rest >>= 7;
+    }
+    output.push(low_byte(rest));
+}

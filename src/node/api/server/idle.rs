@@ -1,0 +1,81 @@
+//! Lets an authenticated HTTP/1.1 connection idle between requests, as etcd does.
+//!
+//! hyper has one timeout for the idle time and the next request's head together. It takes that timeout from a timer, and
+//! the timer here does not start while an authenticated connection is idle.
+//!
+//! # Invariants
+//! * An unauthenticated connection gets the timeout for idling and head together.
+//! * An authenticated one gets it from the first byte that arrives after the last response.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use hyper::rt::{Sleep, Timer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::{InspectReader, InspectWriter};
+use tokio_util::sync::CancellationToken;
+
+/// The timer for the request heads of one connection. hyper's HTTP/1 server uses its timer for nothing else.
+#[derive(Clone)]
+pub(super) struct HeadTimer(Arc<State>);
+
+struct State {
+    authenticated: CancellationToken,
+    /// Whether bytes were read since the last write.
+    is_receiving: AtomicBool,
+}
+
+impl HeadTimer {
+    /// The connection may idle once `authenticated` is cancelled.
+    pub(super) fn new(authenticated: CancellationToken) -> Self {
+        Self(Arc::new(State { authenticated, is_receiving: AtomicBool::new(true) }))
+    }
+
+    /// Joins the halves of the connection into the stream that hyper must use with this timer.
+    pub(super) fn observe<R: AsyncRead, W: AsyncWrite>(
+        &self,
+        read: R,
+        write: W,
+    ) -> impl AsyncRead + AsyncWrite + use<R, W> {
+        let (on_read, on_write) = (self.0.clone(), self.0.clone());
+        tokio::io::join(
+            InspectReader::new(read, move |_: &[u8]| on_read.is_receiving.store(true, Ordering::Relaxed)),
+            InspectWriter::new(write, move |_: &[u8]| on_write.is_receiving.store(false, Ordering::Relaxed)),
+        )
+    }
+}
+
+impl Timer for HeadTimer {
+    fn sleep(&self, timeout: Duration) -> Pin<Box<dyn Sleep>> {
+        Box::pin(HeadTimeout { state: self.0.clone(), timeout, running: None })
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        self.sleep(deadline.saturating_duration_since(self.now()))
+    }
+}
+
+struct HeadTimeout {
+    state: Arc<State>,
+    timeout: Duration,
+    running: Option<Pin<Box<tokio::time::Sleep>>>,
+}
+
+impl Sleep for HeadTimeout {}
+
+impl Future for HeadTimeout {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self { state, timeout, running } = self.get_mut();
+        let is_idle = running.is_none() && !state.is_receiving.load(Ordering::Relaxed);
+        if is_idle && state.authenticated.is_cancelled() {
+            // hyper polls this after each read that leaves the head incomplete, so the socket provides the wakeup.
+            return Poll::Pending;
+        }
+        running.get_or_insert_with(|| Box::pin(tokio::time::sleep(*timeout))).as_mut().poll(context)
+    }
+}
