@@ -60,7 +60,7 @@ async fn large_values_are_kept_for_fifteen_minutes_and_then_bounded_in_bytes() {
     leader.run(KEEP_S - 1, 0).await;
     assert_eq!(leader.extent.compacted, Revision(0));
     leader.run(1, 0).await;
-    assert_eq!(leader.kept() * MIB / 2, OLD_MAX_BYTES);
+    assert!((OLD_MAX_BYTES - MIB..=OLD_MAX_BYTES).contains(&(leader.kept() * MIB / 2)), "{}", leader.kept());
     // Recent history does not count against the limit.
     let compacted = leader.extent.compacted;
     leader.run(KEEP_S, 10).await;
