@@ -212,26 +212,6 @@ async fn renewals_of_ten_thousand_leases_in_one_burst_are_all_answered() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
-    let (_dir, node) = serving();
-    let mut client = http2_client(node.http()).await;
-    // The handler of Aspen's own watch never reads a body, like a request that waits for memory.
-    let body = Bytes::from(vec![0; 1_000_000]);
-    let mut unread = Vec::new();
-    for _ in 0..100 {
-        let watch = Request::get("http://localhost/watch?key=a").body(Full::new(body.clone())).unwrap();
-        unread.push(client.send_request(watch));
-    }
-    let unread = futures::future::try_join_all(unread).await.unwrap();
-    assert!(unread.iter().all(|watch| watch.status() == 200));
-    // A put of 1,000,000 bytes.
-    let put = framed(&[b"\x0a\x01b\x12\xc0\x84\x3d", &body[..]].concat());
-    let put = tokio::time::timeout(PATIENCE, client.send_request(grpc("KV/Put", Full::from(put)))).await;
-    let put = put.expect("the put is not held up").unwrap().into_body().collect().await.unwrap();
-    assert_eq!(put.trailers().expect("it succeeds")["grpc-status"], "0");
-}
-
 /// Sends a GET that leaves the connection open, and reads its answer, which must be a success.
 fn assert_gets(stream: &mut TcpStream, token: &str, path: &str) {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n{}\r\n", headers(token));

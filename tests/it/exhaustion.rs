@@ -147,6 +147,8 @@ async fn http2(addr: SocketAddr) -> SendRequest<Full<Bytes>> {
     let stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     let mut client = http2::Builder::new(TokioExecutor::new());
     client.initial_stream_window_size(16 * 1024);
+    // h2 limits the small frames that are left unread by the size of this window.
+    client.initial_connection_window_size(1 << 30);
     let (requests, connection) = client.handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     requests

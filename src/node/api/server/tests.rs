@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use axum::http::uri::Authority;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -372,4 +372,31 @@ async fn connection_is_read_slowly_until_it_authenticates() {
         throttled,
         "authentication ends the pause that has begun, and all later ones"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_whose_bodies_stay_unread_do_not_hold_up_other_streams() {
+    let (client, server) = tokio::io::duplex(64 * 1024);
+    let service = service_fn(|request: Request<Incoming>| async move {
+        if request.uri().path() == "/waits" {
+            std::future::pending::<()>().await;
+        }
+        let length = request.into_body().collect().await.unwrap().to_bytes().len();
+        Response::builder().header("length", length).body(Empty::<Bytes>::new())
+    });
+    let (read, write) = tokio::io::split(server);
+    let stream = TokioIo::new(tokio::io::join(Reader::new(read, None), write));
+    tokio::spawn(http2::builder().serve_connection(stream, service));
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+    let (mut requests, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let body = Full::<Bytes>::from(vec![0; 1_500_000]);
+    let mut send =
+        |path| requests.send_request(Request::post(format!("http://a{path}")).body(body.clone()).unwrap());
+    // The paused clock advances only when no more bytes can move.
+    let stall = Duration::from_secs(1);
+    let mut waiting = futures::future::select_all((0..300).map(|_| Box::pin(send("/waits"))));
+    assert!(tokio::time::timeout(stall, &mut waiting).await.is_err());
+    let served = tokio::time::timeout(stall, send("/put")).await.expect("the connection has window left");
+    assert_eq!(served.unwrap().headers()["length"], "1500000");
 }
