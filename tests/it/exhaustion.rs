@@ -1,5 +1,6 @@
 //! What strangers can take of an HTTP port, and what is left for others then.
 
+use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,8 +12,9 @@ use aspen_node::api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
 use aspen_node::open_files;
 use aspen_raft::reply_memory::REPLIES_MAX_BYTES;
 use bytes::Bytes;
-use http_body_util::Full;
+use http_body_util::{Full, StreamBody};
 use hyper::Request;
+use hyper::body::{Body, Frame};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
@@ -143,7 +145,10 @@ async fn replies_that_nobody_takes_have_a_bound_in_memory() {
 }
 
 /// A client of HTTP/2 that answers pings, whatever it leaves of the replies.
-async fn http2(addr: SocketAddr) -> SendRequest<Full<Bytes>> {
+async fn http2<B>(addr: SocketAddr) -> SendRequest<B>
+where
+    B: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
+{
     let stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     let mut client = http2::Builder::new(TokioExecutor::new());
     client.initial_stream_window_size(16 * 1024);
@@ -198,11 +203,17 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
     node.start_serving();
     // Of the key "a".
     let watch = grpc("/etcdserverpb.Watch/Watch", b"\x0a\x03\x0a\x01a");
-    let (mut client, mut streams) = (http2(node.http()).await, Vec::new());
-    while streams.len() < STREAMS_MAX_COUNT {
-        let begun = (0..1_024).map(|_| client.clone().send_request(watch.clone()));
+    // Most streams renew leases and stay silent. So many watches, each with a timer, would overload a debug build.
+    let silent = || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+    let renewal = || grpc("/etcdserverpb.Lease/LeaseKeepAlive", b"").map(|_| silent());
+    let (mut client, mut renewals) = (http2(node.http()).await, http2(node.http()).await);
+    let mut streams = Vec::new();
+    while streams.len() < STREAMS_MAX_COUNT - 2_048 {
+        let begun = (0..1_024).map(|_| renewals.send_request(renewal()));
         streams.extend(futures::future::try_join_all(begun).await.unwrap());
     }
+    let begun = (0..2_048).map(|_| client.send_request(watch.clone()));
+    streams.extend(futures::future::try_join_all(begun).await.unwrap());
     assert!(streams.iter().all(|stream| !stream.headers().contains_key("grpc-status")));
     let refused = client.send_request(watch.clone()).await.unwrap();
     assert_eq!(refused.headers()["grpc-status"], "8", "{refused:?}");
