@@ -53,7 +53,7 @@ pub(super) async fn put(
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
     let value = if args.value == "-" {
-        read_input(Path::new("-"), terminal, limits::VALUE_MAX_BYTES)?
+        read_input(Path::new("-"), terminal, limits::REQUEST_CEILING_BYTES)?
     } else {
         args.value.into_encoded_bytes()
     };
@@ -199,7 +199,7 @@ pub(super) async fn txn(
     json: bool,
     args: TxnArgs,
 ) -> Result<Exit, CliError> {
-    let text = read_input(&args.file, terminal, limits::HTTP_BODY_MAX_BYTES)?;
+    let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
     let form: TxnForm = serde_json::from_slice(&text).map_err(CliError::Txn)?;
     let encoding = if args.base64 { Encoding::Base64 } else { Encoding::Utf8 };
     let txn = form.into_txn(encoding)?;

@@ -58,6 +58,7 @@ use crate::lane::LANES_MAX_COUNT;
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
 use aspen_model::json::{Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::request::Op;
 use aspen_model::response_op::Response;
 use aspen_model::{
     ClusterId, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, ReadReply, Reply, Request,
@@ -267,7 +268,7 @@ impl KvClient {
         self.delete_range(KeyRange::key(key)).await
     }
 
-    /// Deletes all keys with a prefix. More than [`limits::DELETE_MAX_KEYS`] are deleted by several writes.
+    /// Deletes all keys with a prefix. More than [`limits::DELETE_CEILING_KEYS`] are deleted by several writes.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -350,6 +351,10 @@ impl KvClient {
 
     async fn write(&self, request: Request, deadline: Deadline) -> Result<Reply, ClientError> {
         request.validate()?;
+        // Without a session, a transaction that only reads does not enter the log.
+        if matches!(request.op(), Op::Txn(txn) if txn.only_reads()) {
+            return self.send_write(&request, deadline).await;
+        }
         if self.seen() == Revision::default() {
             self.see_a_revision(deadline).await?;
         }
@@ -398,7 +403,8 @@ impl KvClient {
 
     async fn send_write(&self, request: &Request, deadline: Deadline) -> Result<Reply, ClientError> {
         let form = WriteForm::from_request(request, ENCODING)?;
-        let mut call = Call::new(Method::POST, "/write", to_json(&form), Repeat::WithSession, deadline);
+        let repeat = if request.session.is_some() { Repeat::WithSession } else { Repeat::Freely };
+        let mut call = Call::new(Method::POST, "/write", to_json(&form), repeat, deadline);
         if form.compact.is_some() {
             call.attempt_timeout = Duration::from_millis(SLOW_ATTEMPT_TIMEOUT_MS);
         }

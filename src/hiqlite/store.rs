@@ -219,10 +219,7 @@ fn alone(outcome: Option<ReplyOutcome>) -> Option<ReplyOutcome> {
 impl KeyValueStore for HiqliteStore {
     async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
         request.validate()?;
-        let (bytes, max_bytes) = (request.encoded_len(), limits::REQUEST_MAX_BYTES);
-        if bytes > max_bytes {
-            return Err(KvError::RequestTooLarge { bytes, max_bytes });
-        }
+        request.ensure_within_first_version()?;
         let txn = match request.op() {
             Op::Txn(txn) => txn.clone(),
             Op::Put(put) => TxnRequest { success: vec![put.clone().into()], ..TxnRequest::default() },
@@ -239,12 +236,13 @@ impl KeyValueStore for HiqliteStore {
             Op::Auth(_) => return Err(unsupported("users and roles")),
         };
         evaluate::ensure_supported(&txn)?;
-        let set_aside = self.1.set_aside_for_write(&request, deadline()).await?;
+        let reserved = self.1.reserve_for_write(&request).await?;
         let mut reply = self.transact(request.session.as_ref(), &txn).await?;
         if !matches!(request.op(), Op::Txn(_)) {
             reply.outcome = alone(reply.outcome);
         }
-        Ok(set_aside.keep_for_write(reply))
+        let share = reserved.map(|reserved| reserved.keep(reply.encoded_len())).unwrap_or_default();
+        Ok(WriteReply { reply, share })
     }
 
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
@@ -256,7 +254,7 @@ impl KeyValueStore for HiqliteStore {
                 kv.value.clear();
             }
         }
-        reply.share = self.1.set_aside(&request, deadline()).await?.keep_for(&reply.range);
+        reply.share = self.1.hold_page(&reply.range).await?;
         Ok(reply)
     }
 

@@ -21,7 +21,9 @@ mod range;
 mod requests;
 mod restore;
 mod revision;
+mod size;
 mod version;
+mod written;
 
 pub use activity::{Activity, ActivitySample};
 pub use agent::{

@@ -3,18 +3,26 @@
 //! Every other limit stands with the code that enforces it. A limit has its unit last in its name, and the reason for
 //! its number in its comment.
 
-/// Longest key, as etcd recommends. Each index page that a key touches holds a copy of it.
+/// Longest key in cluster version 1, in the backend Hiqlite, and in a permission. Otherwise a key may be as long as a
+/// request.
 pub const KEY_MAX_BYTES: usize = 4 * 1024;
 
-/// Longest encoded request, all its operations together: etcd's limit, which its clients count on.
+/// Longest encoded request by default, all its operations together: etcd's limit, which its clients count on.
 pub const REQUEST_MAX_BYTES: usize = 1536 * 1024;
 
 /// Highest value of `kv.max_request_bytes`. etcd recommends no more, and a log entry must fit into one message
 /// between nodes.
 pub const REQUEST_CEILING_BYTES: usize = 10 * 1024 * 1024;
 
+/// Longest log entry: the longest request, with its session and its audit record.
+pub const ENTRY_MAX_BYTES: usize = REQUEST_CEILING_BYTES + 64 * 1024;
+
 /// Highest value of `kv.max_txn_ops`.
 pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
+
+/// Comparisons and operations of a transaction and all transactions nested in it. No request of the default size holds
+/// as many, and the reply must fit into one message between nodes.
+pub const TXN_NESTED_OPS_CEILING_COUNT: usize = 262_144;
 
 /// The limits of a request that an operator can set. The node that accepts a request enforces them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +31,18 @@ pub struct RequestLimits {
     pub txn_ops_max_count: usize,
     /// Encoded length of a write, all its operations together.
     pub request_max_bytes: usize,
+}
+
+impl RequestLimits {
+    /// The highest settings. A client does not know those of a node, so it checks against these.
+    pub const CEILING: Self =
+        Self { txn_ops_max_count: TXN_OPS_CEILING_COUNT, request_max_bytes: REQUEST_CEILING_BYTES };
+
+    /// Largest body of a request in JSON.
+    pub const fn json_max_bytes(&self) -> usize {
+        let bytes = self.request_max_bytes * 4;
+        if bytes > HTTP_BODY_MAX_BYTES { bytes } else { HTTP_BODY_MAX_BYTES }
+    }
 }
 
 impl Default for RequestLimits {
@@ -35,22 +55,26 @@ impl Default for RequestLimits {
 /// Bytes of a request beside one value: key, framing and session.
 const REQUEST_OVERHEAD_MAX_BYTES: usize = 8 * 1024;
 
-/// Longest value. One put must fit into a request.
+/// Longest value in cluster version 1 and in the backend Hiqlite. With the default settings, a put of it with a key of
+/// [`KEY_MAX_BYTES`] always fits into a request.
 pub const VALUE_MAX_BYTES: usize = REQUEST_MAX_BYTES - REQUEST_OVERHEAD_MAX_BYTES;
 
-/// Operations in one branch of a transaction, and comparisons of one transaction.
+/// Operations in one branch of a transaction, and comparisons of one transaction, by default.
 pub const TXN_OPS_MAX_COUNT: usize = 128;
 
-/// Comparisons and operations of a transaction and all transactions nested in it. Each key that is put is
-/// compared with each range that is deleted.
+/// [`TXN_NESTED_OPS_CEILING_COUNT`] in cluster version 1 and in the backend Hiqlite.
 pub const TXN_NESTED_OPS_MAX_COUNT: usize = 2_048;
 
-/// Bytes of keys and values that one write returns, all its operations together. The reply is kept in the
-/// session table, so it must stay small.
+/// Bytes of keys and values that one write of Aspen's own API returns, all its operations together. The reply is kept
+/// in the session table, so it must stay small. In cluster version 1 the limit also applies to etcd's API.
 pub const TXN_READ_MAX_BYTES: usize = 1792 * 1024;
 
-/// Keys that one write deletes. All later writes wait until it is applied.
+/// Keys that one write deletes in cluster version 1.
 pub const DELETE_MAX_KEYS: usize = 20_000;
+
+/// Keys that one write deletes. All later writes wait until it is applied, and each member holds all of its changes in
+/// memory until they are on disk.
+pub const DELETE_CEILING_KEYS: usize = 1 << 20;
 
 /// Bytes that a key counts for in a reply beside key and value: revisions, version, lease, framing. Without
 /// them, many tiny keys could make a reply many times larger than its limit.
@@ -63,8 +87,8 @@ pub const RANGE_MAX_KEYS: usize = 10_000;
 /// being reused, so it must be short.
 pub const RANGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// Rows that a read at an older revision visits: keys in its range, and changes after that revision. It takes
-/// about a second of one processor. With the default history no key has as many changes.
+/// Rows that the reads of one write visit at an older revision, if its reply holds their keys: the keys in their ranges,
+/// and the changes after that revision. It takes about a second of one core, and other writes wait meanwhile.
 pub const READ_ROWS_MAX_COUNT: usize = 250_000;
 
 /// Revisions of history that are kept by default. Older ones are compacted.
@@ -96,6 +120,9 @@ pub const APPEND_BATCH_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Time for a read or a write inside the cluster, elections included.
 pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
+/// Time for a write that may delete many keys, once it has reached the leader. Applying it can take seconds.
+pub const LARGE_DELETE_TIMEOUT_MS: u64 = 30_000;
+
 /// Time for one attempt of a client's read or write. The node's own limit is shorter, so that its answer
 /// arrives first.
 pub const CLIENT_ATTEMPT_TIMEOUT_MS: u64 = 7_000;
@@ -111,16 +138,17 @@ pub const HTTP_REQUEST_TIMEOUT_MS: u64 = 35_000;
 /// connection takes the place of another client's.
 pub const HTTP_HEADER_TIMEOUT_MS: u64 = 10_000;
 
-/// Largest body of an HTTP request. Base64 in JSON is a third longer than the bytes, and escapes are longer
+/// Largest body of an HTTP request by default. Base64 in JSON is a third longer than the bytes, and escapes are longer
 /// still.
 pub const HTTP_BODY_MAX_BYTES: usize = 6 * 1024 * 1024;
 
-/// Bytes of client requests that a node holds at a time.
-pub const CLIENT_REQUESTS_MAX_BYTES: usize = 256 * 1024 * 1024;
+/// Bytes of client requests that a node holds at a time, half for small ones and half for large ones. Further requests
+/// wait. A slow cluster must be able to commit the large ones within [`REQUEST_TIMEOUT_MS`].
+pub const CLIENT_REQUESTS_MAX_BYTES: usize = 128 * 1024 * 1024;
 
 /// Client requests that a node works on at a time, separately on its client port and from each other node.
-/// Further ones over HTTP and iroh are refused at once; those from other nodes wait.
-pub const CLIENT_REQUESTS_MAX_COUNT: usize = 4_096;
+/// Further ones wait.
+pub const CLIENT_REQUESTS_MAX_COUNT: usize = 8_192;
 
 /// Time in which the receiver of a backup must take the next piece of it.
 pub const BACKUP_PIECE_TIMEOUT_MS: u64 = 10_000;
@@ -141,7 +169,7 @@ const _: () = assert!(REQUEST_MAX_BYTES * 2 < APPEND_BATCH_MAX_BYTES);
 const _: () = assert!(REQUEST_MAX_BYTES * 4 <= HTTP_BODY_MAX_BYTES);
 const _: () = assert!(KEY_MAX_BYTES + VALUE_MAX_BYTES + KV_OVERHEAD_BYTES <= TXN_READ_MAX_BYTES);
 const _: () = assert!(TXN_READ_MAX_BYTES < RANGE_MAX_BYTES);
-const _: () = assert!(HISTORY_DEFAULT_REVISIONS * 2 < READ_ROWS_MAX_COUNT as u64);
 const _: () = assert!(REQUEST_TIMEOUT_MS < CLIENT_ATTEMPT_TIMEOUT_MS);
 const _: () = assert!(MEMBERSHIP_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
-const _: () = assert!(HTTP_BODY_MAX_BYTES * 16 <= CLIENT_REQUESTS_MAX_BYTES);
+const _: () = assert!(LARGE_DELETE_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
+const _: () = assert!(RequestLimits::CEILING.json_max_bytes() <= CLIENT_REQUESTS_MAX_BYTES / 2);

@@ -82,12 +82,13 @@ impl KeyRange {
         }
     }
 
-    /// Checks a range that came from outside.
+    /// Checks the range of a permission.
     ///
     /// # Errors
     /// [`KvError::EmptyKey`] and [`KvError::KeyTooLarge`].
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
+        validate_length(&self.key, limits::KEY_MAX_BYTES)?;
         // The end of a range may be the key after the longest one, which has one byte more.
         validate_length(&self.range_end, limits::KEY_MAX_BYTES + 1)
     }
@@ -111,12 +112,12 @@ fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Checks a key: 1 to [`limits::KEY_MAX_BYTES`] arbitrary bytes.
+/// Checks that some cluster can hold a key: it has at least one byte, and fits into a request.
 pub(super) fn validate_key(key: &[u8]) -> Result<(), KvError> {
     if key.is_empty() {
         return Err(KvError::EmptyKey);
     }
-    validate_length(key, limits::KEY_MAX_BYTES)
+    validate_length(key, limits::REQUEST_CEILING_BYTES)
 }
 
 fn validate_length(key: &[u8], max_bytes: usize) -> Result<(), KvError> {
@@ -153,12 +154,24 @@ impl RangeRequest {
         (self.revision > 0).then(|| self.revision.into())
     }
 
+    /// Whether it asks for another order than that of the keys.
+    pub fn is_sorted(&self) -> bool {
+        self.sort_target() != SortTarget::Key || self.sort_order() == SortOrder::Descend
+    }
+
+    /// Whether it leaves out keys by their revisions.
+    pub fn is_filtered(&self) -> bool {
+        [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision]
+            .iter()
+            .any(|bound| *bound > 0)
+    }
+
     /// Checks a request that came from outside.
     ///
     /// # Errors
     /// Those of keys that are too long, and [`KvError::BadRequest`].
     pub fn validate(&self) -> Result<(), KvError> {
-        self.range().validate()?;
+        validate_key(&self.key)?;
         if !self.is_known() {
             return Err(bad("it sorts in a way that this version does not know".to_owned()));
         }

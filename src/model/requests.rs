@@ -1,7 +1,5 @@
 //! Writes: what is asked for, and what makes it safe to send it again.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -11,6 +9,7 @@ use super::range::validate_key;
 use super::reply::Outcome;
 use super::request::Op;
 use super::request_op::Request as OneOf;
+use super::written::Written;
 use super::{
     Admission, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, KeyRange, KvError,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, Reply, ReplyShare, Request, RequestOp,
@@ -84,6 +83,18 @@ impl Request {
         }
     }
 
+    /// Whether it may delete a number of keys that its own length does not limit.
+    pub fn may_delete_many(&self) -> bool {
+        match &self.op {
+            Some(Op::DeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Op::Txn(txn)) => {
+                txn.any(&|op| matches!(op, OneOf::RequestDeleteRange(delete) if !delete.range_end.is_empty()))
+            }
+            Some(Op::LeaseRevoke(_)) => true,
+            _ => false,
+        }
+    }
+
     /// Whether this program knows every enum value in the request. An unknown value would be read as the enum's first one.
     pub fn is_known(&self) -> bool {
         match &self.op {
@@ -102,11 +113,13 @@ impl Request {
         }
     }
 
-    /// Checks a request that came from outside, all but its encoded length.
+    /// Checks that some cluster can take a request. A node also checks it against its settings, with
+    /// [`Self::ensure_within`].
     ///
     /// # Errors
     /// One for each bound of [`limits`] that a request can break, and for what makes no sense.
     pub fn validate(&self) -> Result<(), KvError> {
+        self.ensure_within(&limits::RequestLimits::CEILING)?;
         if let Some(session) = &self.session {
             if session.sequence == 0 {
                 return Err(KvError::ZeroSequence);
@@ -121,7 +134,7 @@ impl Request {
         match &self.op {
             None => Err(bad("it says nothing that this version knows".to_owned())),
             Some(Op::Put(put)) => put.validate(),
-            Some(Op::DeleteRange(delete)) => delete.range().validate(),
+            Some(Op::DeleteRange(delete)) => validate_key(&delete.key),
             Some(Op::Txn(txn)) => txn.validate(),
             Some(Op::Compaction(_) | Op::HistoryPurge(_) | Op::LeaseRevoke(_) | Op::Noop(_)) => Ok(()),
             Some(Op::LeaseGrant(grant)) => grant.validate(),
@@ -145,7 +158,6 @@ impl PutRequest {
 
     fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
-        validate_value(&self.value)?;
         if self.ignore_value && !self.value.is_empty() {
             return Err(KvError::ValueProvided);
         }
@@ -168,7 +180,7 @@ impl LeaseGrantRequest {
 }
 
 pub(super) fn validate_value(value: &[u8]) -> Result<(), KvError> {
-    let (bytes, max_bytes) = (value.len(), limits::VALUE_MAX_BYTES);
+    let (bytes, max_bytes) = (value.len(), limits::REQUEST_CEILING_BYTES);
     if bytes > max_bytes { Err(KvError::ValueTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }
 
@@ -209,24 +221,37 @@ impl Compare {
     }
 
     fn validate(&self) -> Result<(), KvError> {
-        self.range().validate()?;
+        validate_key(&self.key)?;
         if !self.is_known() {
             return Err(bad("it compares in a way that this version does not know".to_owned()));
         }
-        match &self.target_union {
-            Some(TargetUnion::Value(value)) => validate_value(value),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 
 impl TxnRequest {
     /// Whether it may put a key.
     pub fn puts(&self) -> bool {
+        self.any(&|op| matches!(op, OneOf::RequestPut(_)))
+    }
+
+    /// Whether it changes nothing, whichever branch runs.
+    pub fn only_reads(&self) -> bool {
+        !self.any(&|op| !matches!(op, OneOf::RequestRange(_)))
+    }
+
+    /// Whether a node may answer it from its own state: it has ranges and nothing else, and all are serializable.
+    pub fn is_serializable(&self) -> bool {
+        let is_serializable = |op: &OneOf| matches!(op, OneOf::RequestRange(range) if range.serializable);
+        self.any(&is_serializable) && !self.any(&|op| !is_serializable(op))
+    }
+
+    /// Whether a range, put or delete in either branch, at any depth, meets a condition.
+    fn any(&self, meets: &dyn Fn(&OneOf) -> bool) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match &op.request {
-            Some(OneOf::RequestPut(_)) => true,
-            Some(OneOf::RequestTxn(txn)) => txn.puts(),
-            _ => false,
+            Some(OneOf::RequestTxn(txn)) => txn.any(meets),
+            Some(op) => meets(op),
+            None => false,
         })
     }
 
@@ -242,82 +267,31 @@ impl TxnRequest {
 
     /// Whether its reply may hold keys.
     fn reads(&self) -> bool {
-        self.success.iter().chain(&self.failure).any(|op| match &op.request {
-            Some(OneOf::RequestRange(_)) => true,
-            Some(OneOf::RequestPut(put)) => put.prev_kv,
-            Some(OneOf::RequestDeleteRange(delete)) => delete.prev_kv,
-            Some(OneOf::RequestTxn(txn)) => txn.reads(),
-            None => false,
+        self.any(&|op| match op {
+            OneOf::RequestPut(put) => put.prev_kv,
+            OneOf::RequestDeleteRange(delete) => delete.prev_kv,
+            OneOf::RequestRange(_) | OneOf::RequestTxn(_) => true,
         })
     }
 
     fn validate(&self) -> Result<(), KvError> {
-        let mut ops_left = limits::TXN_NESTED_OPS_MAX_COUNT;
-        self.validate_each(&mut ops_left)?;
+        self.validate_each()?;
         for list in [&self.success, &self.failure] {
             Written::by(list)?;
         }
         Ok(())
     }
 
-    fn validate_each(&self, ops_left: &mut usize) -> Result<(), KvError> {
-        let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
-        if longest > limits::TXN_OPS_MAX_COUNT {
-            return Err(KvError::TooManyOps { ops: longest, max_ops: limits::TXN_OPS_MAX_COUNT });
-        }
-        let max_ops = limits::TXN_NESTED_OPS_MAX_COUNT;
-        let taken = self.compare.len() + self.success.len() + self.failure.len();
-        *ops_left = ops_left.checked_sub(taken).ok_or(KvError::TooManyOps { ops: max_ops + 1, max_ops })?;
+    fn validate_each(&self) -> Result<(), KvError> {
         self.compare.iter().try_for_each(Compare::validate)?;
         for op in self.success.iter().chain(&self.failure) {
             match &op.request {
                 Some(OneOf::RequestRange(range)) => range.validate()?,
                 Some(OneOf::RequestPut(put)) => put.validate()?,
-                Some(OneOf::RequestDeleteRange(delete)) => delete.range().validate()?,
-                Some(OneOf::RequestTxn(txn)) => txn.validate_each(ops_left)?,
+                Some(OneOf::RequestDeleteRange(delete)) => validate_key(&delete.key)?,
+                Some(OneOf::RequestTxn(txn)) => txn.validate_each()?,
                 None => return Err(bad("it has an operation that this version does not know".to_owned())),
             }
-        }
-        Ok(())
-    }
-}
-
-/// What a list of operations may write: a key must not be put twice, nor be put and deleted, as etcd has it.
-#[derive(Default)]
-struct Written<'r> {
-    puts: BTreeSet<&'r [u8]>,
-    deletes: Vec<KeyRange>,
-}
-
-impl<'r> Written<'r> {
-    fn by(ops: &'r [RequestOp]) -> Result<Self, KvError> {
-        let mut all = Self::default();
-        let deletes = ops.iter().filter_map(|op| match &op.request {
-            Some(OneOf::RequestDeleteRange(delete)) => Some(delete.range()),
-            _ => None,
-        });
-        all.deletes.extend(deletes);
-        for op in ops {
-            let Some(OneOf::RequestTxn(txn)) = &op.request else { continue };
-            let (success, failure) = (Self::by(&txn.success)?, Self::by(&txn.failure)?);
-            // One of the two lists runs, so both may put the same key.
-            for key in success.puts.union(&failure.puts) {
-                all.put(key)?;
-            }
-            all.deletes.extend(success.deletes);
-            all.deletes.extend(failure.deletes);
-        }
-        for op in ops {
-            if let Some(OneOf::RequestPut(put)) = &op.request {
-                all.put(&put.key)?;
-            }
-        }
-        Ok(all)
-    }
-
-    fn put(&mut self, key: &'r [u8]) -> Result<(), KvError> {
-        if !self.puts.insert(key) || self.deletes.iter().any(|deleted| deleted.contains(key)) {
-            return Err(KvError::DuplicateKey { key: String::from_utf8_lossy(key).into_owned() });
         }
         Ok(())
     }
@@ -470,16 +444,5 @@ mod tests {
             Compare { result: 9, ..Compare::new("a", CompareResult::Equal, TargetUnion::Version(1)) };
         let txn = TxnRequest { compare: vec![unknown], ..TxnRequest::default() };
         assert_eq!(code(Request::new(txn)), "bad_request");
-    }
-
-    #[test]
-    fn operations_are_bounded_in_each_list_and_in_all() {
-        let many = |count: usize| (0..count).map(|_| delete(KeyRange::key("a"))).collect::<Vec<_>>();
-        let max = limits::TXN_OPS_MAX_COUNT;
-        assert_eq!(Request::all(many(max)).validate(), Ok(()));
-        assert_eq!(Request::all(many(max + 1)).validate().unwrap_err().code(), "too_many_ops");
-        let lists = limits::TXN_NESTED_OPS_MAX_COUNT / max + 1;
-        let all = (0..lists).map(|_| nested(many(max), vec![])).collect();
-        assert_eq!(Request::all(all).validate().unwrap_err().code(), "too_many_ops");
     }
 }

@@ -40,12 +40,15 @@ impl ClusterVersion {
     /// The version of a new cluster, which every program supports.
     pub const FIRST: Self = Self(1);
 
+    /// The version that takes every request that etcd takes: long keys, large deletes, and large replies to writes.
+    pub const SECOND: Self = Self(2);
+
     /// The newest one that this program supports, and all before it.
-    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self(1) };
+    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::SECOND };
 }
 
 /// What the feature `next-version` supports: it makes the program that tests of an upgrade upgrade to.
-const NEXT: ClusterVersion = ClusterVersion(2);
+const NEXT: ClusterVersion = ClusterVersion(3);
 
 impl Default for ClusterVersion {
     fn default() -> Self {
@@ -71,6 +74,8 @@ impl Request {
             auth_revision: _,
             is_of_client: _,
             audit,
+            follows_version_2,
+            may_defer_keys,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -80,6 +85,9 @@ impl Request {
         #[cfg(feature = "next-version")]
         if *runs_twice {
             return NEXT;
+        }
+        if *follows_version_2 || *may_defer_keys || self.ensure_within_first_version().is_err() {
+            return ClusterVersion::SECOND;
         }
         match op {
             None => V1,

@@ -6,13 +6,13 @@
 //! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!
 //! # Invariants
-//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in work; one more is refused at once.
+//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in flight; further ones wait in order.
 //!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
 //!   logins and open streams each have a limit of their own.
-//! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Streams of gRPC are
-//!   exempt: each holds one short message.
-//! * A request is answered within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections, which wait for other
-//!   clients, and defragmentation.
+//! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
+//!   streams of gRPC are exempt.
+//! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
+//!   which wait for other clients, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
 
 mod audit;
@@ -71,6 +71,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use body::BodyMemory;
 use caller::Credentials;
 use connection::Connection;
 use error::ApiError;
@@ -104,6 +105,9 @@ pub const HTTP_PROBES_MAX_COUNT: usize = 64;
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
+
+/// Requests that wait for their turn. Each holds its head, and what has arrived of its body.
+const QUEUED_MAX_COUNT: usize = 32_768;
 
 /// Requests that wait for a lock or for an election: one for each connection.
 const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
@@ -159,9 +163,17 @@ impl Default for Bounds {
     fn default() -> Self {
         Self {
             requests_max_count: limits::CLIENT_REQUESTS_MAX_COUNT,
-            bodies_max_bytes: limits::CLIENT_REQUESTS_MAX_BYTES,
+            bodies_max_bytes: limits::CLIENT_REQUESTS_MAX_BYTES / 2,
             request_timeout: Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS),
         }
+    }
+}
+
+impl Bounds {
+    /// Time that a request waits for its turn or for memory. It ends sooner than the request, so that the error names
+    /// the cause.
+    fn wait(&self) -> Duration {
+        self.request_timeout * 4 / 5
     }
 }
 
@@ -170,11 +182,13 @@ struct Shared {
     api: ApiState,
     bounds: Bounds,
     requests: Semaphore,
+    /// Taken by requests that wait for one of `requests`.
+    queued: Semaphore,
     /// Taken by requests that wait for as long as others want, as for a lock.
     waits: Semaphore,
     logins: Semaphore,
     streams: Arc<Semaphore>,
-    bodies: Arc<Semaphore>,
+    bodies: BodyMemory,
     methods: etcd::Methods,
     figures: RequestFigures,
     own_cluster: OwnCluster,
@@ -184,6 +198,12 @@ struct Shared {
     check_reads: Semaphore,
     /// Held by the one defragmentation that is in progress.
     defragmenting: Arc<Mutex<()>>,
+}
+
+impl Shared {
+    fn request_limits(&self) -> limits::RequestLimits {
+        self.api.service.as_ref().map(KvService::limits).unwrap_or_default()
+    }
 }
 
 /// The whole API: etcd's methods and Aspen's own routes. Clones share it.
@@ -204,10 +224,11 @@ impl Api {
             api: state,
             bounds,
             requests: Semaphore::new(bounds.requests_max_count),
+            queued: Semaphore::new(QUEUED_MAX_COUNT),
             waits: Semaphore::new(WAITS_MAX_COUNT),
             logins: Semaphore::new(LOGINS_MAX_COUNT),
             streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
-            bodies: Arc::new(Semaphore::new(bounds.bodies_max_bytes)),
+            bodies: BodyMemory::new(bounds.bodies_max_bytes),
             methods: etcd::methods(),
             figures: RequestFigures::default(),
             own_cluster: OwnCluster::default(),
@@ -216,6 +237,10 @@ impl Api {
             defragmenting: Arc::default(),
         });
         Self { routes: routes(shared.clone()), shared }
+    }
+
+    fn is_short_of_reply_memory(&self) -> bool {
+        self.shared.api.service.as_ref().is_some_and(KvService::is_short_of_reply_memory)
     }
 
     /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.

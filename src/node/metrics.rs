@@ -57,6 +57,7 @@ const FIGURES: &[(&str, Kind, &str)] = &[
     ("aspen_gets_failed_total", Kind::Counter, "Reads that the cluster could not serve, or not in time"),
     ("aspen_gets_pending", Kind::Gauge, "Reads that wait for their answer"),
     ("aspen_get_seconds", Kind::Histogram, "Duration of a read"),
+    ("aspen_replies_waiting", Kind::Gauge, "Requests that wait for memory for their replies"),
     ("aspen_watchers", Kind::Gauge, "Open watches, including those of waiting locks and elections"),
     ("aspen_build_info", Kind::Gauge, "Always 1, with the version of the program as a label"),
     ("aspen_node_id", Kind::Gauge, "Id of this node"),

@@ -6,10 +6,12 @@
 //!
 //! # Invariants
 //! - A request ends within [`limits::REQUEST_TIMEOUT_MS`], one on the membership within
-//!   [`limits::MEMBERSHIP_TIMEOUT_MS`].
+//!   [`limits::MEMBERSHIP_TIMEOUT_MS`], and one that may delete many keys within
+//!   [`limits::LARGE_DELETE_TIMEOUT_MS`]. A wait for memory, and the steps of a long reply, have their own limits.
 //! - A write without a session is delivered at most once.
 //! - A forwarded request is never forwarded again.
 
+pub mod answer;
 mod attempt;
 pub mod audit;
 mod backup;
@@ -20,6 +22,7 @@ mod disk_room;
 pub mod founding;
 pub mod history;
 pub mod join;
+mod keys;
 mod lead;
 mod leader_view;
 pub mod leases;
@@ -31,7 +34,6 @@ mod status;
 mod transfer;
 mod version;
 pub mod whereabouts;
-mod whole_range;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -39,15 +41,11 @@ use std::time::Duration;
 
 use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
-use aspen_model::{
-    BackupOrigin, ClusterError, KvError, NodeId, RangeRequest, ReadReply, Reply, Request, Staleness,
-    WriteReply, limits,
-};
+use aspen_model::{ClusterError, ClusterVersion, KvError, NodeId, Reply, Request, limits};
 use aspen_store::encoding::encode_request;
 use aspen_store::pressure::Pressure;
 use aspen_store::state::StateReader;
 use aspen_store::types::Vote;
-use async_trait::async_trait;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -57,12 +55,10 @@ use self::leases::LeaseTerm;
 use self::proposals::Proposals;
 use self::rounds::Rounds;
 use crate::RaftHandle;
-use crate::backup::BackupStream;
 use crate::construct::RaftTimings;
 use crate::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
 use crate::freshness::Freshness;
 use crate::handover::DiskReports;
-use crate::interface::KeyValueStore;
 use crate::observe::{self, Route};
 use crate::operations::Operations;
 use crate::reply_memory::ReplyMemory;
@@ -123,7 +119,8 @@ struct Inner {
     backups: Arc<Semaphore>,
     pending_audits: Arc<Semaphore>,
     replies: ReplyMemory,
-    remainders: whole_range::Remainders,
+    /// Turns for the steps of long replies.
+    long_steps: Semaphore,
 }
 
 impl KvService {
@@ -150,7 +147,7 @@ impl KvService {
                 backups: Arc::new(Semaphore::new(BACKUPS_MAX_COUNT)),
                 pending_audits: Arc::new(Semaphore::new(audit::PENDING_MAX_COUNT)),
                 replies: ReplyMemory::default(),
-                remainders: whole_range::Remainders::default(),
+                long_steps: Semaphore::new(answer::LONG_STEPS_MAX_COUNT),
             }
         }));
         tokio::spawn(leader_view::follow(Arc::downgrade(&service.0)));
@@ -233,21 +230,40 @@ impl KvService {
 
     /// Sends a validated request to the leader, here or on another node, and returns the reply once it is applied: there,
     /// and on this node as well, so that its own reads and watches show what its clients have written.
-    async fn run(&self, request: Request, until: Instant) -> Result<Reply, KvError> {
+    async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
+        Ok(self.run_at_index(&mut request, until).await?.1)
+    }
+
+    /// The same with the request's log index. The request is left as it was logged.
+    async fn run_at_index(&self, request: &mut Request, until: Instant) -> Result<(u64, Reply), KvError> {
         let repeatable = request.session.is_some() || request.is_idempotent();
-        self.ensure_supported(&request, until).await?;
-        let request = Request { accepted_at_ms: now_ms(), ..request };
-        let proposed = ForwardRequest::Propose(encode_request(&request)?);
+        request.accepted_at_ms = now_ms();
+        self.choose_rules(request)?;
+        self.ensure_supported(request, until).await?;
+        let proposed = ForwardRequest::Propose(encode_request(request)?);
         match self.lead_or_forward(proposed, repeatable, millis(left(until))).await {
             Ok(ForwardReply::Proposed { index, reply }) => {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
                 // The write stands also where this node lags behind.
                 tokio::time::timeout(bound, self.0.parts.reader.applied(index)).await.ok();
-                Ok(reply)
+                Ok((index, reply))
             }
             Ok(other) => panic!("a proposal was answered with {other:?}"),
             Err(error) => Err(kv_error(error)),
         }
+    }
+
+    /// Gives a request the rules of cluster version 2, if they matter to it and the cluster has that version or the request
+    /// needs it anyway.
+    fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
+        let do_matter = !matches!(
+            request.op(),
+            Op::Put(_) | Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_)
+        );
+        request.follows_version_2 = do_matter
+            && (self.cluster_version()? >= ClusterVersion::SECOND
+                || request.needs() >= ClusterVersion::SECOND);
+        Ok(())
     }
 
     /// Has the leader serve a request, wherever it is, and tries again while that is harmless.
@@ -308,10 +324,20 @@ impl KvService {
                 tokio::time::sleep(timeout).await;
             }
         };
+        // A request with a long time limit must not wait for all of it for a leader that has gone silent.
+        let silent = async {
+            tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)).await;
+            while self.has_leader() || !matches!(request, ForwardRequest::Propose(_)) {
+                tokio::time::sleep(Duration::from_millis(timings.election_timeout_min_ms)).await;
+            }
+        };
         let answer = tokio::select! {
             biased;
             answer = self.0.parts.forwarder.forward(leader, request.clone(), bound_ms) => answer,
             () = deposed => return Attempt::Unknown(format!("node {leader} lost the leadership")),
+            () = silent, if bound_ms > limits::REQUEST_TIMEOUT_MS => {
+                return Attempt::Unknown(format!("node {leader} does not answer"));
+            }
         };
         match answer {
             Ok(Ok(reply)) if reply.answers(request) => Attempt::Done(Ok(reply)),
@@ -359,45 +385,6 @@ impl KvService {
     }
 }
 
-#[async_trait]
-impl KeyValueStore for KvService {
-    async fn write(&self, request: Request) -> Result<WriteReply, KvError> {
-        request.validate()?;
-        let until = deadline();
-        let waits_for_purge = matches!(request.op(), Op::Compaction(compaction) if compaction.physical);
-        let set_aside = self.0.replies.set_aside_for_write(&request, until).await?;
-        let reply = self.run(request, until).await?;
-        if waits_for_purge {
-            history::await_purge(self).await;
-        }
-        Ok(set_aside.keep_for_write(reply))
-    }
-
-    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
-        request.validate()?;
-        let until = deadline();
-        // What is applied after this moment can only make the answer fresher.
-        let fresh_at = if request.serializable {
-            self.ensure_readable()?;
-            Some(self.fresh_at())
-        } else {
-            self.await_linearizable(until).await?;
-            None
-        };
-        let set_aside = self.0.replies.set_aside(&request, until).await?;
-        let (revision, range) = self.read_in_time(until, self.0.parts.reader.read_in_task(request)).await??;
-        // The age includes the time that the read itself took.
-        let age_ms = |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
-        let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
-        let share = set_aside.keep_for(&range);
-        Ok(ReadReply { revision, range, staleness, share })
-    }
-
-    async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
-        self.begin_backup(origin).await
-    }
-}
-
 /// One round of read index for all reads that wait for it.
 async fn confirm_read_index(service: Weak<Inner>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
     let Some(inner) = service.upgrade() else {
@@ -428,6 +415,13 @@ async fn confirm_read_index(service: Weak<Inner>, reads: Vec<()>) -> Result<Vec<
 /// When a read or a write that begins now must have ended.
 fn deadline() -> Instant {
     Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS)
+}
+
+/// The same for a write, which gets longer if applying it may take seconds.
+fn deadline_of(request: &Request) -> Instant {
+    let bound_ms =
+        if request.may_delete_many() { limits::LARGE_DELETE_TIMEOUT_MS } else { limits::REQUEST_TIMEOUT_MS };
+    Instant::now() + Duration::from_millis(bound_ms)
 }
 
 fn left(until: Instant) -> Duration {

@@ -11,6 +11,6 @@ mod growing;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use format::take_row;
 pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, etcd_padding};
-pub(crate) use format::{BackupRow, take_rows, write};
+pub(crate) use format::{BackupRow, RowLimits, take_rows, write};
 pub use growing::BackupPieces;
 pub(crate) use growing::growing;

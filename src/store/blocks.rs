@@ -25,10 +25,13 @@ pub(crate) const SNAPSHOT_CHUNK_MAX_BYTES: usize = 256 * 1024;
 
 /// Longest chunk that is read from a snapshot file. A chunk can hold a single row that is larger than a chunk
 /// should be. A longer one is damaged, and not worth an allocation.
-pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = 2 * 1024 * 1024;
+pub(crate) const SNAPSHOT_CHUNK_READ_MAX_BYTES: usize = limits::ENTRY_MAX_BYTES + 2 * 1024 * 1024;
+
+/// Bytes that an operation takes in a session's reply beside its keys.
+const SESSION_OP_BYTES: usize = 32;
 
 const _: () = assert!(
-    limits::TXN_READ_MAX_BYTES + limits::TXN_NESTED_OPS_MAX_COUNT * limits::KV_OVERHEAD_BYTES
+    limits::TXN_READ_MAX_BYTES + limits::TXN_NESTED_OPS_CEILING_COUNT * SESSION_OP_BYTES
         < SNAPSHOT_CHUNK_READ_MAX_BYTES
 );
 

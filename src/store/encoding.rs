@@ -33,7 +33,7 @@ pub struct DecodeRequestError {
 /// # Errors
 /// [`KvError::RequestTooLarge`].
 pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
-    let (bytes, max_bytes) = (request.encoded_len(), limits::REQUEST_MAX_BYTES);
+    let (bytes, max_bytes) = (request.encoded_len(), limits::ENTRY_MAX_BYTES);
     if bytes > max_bytes {
         return Err(KvError::RequestTooLarge { bytes, max_bytes });
     }
@@ -68,6 +68,11 @@ pub(crate) struct Change {
 impl Change {
     /// Length of a change's key.
     pub(crate) const KEY_BYTES: usize = 12;
+
+    /// The first change after a revision.
+    pub(crate) fn after(revision: Revision) -> Self {
+        Self { revision: revision.next(), sub: 0 }
+    }
 
     /// The change's key in [`Table::Changes`], ordered as changes are.
     pub(crate) fn to_key(self) -> [u8; Self::KEY_BYTES] {
@@ -235,10 +240,10 @@ mod tests {
 
     #[test]
     fn request_over_the_limit_is_refused() {
-        let half: RequestOp = PutRequest::new("k", vec![0; limits::VALUE_MAX_BYTES / 2]).into();
+        let half: RequestOp = PutRequest::new("k", vec![0; limits::REQUEST_CEILING_BYTES / 2]).into();
         assert!(encode_request(&Request::all(vec![half.clone(), half.clone()])).is_ok());
         let error = encode_request(&Request::all(vec![half.clone(), half.clone(), half])).unwrap_err();
-        assert!(matches!(error, KvError::RequestTooLarge { bytes, .. } if bytes > limits::REQUEST_MAX_BYTES));
+        assert!(matches!(error, KvError::RequestTooLarge { bytes, .. } if bytes > limits::ENTRY_MAX_BYTES));
     }
 
     #[test]

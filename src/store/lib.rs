@@ -24,12 +24,14 @@ pub mod digest;
 pub mod disk;
 pub mod encoding;
 pub mod foreign;
+pub mod found;
 #[cfg(any(test, feature = "fuzzing"))]
 #[path = "../../tests/units/store/fuzzing.rs"]
 pub mod fuzzing;
 pub mod gap;
 mod head;
 pub mod lease_clock;
+pub mod listing;
 pub mod log_disk;
 #[cfg(any(test, feature = "simulated-disk"))]
 #[path = "../../tests/units/store/log_mem.rs"]
@@ -44,7 +46,7 @@ mod periodic;
 pub mod planted;
 pub mod pressure;
 pub mod progress;
-pub mod read;
+mod read;
 pub mod recover;
 pub mod repair;
 pub mod rollback;

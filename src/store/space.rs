@@ -19,7 +19,7 @@ use aspen_model::limits;
 use tokio::sync::Notify;
 
 use super::progress::Progress;
-use crate::apply::DELETE_MAX_BYTES;
+use crate::apply::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 
 /// Part of the disk, as a divisor, that is kept free by default. It is room for deletes, which write
 /// before they free anything, for compaction, and for requests that were accepted before the disk was found to be full.
@@ -51,18 +51,16 @@ pub const DISK_BYTES_PER_REQUEST_BYTE: u64 = 6;
 pub const DISK_BYTES_PER_DELETED_BYTE: u64 = 6;
 
 /// The most by which one request grows the files: the largest request, which also deletes as much as it may.
-const REQUEST_GROWTH_MAX_BYTES: u64 = limits::REQUEST_MAX_BYTES as u64 * DISK_BYTES_PER_REQUEST_BYTE
-    + (DELETE_MAX_BYTES + limits::TXN_READ_MAX_BYTES) as u64 * DISK_BYTES_PER_DELETED_BYTE;
+const REQUEST_GROWTH_MAX_BYTES: u64 = limits::ENTRY_MAX_BYTES as u64 * DISK_BYTES_PER_REQUEST_BYTE
+    + (DELETE_CEILING_BYTES + limits::DELETE_CEILING_KEYS * limits::KV_OVERHEAD_BYTES + COPY_CEILING_BYTES)
+        as u64
+        * DISK_BYTES_PER_DELETED_BYTE;
 
 /// Disk space that accepted requests may take before the free space is read again, because other programs use
 /// the disk as well. Reading it costs a microsecond.
 const DISK_LOOK_EVERY_BYTES: u64 = 256 * 1024;
 
 const _: () = assert!(DISK_RESERVE_DEFAULT_MIN_BYTES < DISK_RESERVE_DEFAULT_MAX_BYTES);
-const _: () = assert!(
-    REQUEST_GROWTH_MAX_BYTES
-        < DISK_RESERVE_DEFAULT_MAX_BYTES - DISK_RESERVE_DEFAULT_MAX_BYTES / DISK_LAST_RESERVE_DIVISOR
-);
 
 /// What a file system says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

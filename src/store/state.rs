@@ -10,8 +10,8 @@ use std::io;
 use std::sync::Arc;
 
 use aspen_model::{
-    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KvError, NodeId, OutstandingTicket,
-    PublicKey, RangeRequest, RangeResponse, Revision, SecretHash,
+    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
+    OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
 };
 use bytes::Bytes;
 use futures::Stream;
@@ -22,14 +22,16 @@ use super::auth::AuthView;
 use super::backup::BackupPieces;
 use super::batch::{Batch, PublishedMarks};
 use super::blocks::BlockError;
+use super::found::{Found, Query};
 use super::head::AuthMark;
 use super::lease_clock::LeaseClock;
+use super::listing::Listing;
 use super::snapshot::{SnapshotData, SnapshotError, SnapshotInbox};
 use super::space::Space;
-use super::state_disk::{DiskState, ShrinkError, Shrunk, Turn};
+use super::state_disk::{DiskState, ShrinkError, Shrunk, Turn, View};
 use super::tables::StateError;
 use super::watch::{self, WatchStream};
-use super::{admissions, apply, audit};
+use super::{admissions, apply, audit, read};
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -146,24 +148,38 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// Answers a read request from the newest applied state, with the state's revision. It blocks for as long as the
-    /// disk takes; tasks use [`Self::read_in_task`].
+    /// Reads one page from the newest applied state, with the state's revision. It blocks for as long as the disk takes;
+    /// tasks use [`Self::find`].
     ///
     /// # Errors
     /// [`KvError::Compacted`], [`KvError::FutureRevision`], and [`KvError::Storage`] where the state
     /// cannot be read.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
-        let answer = self.state.read(request, &|| true);
-        answer.unwrap_or_else(|error| Err(KvError::Storage { reason: error.to_string() }))
+        self.state.read(request).map_err(|error| unreadable(&error))?
     }
 
-    /// The same without blocking the thread. It waits for the disk without a limit, so the caller sets one.
+    /// Does the first step of a query on the newest applied state. If keys are missing, the view is for [`Self::step`]. It
+    /// waits for the disk without a limit, so the caller sets one.
     ///
     /// # Errors
-    /// The same.
-    pub async fn read_in_task(&self, request: RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
-        let answer = self.state.read_in_task(request).await;
-        answer.unwrap_or_else(|error| Err(KvError::Storage { reason: error.to_string() }))
+    /// Those of [`Self::read`].
+    pub async fn find(&self, query: Query) -> Result<(Found, Option<View>), KvError> {
+        self.state.find(query).await.map_err(|error| unreadable(&error))?
+    }
+
+    /// Reads the next keys of a listing, up to `max_bytes`, and passes them to `map` on a thread that may block. The caller
+    /// limits the time.
+    ///
+    /// # Errors
+    /// [`KvError::Storage`] if the state cannot be read.
+    pub async fn step<T: Send + 'static>(
+        &self,
+        view: View,
+        listing: Box<Listing>,
+        max_bytes: usize,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(Box<Listing>, T), KvError> {
+        self.state.step(view, listing, max_bytes, map).await.map_err(|error| unreadable(&error))
     }
 
     /// The nodes that were let into the cluster, as of the newest applied state.
@@ -232,15 +248,35 @@ impl StateReader {
         self.state.leases()
     }
 
-    /// The keys that are attached to a lease, as of the newest applied state. The caller limits the time.
+    /// The first keys that are attached to a lease in the newest applied state, and whether there are more. The caller limits
+    /// the time.
     ///
     /// # Errors
     /// Where the state cannot be read.
-    pub async fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, StateError> {
+    pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
         let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
-            apply::keys_of_lease(tables, id.cast_unsigned(), usize::MAX)
+            apply::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
         });
-        Ok(keys.await?.0)
+        keys.await
+    }
+
+    /// What the keys of some ranges count for together, up to the most that one write deletes. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn key_bytes(&self, ranges: Vec<KeyRange>) -> Result<usize, StateError> {
+        let bytes = self.state.look_in_task(Turn::Last, move |tables, is_wanted| {
+            let (mut keys, mut bytes) = (0, 0);
+            for range in &ranges {
+                read::visit_live(tables, range, |key, _| {
+                    (keys, bytes) = (keys + 1, bytes + key.len());
+                    let fits = keys < limits::DELETE_CEILING_KEYS && bytes < apply::DELETE_CEILING_BYTES;
+                    Ok::<_, StateError>(fits && is_wanted())
+                })?;
+            }
+            Ok(bytes + keys * limits::KV_OVERHEAD_BYTES)
+        });
+        bytes.await
     }
 
     /// A few keys of a lease, such that each other key is in exactly the same of `ranges` as one of them. The caller limits
@@ -410,6 +446,10 @@ impl StateReader {
     fn marks(&self) -> &PublishedMarks {
         self.state.marks()
     }
+}
+
+fn unreadable(error: &StateError) -> KvError {
+    KvError::Storage { reason: error.to_string() }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

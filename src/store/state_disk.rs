@@ -17,6 +17,7 @@ mod save;
 mod scrub;
 mod shrink;
 mod snapshots;
+mod views;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,6 +34,7 @@ use super::database::panic_message;
 use super::disk::{self, Disk, RealDisk};
 use super::head;
 use super::lease_clock::LeaseClock;
+use super::listing::Censuses;
 use super::periodic::{PeriodicWork, Trigger};
 use super::progress::Progress;
 use super::snapshot::files::SnapshotDir;
@@ -53,6 +55,8 @@ use save::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
 pub(super) use scrub::TableScrub;
 pub(super) use shrink::SHRUNK_STATE_FILE;
 pub use shrink::{ShrinkError, Shrunk};
+pub use views::View;
+use views::Views;
 
 /// Threads that read the state at a time. More of them would not make a disk faster, and all of them hang if
 /// the disk hangs.
@@ -147,6 +151,8 @@ struct Store {
     handle: RwLock<Arc<Handle>>,
     /// What readers see: the tables after the last batch.
     tables: RwLock<Tables>,
+    views: Views,
+    censuses: Censuses,
     /// Held by whoever applies entries. The published marks and tables change only under it.
     writer: Mutex<TableWriter>,
     /// Held by whoever writes to the file or replaces it; taken before `writer`.
@@ -245,7 +251,11 @@ impl DiskState {
             // More would not fit into memory if the disk is too slow.
             self.store.make_room()?;
             let mut writer = self.store.writer();
+            let unsaved_bytes = writer.unsaved_bytes();
             let applied = batch::apply(&mut writer, entries)?;
+            if writer.unsaved_bytes() - unsaved_bytes >= UNSAVED_WANTED_BYTES {
+                writer.end_oversized_layer();
+            }
             let entries = &entries[..applied.results.len()];
             let may_admit = entries.iter().any(BatchEntry::may_admit);
             let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
@@ -258,7 +268,7 @@ impl DiskState {
     /// Applies as many of the entries as it can without waiting for the disk or for another thread.
     pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
         let Ok(mut writer) = self.store.writer.try_lock() else { return Ok(Vec::new()) };
-        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.unsaved_bytes() >= UNSAVED_MAX_BYTES;
+        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= UNSAVED_MAX_BYTES;
         if is_long || entries.iter().any(BatchEntry::may_admit) {
             return Ok(Vec::new());
         }
@@ -273,13 +283,12 @@ impl DiskState {
         })
     }
 
-    /// Answers a read, unless `is_wanted` says meanwhile that nobody waits for the answer.
+    /// Reads one page. It takes as long as the disk.
     pub(crate) fn read(
         &self,
         request: &RangeRequest,
-        is_wanted: &dyn Fn() -> bool,
     ) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
-        self.store.watched(|| read::read(&self.store.tables(), request, is_wanted))
+        self.look(|tables| read::read(tables, request))
     }
 
     /// Who may join the cluster, and who may not.
@@ -333,7 +342,7 @@ impl DiskState {
     pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
         let tables = self.store.tables();
         let request = aspen_model::KeyRange::all().into();
-        move || read::read(&tables, &request, &|| true).unwrap().unwrap()
+        move || read::read(&tables, &request).unwrap().unwrap()
     }
 
     /// Leaves the disk as a crash would now.
@@ -404,6 +413,8 @@ impl Store {
             trigger: Arc::default(),
             handle: RwLock::new(handle),
             tables: RwLock::new(Tables::from(&writer)),
+            views: Views::default(),
+            censuses: Censuses::default(),
             writer: Mutex::new(writer),
             saving: Mutex::default(),
             shrinking: Mutex::default(),

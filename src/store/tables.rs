@@ -296,6 +296,8 @@ struct Stacked {
     below: Below,
     /// Whether the tables on disk hold all of it. Then it only saves reads.
     is_saved: bool,
+    /// Whether one batch has filled it far beyond the usual size.
+    is_oversized: bool,
 }
 
 /// Where each table goes on below a layer: in itself, in one that it has replaced, or nowhere.

@@ -24,7 +24,7 @@ use tokio::net::TcpSocket;
 use crate::support::hosts::Hosts;
 use crate::support::http::{connect, exchange, request};
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually, wait_until, wait_within};
+use crate::support::{eventually, wait_until};
 
 /// More connections than unauthenticated clients get, and than a node gets whose open files are limited to as many.
 const FLOOD_COUNT: usize = 4_096;
@@ -127,21 +127,34 @@ async fn replies_that_nobody_takes_have_a_bound_in_memory() {
         taker.write_all(ask.as_bytes()).await.unwrap();
         takers.push(taker);
     }
-    // It finds nothing, but as much memory is set aside for it as for a whole page.
-    let quick = json!({ "range": { "prefix": "none" } });
-    wait_until("a read is refused for want of memory", || {
-        let answer = node.post("/read", &quick);
-        if answer.status == 200 {
-            return false;
-        }
-        assert_eq!((answer.status, &answer.json()["error"]["code"]), (503, &"overloaded".into()));
-        assert!(answer.head.contains("retry-after: 1"), "{answer:?}");
-        true
-    });
-    let one_key = node.post("/read", &json!({ "get": { "key": "none" } }));
-    assert_eq!(one_key.status, 200, "reads of one key do not wait for pages: {one_key:?}");
+    let mut waiting = await_page_that_waits(&node);
+    assert_eq!(
+        node.post("/read", &json!({ "range": { "prefix": "none" } })).status,
+        200,
+        "small reads do not wait"
+    );
     drop(takers);
-    wait_until("reads are answered again", || node.post("/read", &quick).status == 200);
+    assert_answered(&mut waiting);
+}
+
+/// Asks for a page of all keys until a request waits for memory, and returns that connection.
+fn await_page_that_waits(node: &Node) -> TcpStream {
+    let page = json!({ "range": { "prefix": "" } }).to_string();
+    let head = "POST /read HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json";
+    let mut waiting = None;
+    wait_until("a page waits for memory", || {
+        let mut client = connect(node.http());
+        write!(client, "{head}\r\ncontent-length: {}\r\n\r\n{page}", page.len()).unwrap();
+        waiting = Some(client);
+        node.figure("aspen_replies_waiting") > 0.0
+    });
+    waiting.unwrap()
+}
+
+fn assert_answered(client: &mut TcpStream) {
+    let mut status = [0; 12];
+    client.read_exact(&mut status).unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
 }
 
 /// A client of HTTP/2 that answers pings, whatever it leaves of the replies.
@@ -178,22 +191,14 @@ async fn replies_left_untaken_on_a_living_connection_give_their_memory_back_in_t
         node.put(key, &"x".repeat(1_040_000));
     }
     let page = json!({ "range": { "prefix": "" } }).to_string().into_bytes();
-    let quick = json!({ "range": { "prefix": "none" } });
-    for ask in [
-        of_http2("/read", "application/json", page),
-        // All keys.
-        grpc("/etcdserverpb.KV/Range", b"\x0a\x01\0\x12\x01\0"),
-    ] {
-        let client = http2(node.http()).await;
-        let asked = (0..2 * REPLIES_MAX_BYTES / limits::RANGE_MAX_BYTES).map(|_| {
-            let (mut client, ask) = (client.clone(), ask.clone());
-            async move { client.send_request(ask).await.unwrap() }
-        });
-        let untaken = futures::future::join_all(asked).await;
-        assert_eq!(node.post("/read", &quick).status, 503, "{} holds memory", ask.uri());
-        wait_within(2 * PATIENCE, "reads are answered again", || node.post("/read", &quick).status == 200);
-        drop(untaken);
-    }
+    let client = http2(node.http()).await;
+    let asked = (0..REPLIES_MAX_BYTES / limits::RANGE_MAX_BYTES).map(|_| {
+        let (mut client, ask) = (client.clone(), of_http2("/read", "application/json", page.clone()));
+        async move { client.send_request(ask).await.unwrap() }
+    });
+    let untaken = futures::future::join_all(asked).await;
+    assert_answered(&mut await_page_that_waits(&node));
+    drop(untaken);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,42 +230,6 @@ async fn streams_by_the_thousand_share_a_connection_and_have_a_bound_in_all() {
         !stream.headers().contains_key("grpc-status")
     })
     .await;
-}
-
-#[test]
-fn read_of_an_old_revision_does_so_much_work_and_no_more() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &[]);
-    node.start_serving();
-    node.put("first", "");
-    // Each key is a row, and its change another one.
-    let writes = limits::READ_ROWS_MAX_COUNT / 2 / limits::TXN_OPS_MAX_COUNT + 1;
-    std::thread::scope(|scope| {
-        for writer in 0..4 {
-            let node = &node;
-            scope.spawn(move || {
-                for write in (writer..writes).step_by(4) {
-                    let pairs = (0..limits::TXN_OPS_MAX_COUNT)
-                        .map(|number| json!({ "key": format!("k{write}/{number}"), "value": "" }));
-                    let pairs: Vec<_> = pairs.collect();
-                    node.post("/write", &json!({ "set_multi": { "pairs": pairs } })).ok();
-                }
-            });
-        }
-    });
-    // An unoptimized node on a busy machine may reach the deadline before the limit on rows.
-    const ATTEMPTS: usize = 20;
-    let old = |range| {
-        let mut answers =
-            (0..ATTEMPTS).map(|_| node.post("/read", &json!({ "range": range, "revision": 2 })));
-        answers
-            .find(|answer| answer.json()["error"]["code"] != "read_timed_out")
-            .expect("a read ends in time")
-    };
-    let answer = old(json!({ "prefix": "k" }));
-    assert_eq!((answer.status, &answer.json()["error"]["code"]), (413, &"history_too_long".into()));
-    assert_eq!(old(json!({ "prefix": "k1/" })).ok()["kvs"], json!([]), "a smaller range can be read");
-    assert_eq!(old(json!({ "prefix": "" })).ok()["kvs"][0]["key"], "first");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Many clients at once: no request fails, and memory stays bounded. The figures that this prints are
 //! those of a debug build.
 
-use aspen_model::limits;
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -55,23 +54,6 @@ async fn sixty_four_clients_write_to_three_nodes_and_no_request_fails() {
         println!("node {} has {} MiB resident", node.id, resident / 1024 / 1024);
         assert!(resident < RESIDENT_MAX_BYTES, "node {} has {resident} bytes resident", node.id);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn more_keys_than_one_write_may_delete_take_a_few_writes() {
-    const KEYS: usize = 2 * limits::DELETE_MAX_KEYS + 1_000;
-    let cluster = Cluster::start(1, &[]).await;
-    let client = cluster.client();
-    let mut revision = 0_u64;
-    for first in (0..KEYS).step_by(limits::TXN_OPS_MAX_COUNT) {
-        let keys = first..KEYS.min(first + limits::TXN_OPS_MAX_COUNT);
-        let set = client.set_multi(keys.map(|key| (format!("many/{key:06}"), "value"))).await;
-        revision = set.expect("the keys are set").revision.cast_unsigned();
-    }
-    let deleted = client.delete_prefix("many/").await.expect("the keys are deleted");
-    assert_eq!(deleted.deleted, KEYS as u64);
-    let writes = deleted.revision.0 - revision;
-    assert!(writes < 10, "{writes} writes deleted {KEYS} keys");
 }
 
 fn resident_bytes(pid: u32) -> u64 {

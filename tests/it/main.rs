@@ -30,6 +30,7 @@ mod history;
 mod hosts;
 mod http_docs;
 mod import;
+mod large;
 mod life;
 mod load;
 mod long_commands;

@@ -9,12 +9,14 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use aspen_model::Peer;
+use aspen_client::KvClient;
+use aspen_model::{ClusterVersion, Peer, limits};
 use aspen_node::transport::ticket::NodeTicket;
 use aspen_store::{StorageOptions, state_disk};
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
+use crate::support::eventually;
 use crate::support::node::Node;
 
 /// The error code of gRPC for a compacted revision.
@@ -197,12 +199,18 @@ fn write_and_restart(node: &mut Node, revision: u64) {
     assert_eq!(node.value("upgraded").as_deref(), Some("yes"));
 }
 
-fn assert_opens(archive: &str, expected: &Value) {
-    let base = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, base.path(), &[]).without_id();
+/// A node on an unpacked data directory.
+fn unpacked(archive: &str, base: &Path) -> Node {
+    let node = Node::new(1, base, &[]).without_id();
     fs::create_dir(&node.dir).unwrap();
     let mut tar = Command::new("tar");
     output_of(tar.args(["--no-same-owner", "-xzf"]).arg(fixture(archive)).arg("-C").arg(&node.dir));
+    node
+}
+
+fn assert_opens(archive: &str, expected: &Value) {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked(archive, base.path());
     assert_verifies(&node.dir);
 
     node.start_serving();
@@ -228,6 +236,40 @@ async fn the_data_directory_of_a_killed_7a7473f_opens_intact() {
         expected[field] = killed[field].clone();
     }
     assert_opens("data-dir-killed.tar.gz", &expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
+    const KEYS: usize = limits::DELETE_MAX_KEYS + 1;
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked("data-dir.tar.gz", base.path());
+    node.start_serving();
+    let fill = async |client: KvClient| {
+        for first in (0..KEYS).step_by(limits::TXN_OPS_MAX_COUNT) {
+            let keys = first..KEYS.min(first + limits::TXN_OPS_MAX_COUNT);
+            client.set_multi(keys.map(|key| (format!("many/{key:06}"), ""))).await.unwrap();
+        }
+    };
+    fill(node.client()).await;
+    let delete = json!({ "key": BASE64.encode(b"many/"), "range_end": BASE64.encode(b"many0") });
+    let put = json!({ "key": BASE64.encode(&[b'k'; limits::KEY_MAX_BYTES + 1]) });
+    for (path, request) in [("/v3/kv/deleterange", &delete), ("/v3/kv/put", &put)] {
+        let refused = node.post(path, request);
+        assert!(refused.status == 400 && refused.body.contains("takes cluster version 2"), "{refused:?}");
+    }
+    let deleted = node.client().delete_prefix("many/").await.unwrap();
+    assert_eq!(deleted.deleted, KEYS as u64, "the client library deletes them in parts");
+
+    fill(node.client()).await;
+    node.kill();
+    let mut node = node.with_env("ASPEN_RAFT__VERSION_RAISED_AFTER_MS", "0");
+    node.start_serving();
+    eventually("the version rises", async || {
+        node.status().await.cluster_version >= Some(ClusterVersion::SECOND)
+    })
+    .await;
+    assert_eq!(number(&etcd(&node, "kv/deleterange", &delete)["deleted"]), KEYS as u64);
+    etcd(&node, "kv/put", &put);
 }
 
 #[test]

@@ -134,7 +134,7 @@ async fn members_are_upgraded_one_by_one_under_load_and_there_is_a_way_back_unti
     newcomer.spawn();
     assert_eq!(newcomer.wait_for_end().code(), Some(1));
     let log = newcomer.last_log();
-    assert!(log.contains("the program of the new node supports versions up to 1"), "{log}");
+    assert!(log.contains(&format!("the program of the new node supports versions up to {OLD}")), "{log}");
     assert!(log.contains("install the program that the members run"), "{log}");
 }
 

@@ -111,7 +111,10 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     }
     let all = RangeRequest::from(KeyRange::prefix("k"));
     let read = async |request: RangeRequest| {
-        let range = service.read_whole(request).await.unwrap().range;
+        let answer = service.range(request).await.unwrap().into_whole().await.unwrap();
+        let aspen_model::response_op::Response::ResponseRange(range) = answer.response else {
+            panic!("it is a range")
+        };
         let names = range.kvs.iter().map(|kv| String::from_utf8(kv.key[1..].to_vec()).unwrap());
         (names.map(|name| name.parse().unwrap()).collect::<Vec<i64>>(), range.count, range.more)
     };
@@ -455,7 +458,7 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
         (garbage(&[0x98, 6, 1]), "does not know"),
         (garbage(&[1, 9, 9, 9]), "hold no request"),
         (garbage(&[]), "hold no request"),
-        (garbage(&vec![1; limits::REQUEST_MAX_BYTES + 1]), "more than the"),
+        (garbage(&vec![1; limits::ENTRY_MAX_BYTES + 1]), "more than the"),
         (encode_request(&put("k", "v").within(no_sequence)).unwrap(), "sequence is 0"),
         (encode_request(&Request::new(revocation)).unwrap(), "only the cluster's leader makes"),
     ] {

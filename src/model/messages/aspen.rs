@@ -18,6 +18,13 @@ pub struct Request {
     /// Added to the audit log when the request is applied.
     #[prost(message, optional, boxed, tag = "16")]
     pub audit: ::core::option::Option<::prost::alloc::boxed::Box<AuditRecord>>,
+    /// The rules of cluster version 2 decide how much the request may delete, compare, restore and purge.
+    #[prost(bool, tag = "17")]
+    pub follows_version_2: bool,
+    /// The reply may leave out the keys of a range, a put or a delete. The response of that operation then has a header, with
+    /// the revision that preceded the write, and the member that accepted the request reads the keys from its own history.
+    #[prost(bool, tag = "18")]
+    pub may_defer_keys: bool,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]

@@ -177,6 +177,22 @@ impl ::prost::Name for RangeResponse {
         "/etcdserverpb.RangeResponse".into()
     }
 }
+/// One chunk of a range. Only the last one has a header, `more` and `count`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RangeStreamResponse {
+    #[prost(message, optional, tag = "1")]
+    pub range_response: ::core::option::Option<RangeResponse>,
+}
+impl ::prost::Name for RangeStreamResponse {
+    const NAME: &'static str = "RangeStreamResponse";
+    const PACKAGE: &'static str = "etcdserverpb";
+    fn full_name() -> ::prost::alloc::string::String {
+        "etcdserverpb.RangeStreamResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/etcdserverpb.RangeStreamResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]

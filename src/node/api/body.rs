@@ -1,22 +1,23 @@
 //! Takes a request's body in, within bounds.
 //!
 //! # Invariants
-//! - All bodies together stay within [`Bounds::bodies_max_bytes`](super::Bounds). A body takes its announced length
-//!   from there before its first byte is read, and otherwise each piece as it comes. It gives them back when its
-//!   request ends.
+//! - Small bodies together stay within [`Bounds::bodies_max_bytes`](super::Bounds), and so do large ones. A body waits for
+//!   its memory in order, and gives it back when its request ends.
+//! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
+//!   each other for ever.
 //! - A body arrives within [`Bounds::request_timeout`](super::Bounds), however long its request may wait then.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::limits;
+use aspen_model::limits::{self, RequestLimits};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, header};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::ApiError;
 use super::{Shared, guard};
@@ -24,6 +25,21 @@ use super::{Shared, guard};
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
 /// connection.
 const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// Longest body that counts as small. Small ones do not wait behind large ones.
+const SMALL_MAX_BYTES: usize = 64 * 1024;
+
+/// The memory for bodies.
+pub(super) struct BodyMemory {
+    small: Arc<Semaphore>,
+    large: Arc<Semaphore>,
+}
+
+impl BodyMemory {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { small: Arc::new(Semaphore::new(max_bytes)), large: Arc::new(Semaphore::new(max_bytes)) }
+    }
+}
 
 /// A parsed body. It must live as long as what was made of it.
 pub(super) struct JsonBody<T> {
@@ -45,8 +61,10 @@ impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
 
     async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
         check_content_type(request.headers())?;
-        let RawBody { bytes, held } =
-            RawBody::take(&mut request, shared, limits::HTTP_BODY_MAX_BYTES).await?;
+        // A backup must be restorable whatever the settings of the cluster that made it were.
+        let limits =
+            if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
+        let RawBody { bytes, held } = RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
         guard::authorize_again(shared, &request.into_parts().0).await?;
         Ok(Self { value: serde_json::from_slice(&bytes)?, held })
     }
@@ -59,37 +77,56 @@ impl RawBody {
         shared: &Shared,
         max_bytes: usize,
     ) -> Result<Self, ApiError> {
-        // Absent for a body in chunks, and for most of HTTP/2.
-        let announced = request.body().size_hint().upper().unwrap_or(0);
-        let announced = usize::try_from(announced).unwrap_or(usize::MAX);
-        if announced > max_bytes {
+        let announced =
+            request.body().size_hint().upper().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        if announced.is_some_and(|bytes| bytes > max_bytes) {
             take_refused(std::mem::take(request)).await;
             return Err(ApiError::BodyTooLarge { max_bytes });
         }
-        let mut held = BodyBudget::take(shared, announced)?;
+        let mut body = Self::take_framed(request, shared, max_bytes, |_| announced).await?;
+        body.held.keep(body.bytes.len());
+        Ok(body)
+    }
+
+    /// The same for a body whose first bytes may tell how much memory it needs.
+    pub(super) async fn take_framed(
+        request: &mut Request,
+        shared: &Shared,
+        max_bytes: usize,
+        length: impl Fn(&[u8]) -> Option<usize>,
+    ) -> Result<Self, ApiError> {
+        let mut body = std::mem::take(request.body_mut());
         let bound = shared.bounds.request_timeout;
-        let read = read(std::mem::take(request.body_mut()), max_bytes, &mut held, shared);
-        let bytes = tokio::time::timeout(bound, read).await.unwrap_or_else(|_| {
-            let reason = format!("it did not arrive within {} ms", bound.as_millis());
-            Err(ApiError::BrokenBody { reason })
-        })?;
-        Ok(Self { bytes, held })
+        match tokio::time::timeout(bound, read(&mut body, max_bytes, length, shared)).await {
+            Ok(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
+                Box::pin(drain(body)).await;
+                Err(refused)
+            }
+            Ok(read) => read,
+            Err(_) => Err(ApiError::BrokenBody {
+                reason: format!("it did not arrive within {} ms", bound.as_millis()),
+            }),
+        }
     }
 }
 
 impl BodyBudget {
-    fn take(shared: &Shared, bytes: usize) -> Result<Self, ApiError> {
-        let permits = u32::try_from(bytes).expect("a body's bound fits 32 bits");
-        let permits = shared.bodies.clone().try_acquire_many_owned(permits);
-        permits.map(Self).map_err(|_| ApiError::BodiesFull { max_bytes: shared.bounds.bodies_max_bytes })
+    /// Takes memory for a body, after the bodies of its size that came earlier.
+    pub(super) async fn reserve(shared: &Shared, bytes: usize) -> Result<Self, ApiError> {
+        let max_bytes = shared.bounds.bodies_max_bytes;
+        let pool = if bytes <= SMALL_MAX_BYTES { &shared.bodies.small } else { &shared.bodies.large };
+        let permits = u32::try_from(bytes.min(max_bytes)).expect("the memory for bodies fits 32 bits");
+        if let Ok(permit) = pool.clone().try_acquire_many_owned(permits) {
+            return Ok(Self(permit));
+        }
+        let acquired = tokio::time::timeout(shared.bounds.wait(), pool.clone().acquire_many_owned(permits));
+        let acquired = Box::pin(acquired).await.map_err(|_| ApiError::BodiesFull { max_bytes })?;
+        Ok(Self(acquired.expect("the semaphore is never closed")))
     }
 
-    /// Takes more if the share is smaller than this.
-    pub(super) fn cover(&mut self, shared: &Shared, bytes: usize) -> Result<(), ApiError> {
-        if let Some(more) = bytes.checked_sub(self.0.num_permits()).filter(|more| *more > 0) {
-            self.0.merge(Self::take(shared, more)?.0);
-        }
-        Ok(())
+    /// Gives back all but so many bytes.
+    pub(super) fn keep(&mut self, bytes: usize) {
+        drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
     }
 }
 
@@ -106,38 +143,49 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
 }
 
 async fn read(
-    mut body: Body,
+    body: &mut Body,
     max_bytes: usize,
-    held: &mut BodyBudget,
+    length: impl Fn(&[u8]) -> Option<usize>,
     shared: &Shared,
-) -> Result<Bytes, ApiError> {
-    let mut taken = Bytes::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
-        let Ok(data) = frame.into_data() else { continue };
-        if data.is_empty() {
-            continue;
+) -> Result<RawBody, ApiError> {
+    let mut bytes = Bytes::new();
+    let needed = loop {
+        match length(&bytes) {
+            Some(length) => break length,
+            None if bytes.len() > SMALL_MAX_BYTES => break max_bytes,
+            None if !read_more(body, &mut bytes).await? => break bytes.len(),
+            None => {}
         }
-        let bytes = taken.len() + data.len();
-        let fits = if bytes > max_bytes {
-            Err(ApiError::BodyTooLarge { max_bytes })
-        } else {
-            held.cover(shared, bytes)
-        };
-        if let Err(refused) = fits {
-            drain(body).await;
-            return Err(refused);
-        }
-        // Most bodies are one piece, which is not copied.
-        taken = if taken.is_empty() {
-            data
-        } else {
-            let mut joined = BytesMut::from(taken);
-            joined.extend_from_slice(&data);
-            joined.freeze()
-        };
+    };
+    if needed > max_bytes {
+        return Err(ApiError::BodyTooLarge { max_bytes });
     }
-    Ok(taken)
+    let held = BodyBudget::reserve(shared, needed).await?;
+    while bytes.len() <= needed && read_more(body, &mut bytes).await? {}
+    match bytes.len() {
+        length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),
+        length if length > needed => {
+            Err(ApiError::BrokenBody { reason: "it is longer than it says".to_owned() })
+        }
+        _ => Ok(RawBody { bytes, held }),
+    }
+}
+
+/// Appends the next frame of a body. Returns false at its end.
+async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool, ApiError> {
+    let Some(frame) = body.frame().await else { return Ok(false) };
+    let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
+    match frame.into_data() {
+        // Most bodies are one frame, which is not copied.
+        Ok(data) if bytes.is_empty() => *bytes = data,
+        Ok(data) if !data.is_empty() => {
+            let mut joined = BytesMut::from(std::mem::take(bytes));
+            joined.extend_from_slice(&data);
+            *bytes = joined.freeze();
+        }
+        _ => {}
+    }
+    Ok(true)
 }
 
 /// Takes the body of a refused request in, that its sender sees the refusal.

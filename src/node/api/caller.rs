@@ -41,7 +41,9 @@ impl Credentials {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
             _ => sent.to_vec(),
         };
-        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        // The JSON gateway takes gRPC's metadata under a prefix.
+        let has_leader = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
+        let needs_leader = has_leader.is_some_and(|value| value == "true");
         let token = sent.map(|sent| bare(sent.as_bytes()));
         Self {
             token,

@@ -13,7 +13,9 @@ mod json;
 mod kv;
 mod lease;
 mod lock;
+mod long_reply;
 mod maintenance;
+mod messages_in;
 mod method;
 mod queue;
 mod status;
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::ResponseHeader;
-use aspen_model::{KvError, Revision};
+use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
 use aspen_raft::service::KvService;
 use tokio::time::Instant;
 
@@ -110,16 +112,17 @@ impl Etcd {
 /// All methods.
 pub(super) fn methods() -> Methods {
     Methods::default()
-        .unary_held("etcdserverpb.KV/Range", &["kv/range"], kv::range)
-        .unary_held("etcdserverpb.KV/Put", &["kv/put"], kv::put)
-        .unary_held("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], kv::delete_range)
-        .unary_held("etcdserverpb.KV/Txn", &["kv/txn"], kv::txn)
+        .keys::<_, RangeResponse, _>("etcdserverpb.KV/Range", "kv/range", kv::range)
+        .chunked("etcdserverpb.KV/RangeStream", kv::range_stream)
+        .keys::<_, PutResponse, _>("etcdserverpb.KV/Put", "kv/put", kv::put)
+        .keys::<_, DeleteRangeResponse, _>("etcdserverpb.KV/DeleteRange", "kv/deleterange", kv::delete_range)
+        .keys::<_, TxnResponse, _>("etcdserverpb.KV/Txn", "kv/txn", kv::txn)
         .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)
         .stream("etcdserverpb.Watch/Watch", "watch", watch::watch)
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
         .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
         .stream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", lease::keep_alive)
-        .unary(
+        .unary_held(
             "etcdserverpb.Lease/LeaseTimeToLive",
             &["lease/timetolive", "kv/lease/timetolive"],
             lease::time_to_live,

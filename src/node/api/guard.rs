@@ -23,7 +23,7 @@ use super::connection::Channel;
 use super::error::{ApiError, OwnFault};
 use super::etcd::{self, Kind};
 use super::request_id::{self, RequestId};
-use super::{Shared, body, pages};
+use super::{QUEUED_MAX_COUNT, Shared, body, pages};
 use crate::access::looks_like_client_token;
 
 /// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
@@ -145,7 +145,7 @@ async fn answer<F: Future<Output = Response>>(
     }
     let _permit = match kind {
         _ if !is_counted => None,
-        Kind::Usual => Some(let_in(&shared.requests, shared.bounds.requests_max_count)?),
+        Kind::Usual => Some(await_turn(shared).await?),
         Kind::Waits => Some(shared.wait_permit()?),
         Kind::LogsIn => Some(shared.login_permit()?),
     };
@@ -297,7 +297,18 @@ fn is_for_everybody(method: &Method, route: &str) -> bool {
     }
 }
 
-/// Refuses at once when too many requests are in work, rather than let all of them wait.
+/// Waits in order until fewer requests are in flight than the node takes.
+async fn await_turn(shared: &Shared) -> Result<SemaphorePermit<'_>, ApiError> {
+    if let Ok(permit) = shared.requests.try_acquire() {
+        return Ok(permit);
+    }
+    let in_work = shared.bounds.requests_max_count;
+    let _queued = let_in(&shared.queued, in_work + QUEUED_MAX_COUNT)?;
+    let turn = Box::pin(tokio::time::timeout(shared.bounds.wait(), shared.requests.acquire())).await;
+    Ok(turn.map_err(|_| KvError::Overloaded { in_work })?.expect("the semaphore is never closed"))
+}
+
+/// Refuses at once when all places are taken.
 fn let_in(requests: &Semaphore, in_work: usize) -> Result<SemaphorePermit<'_>, ApiError> {
     requests.try_acquire().map_err(|_| KvError::Overloaded { in_work }.into())
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::request::Op;
 use aspen_model::{ReplyShare, Request, WriteReply};
 use axum::Extension;
 use axum::extract::State;
@@ -28,12 +29,20 @@ pub(super) async fn write(
         etcd.ensure_allowed(&caller, &request).await?;
         // A reader needs no session, and must not push those of writers out.
         request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
-        let timer = etcd.api.load.puts.begin();
-        Ok(timer.end(etcd.api.kv.write(caller.stamp(request)).await)?)
+        let is_read =
+            request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
+        let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
+        let written = timer.end(etcd.api.kv.write(caller.stamp(request)).await)?;
+        // The permissions of a write are checked again when it is applied. A read is not applied.
+        if is_read {
+            etcd.ensure_current(&caller)?;
+        }
+        Ok(written)
     };
     let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
     drop(held);
-    Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))
+    let reply_bytes = reply.encoded_len();
+    reply::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share))).await?
 }
 
 /// Runs one read.

@@ -29,6 +29,10 @@ const LONG_REPLY_BYTES: usize = 64 * 1024;
 /// Piece of a reply that a client takes within the time limit: one frame of HTTP/2.
 const PIECE_MAX_BYTES: usize = 16 * 1024;
 
+/// Turns for which a client may leave a reply untaken while no other request needs its memory: five minutes. A reply whose
+/// revision was compacted meanwhile keeps the state's file from reusing pages.
+const IDLE_TURNS_MAX_COUNT: usize = 30;
+
 /// The share to be put beside a reply; none for a short one.
 pub(super) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplyShare> {
     (reply_bytes > SHORT_REPLY_MAX_BYTES).then_some(share)
@@ -38,6 +42,17 @@ pub(super) fn share_of(reply_bytes: usize, share: ReplyShare) -> Option<ReplySha
 pub(super) fn json(json: Vec<u8>, share: ReplyShare) -> Response {
     const TYPE: [(HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
     (TYPE, share_of(json.len(), share).map(Extension), json).into_response()
+}
+
+/// Bytes that hold a share until the last of them was sent.
+pub(super) fn held(bytes: Vec<u8>, share: ReplyShare) -> Bytes {
+    struct Held(Vec<u8>, #[expect(dead_code, reason = "it is held for its drop")] ReplyShare);
+    impl AsRef<[u8]> for Held {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Held(bytes, share))
 }
 
 /// Does the work of writing a reply as text, on a thread of its own if the reply has many bytes.
@@ -137,6 +152,8 @@ pub(super) struct Untaken {
     turn: AtomicUsize,
     /// Those of the present turn and of the one before it.
     pieces: [AtomicUsize; 2],
+    /// Turns that could not begin, because a piece still waited.
+    idle_turns: AtomicUsize,
 }
 
 impl Untaken {
@@ -150,13 +167,16 @@ impl Untaken {
         self.pieces[turn % 2].fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Begins the next turn. False if a piece has waited for all of the last one.
-    pub(super) fn next_turn(&self) -> bool {
+    /// Begins the next turn. False if a piece has waited for all of the last one while other requests need memory, or for
+    /// `IDLE_TURNS_MAX_COUNT` turns in any case.
+    pub(super) fn next_turn(&self, is_memory_short: bool) -> bool {
         let next = self.turn.load(Ordering::Relaxed) + 1;
-        let is_taken = self.pieces[next % 2].load(Ordering::Relaxed) == 0;
-        if is_taken {
-            self.turn.store(next, Ordering::Relaxed);
+        if self.pieces[next % 2].load(Ordering::Relaxed) > 0 {
+            return !is_memory_short
+                && self.idle_turns.fetch_add(1, Ordering::Relaxed) < IDLE_TURNS_MAX_COUNT;
         }
-        is_taken
+        self.turn.store(next, Ordering::Relaxed);
+        self.idle_turns.store(0, Ordering::Relaxed);
+        true
     }
 }

@@ -326,7 +326,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         }
     };
     let replies_are_taken = async {
-        while known.untaken.next_turn() {
+        while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;
         }
         tracing::debug!("an HTTP/2 connection ends, whose client leaves a reply untaken");

@@ -26,9 +26,7 @@ pub(super) const FORWARD_BATCH_MAX_COUNT: usize = 256;
 const FORWARD_BATCH_MAX_BYTES: usize = 1024 * 1024;
 
 const _: () =
-    assert!(((FORWARD_BATCH_MAX_BYTES + limits::REQUEST_MAX_BYTES) * 2) as u64 <= WIRE_MESSAGE_MAX_BYTES);
-const _: () =
-    assert!(((FORWARD_BATCH_MAX_BYTES + limits::RANGE_MAX_BYTES) * 2) as u64 <= WIRE_MESSAGE_MAX_BYTES);
+    assert!((FORWARD_BATCH_MAX_BYTES * 2 + limits::ENTRY_MAX_BYTES) as u64 <= WIRE_MESSAGE_MAX_BYTES);
 
 /// What takes up room in a message.
 pub(super) trait Payload {

@@ -8,21 +8,17 @@ use std::time::{Duration, Instant};
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::restore_step::Step;
-use aspen_model::{
-    DiskState, DiskStatus, KeyRange, KeyValue, KvError, NodeId, RangeRequest, Reply, Request, RequestOp,
-    limits,
-};
-use aspen_store::apply::DELETE_MAX_BYTES;
+use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Request, RequestOp, limits};
+use aspen_store::apply::COPY_CEILING_BYTES;
 use aspen_store::encoding::decode_request;
 use aspen_store::space::{
     DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoRoom,
     ReservedRoom,
 };
-use aspen_store::state::StateReader;
 use aspen_store::types::Proposal;
 
-use super::KvService;
 use super::attempt::Attempt;
+use super::{KvService, unreadable};
 use crate::handover::{self, Unwell};
 use crate::observe::{self, Route};
 
@@ -141,7 +137,7 @@ impl KvService {
             }
             Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),
             Op::LeaseRevoke(revoke) => {
-                let keys = self.keys_of_lease(revoke.id).await?;
+                let (keys, _) = self.keys_of_lease(revoke.id, limits::DELETE_CEILING_KEYS).await?;
                 let bytes = keys.iter().map(|key| key.len() + limits::KV_OVERHEAD_BYTES);
                 return Ok((Growth::Frees, bytes.sum::<usize>() as u64));
             }
@@ -149,21 +145,23 @@ impl KvService {
                 let adds = matches!(step.step, Some(Step::Begin(_) | Step::Chunk(_)));
                 return Ok((if adds { Growth::Adds } else { Growth::Frees }, 0));
             }
-            Op::Put(put) => return Ok((Growth::Adds, copied_bytes(put.ignore_value))),
+            Op::Put(put) => return Ok((Growth::Adds, self.copied_bytes(put.ignore_value.into()))),
             Op::DeleteRange(delete) => (false, vec![vec![delete.range()]]),
             Op::Txn(txn) => (txn.puts(), vec![deleted(&txn.success), deleted(&txn.failure)]),
         };
-        let copies = matches!(request.op(), Op::Txn(txn) if copies(&txn.success) || copies(&txn.failure));
+        let copies =
+            if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
         // One of the lists runs.
         let mut most = 0;
-        for ranges in lists {
-            let mut bytes = 0;
-            for range in ranges {
-                bytes += key_bytes(&self.0.parts.reader, range).await?;
-            }
-            most = most.max(bytes);
+        for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
+            most = most.max(self.0.parts.reader.key_bytes(ranges).await.map_err(unreadable)?);
         }
-        Ok((if adds { Growth::Adds } else { Growth::Frees }, most + copied_bytes(copies)))
+        Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
+    }
+
+    /// The bytes that so many copies of values are expected to take at most.
+    fn copied_bytes(&self, copies: usize) -> u64 {
+        copies.saturating_mul(self.0.parts.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }
 }
 
@@ -177,27 +175,12 @@ fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
     ops.iter().flat_map(by).collect()
 }
 
-/// Whether a put with `ignore_value` may copy an existing value.
-fn copies(ops: &[RequestOp]) -> bool {
-    ops.iter().any(|op| match &op.request {
-        Some(OneOf::RequestPut(put)) => put.ignore_value,
-        Some(OneOf::RequestTxn(txn)) => copies(&txn.success) || copies(&txn.failure),
-        _ => false,
-    })
-}
-
-/// The most bytes that such copies take.
-fn copied_bytes(copies: bool) -> u64 {
-    if copies { limits::TXN_READ_MAX_BYTES as u64 } else { 0 }
-}
-
-/// Bytes of the keys in a range.
-async fn key_bytes(reader: &StateReader, range: KeyRange) -> Result<u64, KvError> {
-    let (_, found) = reader.read_in_task(RangeRequest { keys_only: true, ..range.into() }).await?;
-    if found.more {
-        // Longer than one look: as much as the state machine lets one write delete.
-        return Ok(DELETE_MAX_BYTES as u64);
-    }
-    let size = |kv: &KeyValue| kv.key.len() + limits::KV_OVERHEAD_BYTES;
-    Ok(found.kvs.iter().map(size).sum::<usize>() as u64)
+/// How many puts with `ignore_value` may copy an existing value.
+fn copies(ops: &[RequestOp]) -> usize {
+    let by = |op: &RequestOp| match &op.request {
+        Some(OneOf::RequestPut(put)) => put.ignore_value.into(),
+        Some(OneOf::RequestTxn(txn)) => copies(&txn.success).max(copies(&txn.failure)),
+        _ => 0,
+    };
+    ops.iter().map(by).sum()
 }

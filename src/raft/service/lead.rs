@@ -13,7 +13,9 @@ use tokio::time::Instant;
 
 use super::attempt::Attempt;
 use super::leader_view::millis;
-use super::{Inner, KvService, REQUEST_RETRY_INTERVAL_MS, ServiceParts, kv_error, left, stopping};
+use super::{
+    Inner, KvService, REQUEST_RETRY_INTERVAL_MS, ServiceParts, deadline_of, kv_error, left, stopping,
+};
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use crate::observe::{self, Route};
 use crate::operations::Unfinished;
@@ -25,7 +27,10 @@ impl KvService {
         let served = async {
             match request {
                 ForwardRequest::Propose(proposal) => {
-                    let proposed = self.propose(proposal).await;
+                    let proposed = match bound_ms > limits::REQUEST_TIMEOUT_MS {
+                        true => Box::pin(self.propose_long(proposal)).await,
+                        false => self.propose(proposal).await,
+                    };
                     proposed.map(|(index, reply)| ForwardReply::Proposed { index, reply })
                 }
                 ForwardRequest::ReadIndex(asker) => {
@@ -80,16 +85,17 @@ impl KvService {
     }
 
     /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
-    /// applied would stop every member, again after each start.
-    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<(), KvError> {
+    /// applied would stop every member, again after each start. Returns the write's deadline.
+    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<Instant, KvError> {
         let refusal = |reason: String| KvError::LeaderVersion { node_id: self.node_id(), reason };
-        let (bytes, max_bytes) = (proposal.0.len(), limits::REQUEST_MAX_BYTES);
+        let (bytes, max_bytes) = (proposal.0.len(), limits::ENTRY_MAX_BYTES);
         if bytes > max_bytes {
             return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
         }
         let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         request.validate().map_err(|error| refusal(error.to_string()))?;
-        self.ensure_supported(&request, until).await
+        self.ensure_supported(&request, until).await?;
+        Ok(if request.may_delete_many() { deadline_of(&request) } else { until })
     }
 
     /// Has a request applied. The answer is its log index and the reply.
@@ -114,6 +120,19 @@ impl KvService {
             }
             Some(Err(error)) => Attempt::Unknown(error.to_string()),
             None => Attempt::Unknown("Raft has stopped".to_owned()),
+        }
+    }
+
+    /// The same for a request that may take long to apply. Without a majority it ends as soon as any other.
+    async fn propose_long(&self, proposal: Proposal) -> Attempt<(u64, Reply)> {
+        let deserted = async {
+            let usual = tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
+            tokio::join!(usual, self.deserted());
+        };
+        tokio::select! {
+            biased;
+            proposed = self.propose(proposal) => proposed,
+            () = deserted => Attempt::Unknown("no majority of the voters answers the leader any more".to_owned()),
         }
     }
 
@@ -198,11 +217,11 @@ impl ForwardHandler for KvService {
             | ForwardRequest::Join(_)
             | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
         };
-        let until = Instant::now() + Duration::from_millis(bound_ms);
+        let mut until = Instant::now() + Duration::from_millis(bound_ms);
         match self.route() {
             Route::Local => {
                 if let ForwardRequest::Propose(proposal) = &request {
-                    self.check_request(proposal, until).await?;
+                    until = self.check_request(proposal, until).await?;
                     // The follower answers its client once it has applied the write itself.
                     self.0.parts.freshness.commit_news.expect_reader();
                 }

@@ -9,7 +9,9 @@
 use std::sync::{Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use aspen_model::{KeyRange, KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, limits, reply};
+use aspen_model::{
+    KeyRange, KvError, LeaseRevocation, LeaseRevokeRequest, Reply, ReplyShare, Request, limits, reply,
+};
 use aspen_store::encoding::encode_request;
 use aspen_store::lease_clock::{LeaseClock, LeaseTime};
 use aspen_store::types::{Applied, LogId};
@@ -24,12 +26,16 @@ use super::leader_view::millis;
 use super::{Inner, KvService, deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
 use crate::observe;
+use crate::reply_memory::WORKSPACE_BYTES;
 
 /// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 250;
 
 /// Leases that are revoked at a time.
 const REVOCATIONS_MAX_COUNT: usize = 256;
+
+/// Keys of a lease that are listed without waiting for memory.
+const FEW_KEYS_MAX_COUNT: usize = 1_024;
 
 /// The term in which this node last started the time of all leases, as their leader.
 #[derive(Default)]
@@ -41,6 +47,8 @@ pub struct LeaseView {
     pub time: LeaseTime,
     /// The keys that are attached to it, if they were asked for.
     pub keys: Vec<Bytes>,
+    /// The memory of these keys.
+    pub share: ReplyShare,
 }
 
 /// Revokes leases that expire while this node leads. Runs until it is dropped.
@@ -104,10 +112,15 @@ impl KvService {
         };
         let Some(time) = time else { return Ok(None) };
         if !with_keys {
-            return Ok(Some(LeaseView { time, keys: Vec::new() }));
+            return Ok(Some(LeaseView { time, keys: Vec::new(), share: ReplyShare::default() }));
         }
         self.await_linearizable(until).await?;
-        Ok(Some(LeaseView { time, keys: self.keys_of_lease(id).await? }))
+        let (keys, more) = self.keys_of_lease(id, FEW_KEYS_MAX_COUNT).await?;
+        if !more {
+            return Ok(Some(LeaseView { time, keys, share: ReplyShare::default() }));
+        }
+        let share = self.0.replies.workspaces.reserve(WORKSPACE_BYTES).await?.keep(WORKSPACE_BYTES);
+        Ok(Some(LeaseView { time, keys: self.keys_of_lease(id, usize::MAX).await?.0, share }))
     }
 
     /// The keys of a lease that decide whether rights to some ranges cover it, as far as this node has applied the log.
@@ -118,9 +131,15 @@ impl KvService {
         self.read_in_time(deadline(), self.0.parts.reader.sample_lease(id, ranges)).await?.map_err(unreadable)
     }
 
-    /// The keys that are attached to a lease in this node's state.
-    pub(super) async fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, KvError> {
-        self.read_in_time(deadline(), self.0.parts.reader.keys_of_lease(id)).await?.map_err(unreadable)
+    /// The first keys that are attached to a lease in this node's state, and whether there are more.
+    pub(super) async fn keys_of_lease(
+        &self,
+        id: i64,
+        max_count: usize,
+    ) -> Result<(Vec<Bytes>, bool), KvError> {
+        self.read_in_time(deadline(), self.0.parts.reader.keys_of_lease(id, max_count))
+            .await?
+            .map_err(unreadable)
     }
 
     /// The ids of all leases.
@@ -183,8 +202,9 @@ impl KvService {
     /// Revokes a lease, if the leader of an entry still leads.
     async fn end_lease(&self, id: i64, of_leader: LogId) -> Result<(), String> {
         loop {
-            let proposal = encode_request(&Request::new(LeaseRevokeRequest { id }))
-                .map_err(|error| error.to_string())?;
+            let mut request = Request::new(LeaseRevokeRequest { id });
+            let proposal = self.choose_rules(&mut request).and_then(|()| encode_request(&request));
+            let proposal = proposal.map_err(|error| error.to_string())?;
             // Held until the request is applied.
             let _room = match self.reserve_room(&proposal).await {
                 Ok(room) => room,

@@ -84,17 +84,22 @@ impl KvService {
         }
         // This node may lag behind the one that raised the version.
         self.await_linearizable(until).await?;
-        let version = self.cluster_version()?;
-        if needed <= version {
-            return Ok(());
-        }
-        let members = self.recorded_members().map_err(|error| storage(&error))?.into_iter();
-        let is_outdated = |known: &Option<Admitted>| known.is_none_or(|known| known.supports < needed);
-        let outdated = members.filter(|(_, known)| is_outdated(known)).map(|(node_id, _)| node_id).collect();
-        Err(KvError::ClusterVersion { needed, version, outdated })
+        if needed <= self.cluster_version()? { Ok(()) } else { Err(self.lacks_version(needed)) }
     }
 
-    fn cluster_version(&self) -> Result<ClusterVersion, KvError> {
+    /// The error for a request that needs a version which the cluster does not have.
+    pub(super) fn lacks_version(&self, needed: ClusterVersion) -> KvError {
+        let (version, members) = match (self.cluster_version(), self.recorded_members()) {
+            (Ok(version), Ok(members)) => (version, members.into_iter()),
+            (Err(error), _) => return error,
+            (_, Err(error)) => return storage(&error),
+        };
+        let is_outdated = |known: &Option<Admitted>| known.is_none_or(|known| known.supports < needed);
+        let outdated = members.filter(|(_, known)| is_outdated(known)).map(|(node_id, _)| node_id).collect();
+        KvError::ClusterVersion { needed, version, outdated }
+    }
+
+    pub(super) fn cluster_version(&self) -> Result<ClusterVersion, KvError> {
         self.0.parts.reader.cluster_version().map_err(|error| storage(&error))
     }
 }

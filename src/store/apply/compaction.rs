@@ -8,7 +8,7 @@ use std::ops::Bound;
 use aspen_model::{HistoryPurgeReply, KvError, Revision};
 use bytes::Bytes;
 
-use super::{Applier, COMPACT_STEP_MAX_RECORDS};
+use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
 use crate::encoding::{self, Change, Changed, Previous};
 use crate::head;
 use crate::tables::{StateError, Table};
@@ -36,12 +36,23 @@ impl Applier<'_> {
         Ok(())
     }
 
+    /// The same from cluster version 2 on. A purge that is half way through the compacted revision has kept its deletions
+    /// so far, so it begins that revision again.
+    pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
+        let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
+        self.compact(requested)?;
+        if purged.is_some_and(|purged| purged.revision == compacted && purged.sub < u32::MAX) {
+            head::store_purged(self.tables, last_before(compacted));
+        }
+        Ok(())
+    }
+
     /// Deletes the changes that others have superseded up to the compacted revision, the oldest first. What a key was
     /// at that revision stays.
     ///
     /// Deletions at the compacted revision stay until the next compaction: a watch may begin there, and tells them.
-    pub(super) fn purge(&mut self) -> Result<HistoryPurgeReply, StateError> {
-        let (changes, more) = self.next_to_purge()?;
+    pub(super) fn purge(&mut self, max_bytes: usize) -> Result<HistoryPurgeReply, StateError> {
+        let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
         for ToPurge { change, superseded, deleted } in &changes {
             if let Some(superseded) = superseded {
@@ -55,26 +66,26 @@ impl Applier<'_> {
             }
         }
         if let Some(last) = changes.last() {
-            let before = Change { revision: Revision(compacted.0 - 1), sub: u32::MAX };
-            head::store_purged(self.tables, if more { last.change } else { before });
+            head::store_purged(self.tables, if more { last.change } else { last_before(compacted) });
         }
         Ok(HistoryPurgeReply { more })
     }
 
     /// The changes of one step, and whether further ones follow up to the compacted revision.
-    fn next_to_purge(&self) -> Result<(Vec<ToPurge>, bool), StateError> {
+    fn next_to_purge(&self, max_bytes: usize) -> Result<(Vec<ToPurge>, bool), StateError> {
         let purged = head::load_purged(self.tables)?.map(Change::to_key);
         let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
         let last = Change { revision: self.head.revisions.compacted, sub: u32::MAX }.to_key();
-        let mut changes = Vec::new();
+        let (mut changes, mut bytes) = (Vec::new(), 0);
         if purged.is_some_and(|purged| purged >= last) {
             return Ok((changes, false));
         }
         for row in self.tables.rows(Table::Changes, (from, Bound::Included(&last)))? {
-            if changes.len() == COMPACT_STEP_MAX_RECORDS {
+            if changes.len() == COMPACT_STEP_MAX_RECORDS || bytes >= max_bytes {
                 return Ok((changes, true));
             }
             let (key, sealed) = row?;
+            bytes += sealed.len();
             let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &key, &sealed)?;
             changes.push(ToPurge {
                 change: Change::from_key(&key)?,
@@ -98,4 +109,9 @@ impl Applier<'_> {
         }
         Ok(())
     }
+}
+
+/// The position after all changes that precede a revision.
+fn last_before(revision: Revision) -> Change {
+    Change { revision: Revision(revision.0 - 1), sub: u32::MAX }
 }

@@ -9,9 +9,17 @@ use aspen_model::request_op::Request as OneOf;
 use aspen_model::{Compare, TxnRequest};
 
 use super::Failure;
+use super::budget::Budget;
 use crate::encoding::Live;
-use crate::read::{self, Budget};
+use crate::read;
 use crate::tables::Tables;
+
+/// Decides the branches of a transaction that only reads. It may compare as much as a write.
+pub(crate) fn choose_branches(tables: &Tables, txn: &TxnRequest) -> Result<Vec<bool>, Failure> {
+    let (mut budget, mut choices) = (Budget::SECOND_VERSION, Vec::new());
+    choose(tables, txn, &mut budget, &mut choices)?;
+    Ok(choices)
+}
 
 /// Adds to `choices` whether `success` runs, for a transaction and then for each one in the list that runs.
 pub(super) fn choose(

@@ -11,11 +11,12 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use aspen_model::{KeyRange, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, limits};
+use aspen_model::{KeyRange, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Applier, Failure, Run};
+use super::keys::Run;
+use super::{Applier, Failure};
 use crate::auth;
 use crate::encoding;
 use crate::lease_clock::LeaseChange;
@@ -67,13 +68,14 @@ pub(crate) fn keys_of_lease(
     tables: &Tables,
     id: u64,
     max_count: usize,
+    max_bytes: usize,
 ) -> Result<(Vec<Bytes>, bool), StateError> {
     let (from, mut keys, mut bytes) = (lease_key(id), Vec::new(), 0);
     for row in tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))? {
         let (row, _) = row?;
         let Some(key) = row.strip_prefix(&from[..]) else { break };
         bytes += key.len();
-        if keys.len() == max_count || bytes > super::DELETE_MAX_BYTES {
+        if keys.len() == max_count || bytes > max_bytes {
             return Ok((keys, true));
         }
         keys.push(Bytes::copy_from_slice(key));
@@ -117,10 +119,11 @@ impl Applier<'_> {
     }
 
     /// Ends a lease with its keys, or with as many of them as one request deletes.
-    pub(super) fn revoke_lease(&mut self, id: i64) -> Result<LeaseRevocation, Failure> {
+    pub(super) fn revoke_lease(&mut self, id: i64, request: &Request) -> Result<LeaseRevocation, Failure> {
         let lease = self.lease(id.cast_unsigned())?.ok_or(KvError::LeaseNotFound)?;
-        let mut run = Run::new(self.head.revisions.current.next());
-        let (keys, more) = keys_of_lease(self.tables, id.cast_unsigned(), limits::DELETE_MAX_KEYS)?;
+        let mut run = Run::new(self.head.revisions.current, request);
+        let (max_count, max_bytes) = (run.budget.deleted_keys.max, run.budget.deleted_bytes.max);
+        let (keys, more) = keys_of_lease(self.tables, id.cast_unsigned(), max_count, max_bytes)?;
         #[cfg(madsim)]
         let keys = crate::planted::lost_by(crate::planted::Bug::LeaseLeavesKeys, keys);
         for key in keys {

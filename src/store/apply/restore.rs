@@ -30,7 +30,7 @@ use aspen_model::{
 use bytes::Bytes;
 
 use super::{Answer, Applier, Lease, RESTORE_REVISION_GAP, lease_key};
-use crate::backup::{BackupRow, take_rows};
+use crate::backup::{BackupRow, RowLimits, take_rows};
 use crate::blocks::Totals;
 use crate::encoding::{self, Change, Changed, Live, Previous};
 use crate::head::{self, Restored, Restoring};
@@ -49,11 +49,11 @@ type Outcome = Result<Answer, StateError>;
 
 impl Applier<'_> {
     /// Does one step.
-    pub(super) fn restore(&mut self, step: &RestoreStep) -> Outcome {
+    pub(super) fn restore(&mut self, step: &RestoreStep, limits: RowLimits) -> Outcome {
         let id = || step.restore_id().expect("a request is validated before it is logged");
         match step.step.as_ref().expect("a request is validated before it is logged") {
             Step::Begin(begin) => self.begin_restore(id(), begin.revision.into(), begin.replace),
-            Step::Chunk(chunk) => self.stage_chunk(id(), chunk),
+            Step::Chunk(chunk) => self.stage_chunk(id(), chunk, limits),
             Step::Commit(totals) => self.commit_restore(id(), *totals),
             Step::Abort(_) => self.abort_restore(step.restore_id()),
             Step::RaiseRevision(_) => self.raise_revision(id()),
@@ -86,7 +86,7 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    fn stage_chunk(&mut self, id: RestoreId, chunk: &RestoreChunk) -> Outcome {
+    fn stage_chunk(&mut self, id: RestoreId, chunk: &RestoreChunk, limits: RowLimits) -> Outcome {
         let RestoreChunk { number, checksum, rows } = chunk;
         let (number, checksum) = (*number, *checksum);
         let Some(mut restoring) = self.restoring(id)? else {
@@ -102,7 +102,7 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
-        let taken = match take_rows(rows, &restoring.last_key, restoring.backup_revision) {
+        let taken = match take_rows(rows, &restoring.last_key, restoring.backup_revision, limits) {
             Ok(taken) => taken,
             Err(reason) => return Ok(Err(bad(format!("chunk {number}: {reason}")))),
         };

@@ -10,7 +10,7 @@
 
 use std::io::{self, Write};
 
-use aspen_model::{BackupOrigin, BackupTotals, Revision, ensure_reached, limits};
+use aspen_model::{BackupOrigin, BackupTotals, Request, Revision, ensure_reached, limits};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
@@ -36,9 +36,36 @@ const VERSION: u32 = 1;
 const ROW_NUMBERS_BYTES: usize = 2 * size_of::<u32>() + 5 * size_of::<u64>();
 
 const _: () = assert!(
-    limits::KEY_MAX_BYTES + limits::VALUE_MAX_BYTES + ROW_NUMBERS_BYTES + RESTORE_STEP_OVERHEAD_BYTES
-        <= limits::REQUEST_MAX_BYTES
+    limits::REQUEST_CEILING_BYTES + ROW_NUMBERS_BYTES + RESTORE_STEP_OVERHEAD_BYTES
+        <= limits::ENTRY_MAX_BYTES
 );
+
+/// The longest key and value of a row. They decide the result of a logged request, so they must stay as they are.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowLimits {
+    key_max_bytes: usize,
+    value_max_bytes: usize,
+    /// Key and value together.
+    row_max_bytes: usize,
+}
+
+impl RowLimits {
+    pub(crate) const FIRST_VERSION: Self = Self {
+        key_max_bytes: limits::KEY_MAX_BYTES,
+        value_max_bytes: limits::VALUE_MAX_BYTES,
+        ..Self::SECOND_VERSION
+    };
+
+    pub(crate) const SECOND_VERSION: Self = Self {
+        key_max_bytes: limits::REQUEST_CEILING_BYTES,
+        value_max_bytes: limits::REQUEST_CEILING_BYTES,
+        row_max_bytes: limits::REQUEST_CEILING_BYTES,
+    };
+
+    pub(crate) fn of(request: &Request) -> Self {
+        if request.follows_version_2 { Self::SECOND_VERSION } else { Self::FIRST_VERSION }
+    }
+}
 
 /// What a backup says about itself. It must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,15 +158,15 @@ impl<'c> BackupRow<'c> {
     }
 
     /// Checks what must hold for a key of a store at `revision`, behind the key `last`.
-    fn check(&self, last: &[u8], revision: Revision) -> Result<(), String> {
+    fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
         let key = self.key.escape_ascii();
-        if self.key.is_empty() || self.key.len() > limits::KEY_MAX_BYTES {
+        if self.key.is_empty() || self.key.len() > most.key_max_bytes {
             return Err(format!("it holds a key of {} bytes", self.key.len()));
         }
         if self.key <= last {
             return Err(format!("the key {key} does not come after the one before it"));
         }
-        if self.value.len() > limits::VALUE_MAX_BYTES {
+        if self.value.len() > most.value_max_bytes.min(most.row_max_bytes - self.key.len()) {
             return Err(format!("the value of {key} has {} bytes", self.value.len()));
         }
         let (created, changed) = (self.create_revision, self.mod_revision);
@@ -171,11 +198,12 @@ pub(crate) fn take_rows<'c>(
     mut rows: &'c [u8],
     last: &[u8],
     revision: Revision,
+    most: RowLimits,
 ) -> Result<Vec<BackupRow<'c>>, String> {
     let mut taken: Vec<BackupRow<'c>> = Vec::new();
     while !rows.is_empty() {
         let row = BackupRow::take(&mut rows)?;
-        row.check(taken.last().map_or(last, |row| row.key), revision)?;
+        row.check(taken.last().map_or(last, |row| row.key), revision, most)?;
         taken.push(row);
     }
     if taken.is_empty() { Err("it has no rows".to_owned()) } else { Ok(taken) }
@@ -308,7 +336,7 @@ impl BackupDecoder {
             self.has_ended = true;
             return Ok(Decoded::End(BackupTotals { keys, chunks, checksum }));
         };
-        let taken = take_rows(&rows, &self.last_key, header.revision);
+        let taken = take_rows(&rows, &self.last_key, header.revision, RowLimits::SECOND_VERSION);
         let taken = taken.map_err(|reason| BlockError::malformed(part, reason))?;
         let keys = taken.len() as u64;
         let last = taken.last().map(|row| row.key.to_vec());

@@ -12,18 +12,19 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
+use aspen_model::{KeyValue, KvError};
 use tokio::sync::oneshot;
 
-use super::{DiskState, READ_THREADS_MAX_COUNT};
+use super::{DiskState, READ_THREADS_MAX_COUNT, Store, View};
+use crate::found::{Found, Query};
+use crate::head::Head;
+use crate::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
+use crate::runtime;
 use crate::tables::{StateError, Tables};
-use crate::{read, runtime};
 
 /// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
 /// microseconds, and one from a good disk less than a millisecond.
 const READ_HELP_AFTER_MS: u64 = 2;
-
-type Answer = Result<Result<(Revision, RangeResponse), KvError>, StateError>;
 
 /// The reads that wait for a thread.
 #[derive(Default)]
@@ -56,16 +57,45 @@ impl Read {
 }
 
 impl DiskState {
-    /// [`Self::read`] for a task. It takes as long as the disk, so the caller sets a limit.
-    pub(crate) async fn read_in_task(self: &Arc<Self>, request: RangeRequest) -> Answer {
-        if request.range().is_key() {
+    /// Does the first step of a query. There is a view if keys are missing. It takes as long as the disk, so the caller sets
+    /// a limit.
+    pub(crate) async fn find(
+        self: &Arc<Self>,
+        query: Query,
+    ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
+        if query.is_of_one_key() {
             let in_memory = self.store.tables_in_memory();
-            match self.store.watched(|| read::read(&in_memory, &request, &|| true)) {
+            match self.store.watched(|| query.run(&self.store.source(&in_memory)?)) {
                 Err(StateError::NotInMemory) => {}
-                answer => return answer,
+                Ok(Ok(found)) if !found.missing.is_empty() => {}
+                found => return Ok(found?.map(|found| (found, None))),
             }
         }
-        self.look_in_task(Turn::Last, move |tables, is_wanted| read::read(tables, &request, is_wanted)).await
+        let store = self.store.clone();
+        self.look_in_task(Turn::Last, move |tables, _| {
+            Ok(query.run(&store.source(tables)?)?.map(|found| {
+                let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
+                (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
+            }))
+        })
+        .await
+    }
+
+    /// Does the next step of a listing, and passes its keys to `map` on the same thread.
+    pub(crate) async fn step<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: View,
+        mut listing: Box<Listing>,
+        max_bytes: usize,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(Box<Listing>, T), StateError> {
+        let store = self.store.clone();
+        self.look_in_task(Turn::Last, move |_, _| {
+            let (mut allowance, mut kvs) = (Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS }, Vec::new());
+            listing.step(&store.source(&view.tables())?, &mut allowance, &mut kvs)?;
+            Ok((listing, map(kvs)))
+        })
+        .await
     }
 
     /// [`Self::look`] for a task. `read` can ask whether the task still waits.
@@ -114,6 +144,12 @@ impl DiskState {
                 }
             }
         });
+    }
+}
+
+impl Store {
+    fn source<'t>(&'t self, tables: &'t Tables) -> Result<Source<'t>, StateError> {
+        Ok(Source::new(tables, Head::load(tables)?.revisions, Some(&self.censuses)))
     }
 }
 

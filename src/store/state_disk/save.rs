@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, warn};
 
-use super::Store;
 use super::shrink::Behind;
+use super::{Store, views};
+use crate::head::Head;
 use crate::pace::Pace;
 use crate::progress::FLUSH_POLL_INTERVAL_MS;
 use crate::tables::{DiskTables, StateError, Tables, Unsaved, sweep, write_changes};
@@ -59,7 +60,7 @@ impl Store {
 
     /// Waits until what is not on disk leaves room for more.
     pub(super) fn make_room(&self) -> Result<(), StateError> {
-        let is_full = || self.writer().unsaved_bytes() >= UNSAVED_MAX_BYTES;
+        let is_full = || self.writer().backlog_bytes() >= UNSAVED_MAX_BYTES;
         while is_full() {
             let mut saving = self.saving();
             // The save that held the lock may have made room.
@@ -115,10 +116,21 @@ impl Store {
             }
         }
         self.progress.count_save();
+        self.move_views()?;
         if let Err(error) = self.file_bytes() {
             warn!(%error, "the length of the state's file is not known");
         }
         Ok(true)
+    }
+
+    /// Releases the older tables that long replies hold.
+    fn move_views(&self) -> Result<(), StateError> {
+        let open = self.views.all();
+        if !open.is_empty() {
+            let tables = self.tables();
+            views::move_to(&open, &tables, Head::load(&tables)?.revisions.compacted);
+        }
+        Ok(())
     }
 
     /// Reads what was written from the disk from now on.

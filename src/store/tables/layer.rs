@@ -60,6 +60,16 @@ impl Layer {
         }
     }
 
+    /// Takes back all writes after one. It goes through the whole layer, and releases the lock between two tables only.
+    pub(super) fn take_back_after(&self, at: u64) {
+        for table in Table::ALL {
+            self.write()[table.index()].retain(|_, versions| {
+                versions.retain(|(write, _)| *write <= at);
+                !versions.is_empty()
+            });
+        }
+    }
+
     /// Memory that its changes take, roughly.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)

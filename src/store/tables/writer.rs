@@ -13,6 +13,9 @@ use crate::encoding;
 /// Size of the blocks that keys and short rows are cut from. A block is freed with the last of them.
 const BLOCK_BYTES: usize = 16 * 1024;
 
+/// Rows of one request that are listed for taking them back. With more, the whole layer is searched instead.
+const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
+
 /// The one who writes to the tables. Who takes a view of them sees what was written before, and nothing that follows.
 pub(crate) struct TableWriter {
     tables: Tables,
@@ -121,6 +124,10 @@ impl TableWriter {
     /// Takes back all that was written since a savepoint of this request.
     pub(crate) fn take_back(&mut self, savepoint: Savepoint) {
         let newest = &self.tables.layers[0].layer;
+        if self.written.len() == WRITTEN_MAX_COUNT {
+            self.written.truncate(savepoint.written);
+            return newest.take_back_after(savepoint.at);
+        }
         for (table, key, at) in self.written.drain(savepoint.written..).rev() {
             assert!(at > savepoint.at, "writes are counted");
             newest.take_back(table, &key, at);
@@ -148,7 +155,9 @@ impl TableWriter {
         let at = self.tables.at;
         let key = cut(&mut self.block, key);
         self.tables.layers[0].layer.set(table, key.clone(), value, at);
-        self.written.push((table, key, at));
+        if self.written.len() < WRITTEN_MAX_COUNT {
+            self.written.push((table, key, at));
+        }
     }
 
     /// Replaces tables by others, whose rows leave their own place, or by nothing. It takes the same time whatever is in
@@ -175,6 +184,21 @@ impl TableWriter {
         unsaved.map(|stacked| stacked.layer.bytes()).sum()
     }
 
+    /// The same without the oldest oversized layer. Writing that to disk takes seconds, and other writes go on meanwhile.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
+        self.unsaved_bytes() - oversized.map_or(0, |stacked| stacked.layer.bytes())
+    }
+
+    /// Ends the newest layer, which one batch has made larger than all unsaved changes should be.
+    pub(crate) fn end_oversized_layer(&mut self) {
+        let mut layers = self.tables.layers.to_vec();
+        layers[0].is_oversized = true;
+        self.tables.layers = layers.into();
+        self.written.clear();
+        self.push(empty_layer());
+    }
+
     /// Sets apart what is not on disk; none if all is. What follows is written above it.
     pub(crate) fn set_apart(&mut self) -> Option<Unsaved> {
         let layers: Vec<Stacked> =
@@ -194,7 +218,7 @@ impl TableWriter {
         let mut layers = Vec::new();
         for stacked in &*self.tables.layers {
             if Arc::ptr_eq(&stacked.layer, &newest.layer) {
-                layers.push(Stacked { layer: newest.layer.clone(), below: SAME_BELOW, is_saved: true });
+                layers.push(Stacked { below: SAME_BELOW, is_saved: true, ..newest.clone() });
                 break;
             }
             layers.push(stacked.clone());
@@ -226,7 +250,7 @@ fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
 }
 
 fn empty_layer() -> Stacked {
-    Stacked { layer: Arc::new(Layer::default()), below: SAME_BELOW, is_saved: false }
+    Stacked { layer: Arc::new(Layer::default()), below: SAME_BELOW, is_saved: false, is_oversized: false }
 }
 
 impl From<&TableWriter> for Tables {

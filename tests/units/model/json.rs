@@ -186,7 +186,7 @@ fn error_names_the_field_at_fault() {
     assert!(error.starts_with("txn.success[1].put.value is no base64"), "{error}");
     let error = write(r#"{"put":{"key":"","value":""}}"#).unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), ("empty_key", "put.key: the key is empty"));
-    let long = "k".repeat(crate::limits::KEY_MAX_BYTES + 1);
+    let long = "k".repeat(crate::limits::REQUEST_CEILING_BYTES + 1);
     let error =
         write(&format!(r#"{{"set_multi":{{"pairs":[{{"key":"{long}","value":""}}]}}}}"#)).unwrap_err();
     assert_eq!(error.code(), "key_too_large");

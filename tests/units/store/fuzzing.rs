@@ -95,7 +95,7 @@ impl Store {
 
     /// Answers a read.
     pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
-        read::read(&self.tables, request, &|| true).expect("the state is whole")
+        read::read(&self.tables, request).expect("the state is whole")
     }
 
     /// Checks every row, as the scrub does.

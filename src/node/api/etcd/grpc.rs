@@ -1,11 +1,11 @@
 //! Serves methods as gRPC.
 //!
-//! tonic frames and decompresses streams. A call with one plain message each way is framed here, which saves two buffers
-//! and two copies for each put and get.
+//! tonic decompresses messages, and frames the responses of streams. A call with one request is framed here, which saves
+//! two buffers and two copies for each put and get, and lets a long reply be sent in chunks.
 
 use std::convert::Infallible;
 
-use aspen_model::limits;
+use aspen_model::ReplyShare;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -20,29 +20,24 @@ use tonic::server::Grpc;
 use tonic::{Code, Status};
 use tower::service_fn;
 
-use super::method::{Method, Streaming, Unary, begin, run_unary};
-use super::status::http_code;
-use super::{Credentials, Etcd, Refusal};
+use super::long_reply::{self, Chunks};
+use super::method::{Answered, Method, Streaming, Unary, begin, run_unary};
+use super::status::{self, http_code};
+use super::{Credentials, Etcd, Refusal, messages_in};
 use crate::api::body::RawBody;
 use crate::api::reply;
 
-/// Longest message of a client, as etcd has it.
-const MESSAGE_MAX_BYTES: usize = 2 * 1024 * 1024;
+/// Bytes by which a message of a client may exceed the limit of a write, as etcd has it.
+const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Bytes before a message: a flag for compression, and the length.
-const PREFIX_BYTES: usize = 5;
-
-/// Longest message that a client sends on a stream. The longest one names a range by two keys. It is small because a
-/// part of a message can wait on each stream.
-const STREAM_MESSAGE_MAX_BYTES: usize = 16 * 1024;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// First size of the two buffers of a stream. Thousands of streams are open, and most of their messages are short.
 const STREAM_BUFFER_BYTES: usize = 1024;
 
 /// Responses of a stream that are sent together when they are ready together.
 const STREAM_CHUNK_BYTES: usize = 32 * 1024;
-
-const _: () = assert!(limits::KEY_MAX_BYTES * 3 <= STREAM_MESSAGE_MAX_BYTES);
 
 /// An encoded message behind its prefix.
 pub(super) struct Framed(Vec<u8>);
@@ -59,12 +54,41 @@ impl Framed {
     pub(super) fn message(&self) -> &[u8] {
         &self.0[PREFIX_BYTES..]
     }
+
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.0
+    }
 }
 
 /// The prefix of an uncompressed message.
-fn plain_prefix(length: usize) -> [u8; PREFIX_BYTES] {
+pub(super) fn plain_prefix(length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = u32::try_from(length).expect("messages are bounded far below 4 GiB").to_be_bytes();
     [0, a, b, c, d]
+}
+
+/// The length of a message with its prefix, once the prefix has arrived.
+pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
+    let [_, length @ ..] = begun.first_chunk::<PREFIX_BYTES>()?;
+    Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
+}
+
+/// The longest message of a client with its prefix.
+pub(super) fn framed_max_bytes(etcd: &Etcd) -> usize {
+    PREFIX_BYTES + etcd.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
+}
+
+/// The error for a longer one, with the text of etcd's.
+pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
+    let (bytes, max_bytes) = (framed_bytes - PREFIX_BYTES, framed_max_bytes - PREFIX_BYTES);
+    Status::resource_exhausted(format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"))
+}
+
+/// The message after a prefix, decompressed if need be.
+pub(super) async fn unframe(framed: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
+    match framed.split_first_chunk() {
+        Some((prefix, message)) if *prefix == plain_prefix(message.len()) => Ok(framed.slice(PREFIX_BYTES..)),
+        _ => decompress(framed, max_bytes).boxed().await,
+    }
 }
 
 pub(super) async fn unary(
@@ -74,25 +98,33 @@ pub(super) async fn unary(
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
-    let max_bytes = method.max_bytes(PREFIX_BYTES + MESSAGE_MAX_BYTES);
+    let max_bytes = method.max_bytes(framed_max_bytes(&etcd));
     let answered = async {
-        let RawBody { bytes, mut held } = RawBody::take(&mut request, &etcd, max_bytes).await?;
-        let message = match bytes.split_first_chunk() {
-            Some((prefix, message)) if *prefix == plain_prefix(message.len()) => bytes.slice(PREFIX_BYTES..),
-            _ => decompress(bytes, max_bytes).boxed().await?,
-        };
-        held.cover(&etcd, message.len())?;
+        // A compressed message may grow to any length that is allowed.
+        let length =
+            |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
+        let RawBody { bytes, mut held } =
+            RawBody::take_framed(&mut request, &etcd, max_bytes, length).await?;
+        let message = unframe(bytes, max_bytes).await?;
+        held.keep(message.len());
         run_unary(&etcd, sender, message, call).await
     };
-    let (Framed(answer), share) = match answered.await {
-        Ok(answered) => answered,
+    let (body, share) = match answered.await {
+        Ok(Answered::Whole(Framed(answer), share)) => {
+            let share = reply::share_of(answer.len(), share);
+            let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
+            (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)
+        }
+        // Each chunk holds its own memory.
+        Ok(Answered::Long(answer)) => {
+            (with_trailers(long_reply::as_grpc(*answer)), Some(ReplyShare::default()))
+        }
+        Ok(Answered::Chunked(answer)) => {
+            (with_trailers(long_reply::as_grpc_stream(*answer)), Some(ReplyShare::default()))
+        }
         Err(refusal) => return refused(refusal),
     };
-    let share = reply::share_of(answer.len(), share);
-    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(trailers)];
-    let mut response =
-        Response::new(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))));
+    let mut response = Response::new(body);
     // The response reuses the memory of the request's headers.
     std::mem::swap(response.headers_mut(), request.headers_mut());
     response.headers_mut().clear();
@@ -101,6 +133,28 @@ pub(super) async fn unary(
         response.extensions_mut().insert(share);
     }
     response
+}
+
+fn succeeded() -> HeaderMap {
+    HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])
+}
+
+/// A body of chunks that ends with their status.
+fn with_trailers(chunks: Chunks) -> Body {
+    let frames = stream::unfold(Some(chunks), |chunks| async move {
+        let mut chunks = chunks?;
+        let trailers = match chunks.next().await {
+            Some(Ok(chunk)) => return Some((Frame::data(chunk), Some(chunks))),
+            Some(Err(error)) => {
+                let mut trailers = HeaderMap::new();
+                status::of(&error).add_header(&mut trailers).expect("a status is percent-encoded");
+                trailers
+            }
+            None => succeeded(),
+        };
+        Some((Frame::trailers(trailers), None))
+    });
+    Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }
 
 /// Reads a body that is not one plain message. It is either compressed or malformed.
@@ -114,15 +168,14 @@ pub(super) async fn streaming(
     etcd: Etcd,
     call: &Streaming,
     sender: &Credentials,
-    request: Request,
+    mut request: Request,
 ) -> Response {
-    let serve = service_fn(|request: tonic::Request<tonic::Streaming<Bytes>>| {
-        let requests = request.into_inner().map_err(Refusal::from).boxed();
-        let begun = begin(etcd.clone(), sender, requests, call);
+    let mut requests = Some(messages_in::messages(etcd.clone(), std::mem::take(request.body_mut())));
+    let serve = service_fn(|_: tonic::Request<tonic::Streaming<Bytes>>| {
+        let begun = begin(etcd.clone(), sender, requests.take().expect("it is called once"), call);
         async { Ok::<_, Status>(tonic::Response::new(begun.await?.err_into::<Status>())) }.boxed()
     });
-    let grpc = Grpc::new(Encoded).accept_compressed(CompressionEncoding::Gzip);
-    let mut grpc = grpc.max_decoding_message_size(STREAM_MESSAGE_MAX_BYTES);
+    let mut grpc = Grpc::new(Encoded).accept_compressed(CompressionEncoding::Gzip);
     grpc.streaming(serve, request).boxed().await.into_response()
 }
 

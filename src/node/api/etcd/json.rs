@@ -1,9 +1,12 @@
 //! Messages as JSON: with the names of the protobuf files, 64-bit numbers as strings, and bytes in base64.
 
+use std::io::Write;
 use std::sync::LazyLock;
 
+use aspen_model::KeyValue;
 use aspen_model::messages::DESCRIPTORS;
 use bytes::Bytes;
+use data_encoding::BASE64;
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
@@ -44,6 +47,35 @@ pub(super) fn encode(name: &str, message: &[u8]) -> serde_json::Value {
     described.serialize_with_options(serde_json::value::Serializer, &options).expect("a message is JSON")
 }
 
+/// Appends the JSON of a key with its value. It says what [`encode`] says, and is many times faster on long lists.
+pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
+    let mut before = '{';
+    let mut name = |name: &str, text: &mut Vec<u8>| {
+        write!(text, "{}\"{name}\":\"", std::mem::replace(&mut before, ',')).expect("a vector grows");
+    };
+    for (field, bytes) in
+        [("key", &kv.key), ("value", &kv.value)].into_iter().filter(|(_, bytes)| !bytes.is_empty())
+    {
+        name(field, text);
+        let start = text.len();
+        text.resize(start + BASE64.encode_len(bytes.len()), 0);
+        BASE64.encode_mut(bytes, &mut text[start..]);
+        text.push(b'"');
+    }
+    let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
+    let numbers = [
+        ("create_revision", create_revision),
+        ("mod_revision", mod_revision),
+        ("version", version),
+        ("lease", lease),
+    ];
+    for (field, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
+        name(field, text);
+        write!(text, "{number}\"").expect("a vector grows");
+    }
+    text.push(b'}');
+}
+
 #[cfg(test)]
 mod tests {
     use aspen_model::messages::etcdserverpb::{LeaseGrantResponse, PutResponse, RangeRequest};
@@ -73,6 +105,17 @@ mod tests {
         assert_eq!(decode::<RangeRequest>(b"{}\n{\"limit\": 1}").unwrap().len(), 2);
         assert!(decode::<RangeRequest>(b"{\"limit\": \"many\"}").is_err());
         assert!(decode::<RangeRequest>(b"[").is_err());
+    }
+
+    #[test]
+    fn key_of_a_long_list_has_the_same_json_as_that_of_a_short_one() {
+        let (key, value) = (vec![0xfb, 0xff].into(), "value".into());
+        let full = KeyValue { key, create_revision: 2, mod_revision: 3, version: 1, value, lease: -7 };
+        for kv in [KeyValue { key: "k".into(), ..KeyValue::default() }, full] {
+            let mut text = Vec::new();
+            super::write_key_value(&kv, &mut text);
+            assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), encode(&kv));
+        }
     }
 
     #[test]

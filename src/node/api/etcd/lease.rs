@@ -6,7 +6,7 @@ use aspen_model::messages::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use aspen_model::reply::Outcome;
-use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply};
+use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
 use aspen_store::auth::Access;
 use futures::{StreamExt, TryStreamExt};
 
@@ -50,12 +50,18 @@ impl Etcd {
         caller: &Caller,
         request: LeaseRevokeRequest,
     ) -> Result<Reply, Refusal> {
-        loop {
-            let reply = self.write(caller, request).await?;
-            if !matches!(&reply.outcome, Some(Outcome::LeaseRevoke(LeaseRevocation { more: true }))) {
-                return Ok(reply);
-            }
+        let mut reply = self.write(caller, request).await?;
+        while matches!(&reply.outcome, Some(Outcome::LeaseRevoke(LeaseRevocation { more: true }))) {
+            reply = match self.write(caller, request).await {
+                // The first request has revoked the lease, and the leader has deleted the rest of its keys since.
+                Err(Refusal::Kv(KvError::LeaseNotFound)) => {
+                    self.catch_up().await?;
+                    return Ok(Reply { revision: self.service()?.reader().revision().into(), ..reply });
+                }
+                written => written?,
+            };
         }
+        Ok(reply)
     }
 }
 
@@ -101,12 +107,13 @@ pub(super) async fn time_to_live(
     etcd: Etcd,
     caller: Caller,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Refusal> {
+) -> Result<(LeaseTimeToLiveResponse, ReplyShare), Refusal> {
     caller.ensure_user()?;
     let lease = etcd.service()?.lease(id, keys).await?;
     let header = etcd.header_now()?;
     let Some(lease) = lease else {
-        return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() });
+        let unknown = LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
+        return Ok((unknown, ReplyShare::default()));
     };
     for key in &lease.keys {
         etcd.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
@@ -114,7 +121,7 @@ pub(super) async fn time_to_live(
     etcd.ensure_current(&caller)?;
     let seconds = |time: std::time::Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let (ttl, granted_ttl) = (seconds(lease.time.left), seconds(lease.time.ttl));
-    Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: lease.keys })
+    Ok((LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: lease.keys }, lease.share))
 }
 
 pub(super) async fn leases(

@@ -7,7 +7,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{KvError, ReplyShare};
+use aspen_model::messages::etcdserverpb::RangeStreamResponse;
+use aspen_model::{KvError, RangeRequest, ReplyShare, response_op};
+use aspen_raft::service::answer::Answer;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -33,8 +35,17 @@ pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;
 
 type Call<Q, A> = Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
 
-pub(super) type Unary = Call<Bytes, (Framed, ReplyShare)>;
+pub(super) type Unary = Call<Bytes, Answered>;
 pub(super) type Streaming = Call<Messages<Bytes>, Messages<Bytes>>;
+
+/// What a method with one request answers.
+pub(super) enum Answered {
+    Whole(Framed, ReplyShare),
+    /// One message, whose keys are read while it is sent.
+    Long(Box<Answer>),
+    /// Several messages, each with a chunk of the keys.
+    Chunked(Box<Answer>),
+}
 
 /// A message that gRPC and the gateway can carry.
 pub(super) trait Carried: Message + Name + Default + Send + 'static {}
@@ -137,7 +148,11 @@ impl Methods {
         R: Future<Output = Result<A, Refusal>> + Send + 'static,
     {
         let call = move |etcd, caller, message| {
-            async move { Ok((Framed::of(&call(etcd, caller, decode(message)?).await?), ReplyShare::default())) }.boxed()
+            let answered = async move {
+                let answer = call(etcd, caller, decode(message)?).await?;
+                Ok(Answered::Whole(Framed::of(&answer), ReplyShare::default()))
+            };
+            answered.boxed()
         };
         self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
     }
@@ -155,11 +170,40 @@ impl Methods {
         let call = move |etcd, caller, message| {
             let answered = async move {
                 let (answer, share) = call(etcd, caller, decode(message)?).await?;
-                Ok((Framed::of(&answer), share))
+                Ok(Answered::Whole(Framed::of(&answer), share))
             };
             answered.boxed()
         };
         self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
+    pub(super) fn keys<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            async move { Ok(Answered::from(call(etcd, caller, decode(message)?).await?)) }.boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method that sends a range in several messages. As with etcd, it has no path in the gateway.
+    pub(super) fn chunked<R>(self, name: &str, call: fn(Etcd, Caller, RangeRequest) -> R) -> Self
+    where
+        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            async move { Ok(Answered::Chunked(Box::new(call(etcd, caller, decode(message)?).await?))) }
+                .boxed()
+        };
+        let handler = Handler::Unary(Box::new(call));
+        self.add(name, &[], method::<RangeRequest, RangeStreamResponse>(Kind::Usual, handler))
     }
 
     /// Adds a method whose two sides are streams.
@@ -188,6 +232,21 @@ impl Methods {
         }
         self.0.insert(format!("/{name}"), Route { method, encoding: Encoding::Grpc });
         self
+    }
+}
+
+impl From<Answer> for Answered {
+    fn from(answer: Answer) -> Self {
+        if !answer.missing.is_empty() {
+            return Self::Long(Box::new(answer));
+        }
+        let framed = match &answer.response {
+            response_op::Response::ResponseRange(range) => Framed::of(range),
+            response_op::Response::ResponsePut(put) => Framed::of(put),
+            response_op::Response::ResponseDeleteRange(delete) => Framed::of(delete),
+            response_op::Response::ResponseTxn(txn) => Framed::of(txn),
+        };
+        Self::Whole(framed, answer.share)
     }
 }
 
@@ -227,7 +286,7 @@ pub(super) async fn run_unary(
     sender: &Credentials,
     message: Bytes,
     call: &Unary,
-) -> Result<(Framed, ReplyShare), Refusal> {
+) -> Result<Answered, Refusal> {
     let mut waited_ms = 0;
     loop {
         match run(etcd, sender, message.clone(), call).await {

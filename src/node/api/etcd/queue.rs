@@ -15,7 +15,6 @@ use aspen_store::watch::{News, Watched};
 use bytes::Bytes;
 use tonic::Status;
 
-use super::kv::{put, range};
 use super::method::run;
 use super::{Caller, Credentials, Etcd, Refusal};
 
@@ -97,7 +96,8 @@ impl Etcd {
                 max_create_revision: place.created,
                 ..keys_of(name).into()
             };
-            let (found, _) = run(self, credentials, last_two, range).await?;
+            let read = |etcd: Etcd, caller, request| async move { etcd.read(&caller, request).await };
+            let found = run(self, credentials, last_two, read).await?;
             let seen = found.header.map_or(0, |header| header.revision).into();
             let mut last_two = found.kvs.into_iter();
             if last_two.next().is_none_or(|own| own.key != place.key) {
@@ -121,7 +121,8 @@ impl Etcd {
         value: Bytes,
     ) -> Result<(Place, Leaving), Refusal> {
         let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
-        let (entered, _) = run(&self, &credentials, enter, put).await?;
+        let put = |etcd: Etcd, caller, request| async move { etcd.put(&caller, request).await };
+        let entered = run(&self, &credentials, enter, put).await?;
         let written = entered.header.map_or(0, |header| header.revision);
         let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
         // A later write of the key is of a request that has taken the place over.

@@ -8,6 +8,9 @@ use tonic::{Code, Status};
 /// Beside a text of etcd's: what happened, in a sentence of Aspen's.
 const REASON: &str = "aspen-reason";
 
+/// Longest reason. It may quote a long key, and clients close a connection that brings a long header.
+const REASON_MAX_BYTES: usize = 1_024;
+
 /// Why a method was not done.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::api) enum Refusal {
@@ -81,7 +84,9 @@ pub(in crate::api) fn of(error: &KvError) -> Status {
         return Status::new(code_of(error), format!("{error}: {}", error.action()));
     };
     let mut status = Status::new(code, format!("etcdserver: {text}"));
-    if let Ok(reason) = MetadataValue::<Ascii>::try_from(error.to_string()) {
+    let mut reason = error.to_string();
+    reason.truncate(reason.floor_char_boundary(REASON_MAX_BYTES));
+    if let Ok(reason) = MetadataValue::<Ascii>::try_from(reason) {
         status.metadata_mut().insert(REASON, reason);
     }
     status

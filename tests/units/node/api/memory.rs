@@ -19,10 +19,6 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const COMPRESSED_PUT: &str =
     "1f8b0800000000000203e3624c14bac05f310a46c1281805a360148c82210f00201725ecd6070000";
 
-fn with_room_for(bodies_max_bytes: usize) -> Router {
-    router_within(state(FakeStore::default()), Bounds { bodies_max_bytes, ..Bounds::default() })
-}
-
 fn grpc(method: &str, is_compressed: bool, message: &[u8]) -> Request<Body> {
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let body = [&[is_compressed.into()], &length[..], message].concat();
@@ -45,35 +41,56 @@ fn post_unfinished(path: &str) -> Request<Body> {
     Request::post(path).header(header::CONTENT_TYPE, "application/json").body(unfinished()).unwrap()
 }
 
-#[tokio::test]
-async fn messages_by_grpc_take_memory_for_bodies_compressed_ones_by_their_whole_length() {
-    let compressed = HEXLOWER.decode(COMPRESSED_PUT.as_bytes()).unwrap();
-    let plain = grpc(PUT, false, &[b"\x12\xd0\x0f", &[b'x'; 2_000][..]].concat());
-    for (request, bytes) in [(plain, 2_000), (grpc(PUT, true, &compressed), 2_000)] {
-        let (head, body) = request.into_parts();
-        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
-        let send = async |room| {
-            let request = Request::from_parts(head.clone(), Body::from(body.clone()));
-            code(&with_room_for(room).oneshot(request).await.unwrap())
-        };
-        assert_eq!(send(bytes - 1).await, Code::ResourceExhausted);
-        // The store behind the router serves nothing of etcd.
-        assert_eq!(send(bytes + 100).await, Code::Unimplemented);
-    }
+/// A write of so many bytes, in pieces and without a length.
+fn put_in_pieces(bytes: usize) -> Request<Body> {
+    let text = Bytes::from(format!(r#"{{"put":{{"key":"a","value":"{}"}}}}"#, "v".repeat(bytes - 30)));
+    let pieces: Vec<_> =
+        text.chunks(700).map(|piece| Ok::<_, std::io::Error>(text.slice_ref(piece))).collect();
+    let request = Request::post("/write").header(header::CONTENT_TYPE, "application/json");
+    request.body(Body::from_stream(stream::iter(pieces))).unwrap()
 }
 
-#[tokio::test]
-async fn body_without_a_length_takes_as_much_memory_as_it_has_bytes() {
-    let text = r#"{"put":{"key":"a","value":"1"}}"#;
-    let send = async |room| {
-        let pieces =
-            text.as_bytes().chunks(7).map(|piece| Ok::<_, std::io::Error>(Bytes::from_static(piece)));
-        let request = Request::post("/write").header(header::CONTENT_TYPE, "application/json");
-        let request = request.body(Body::from_stream(stream::iter(pieces))).unwrap();
-        status_of(&with_room_for(room), request).await
-    };
-    assert_eq!(send(text.len()).await, 200);
-    assert_eq!(send(text.len() - 1).await, 503);
+/// A router with memory for 200,000 bytes of each kind, and writes of these lengths that hang and hold theirs.
+async fn beside_writes_of(lengths: &[usize]) -> (Router, Vec<tokio::task::AbortHandle>) {
+    let store = FakeStore::hanging();
+    let started = store.started.clone();
+    let router = router_within(state(store), Bounds { bodies_max_bytes: 200_000, ..Bounds::default() });
+    let mut writes = Vec::new();
+    for bytes in lengths {
+        writes.push(tokio::spawn(router.clone().oneshot(put_in_pieces(*bytes))).abort_handle());
+        started.notified().await;
+    }
+    (router, writes)
+}
+
+/// Whether a message gets its memory within a second. The store behind the router serves nothing of etcd.
+async fn is_served(router: &Router, request: Request<Body>) -> bool {
+    let answered = tokio::time::timeout(Duration::from_secs(1), router.clone().oneshot(request)).await;
+    answered.is_ok_and(|response| code(&response.unwrap()) == Code::Unimplemented)
+}
+
+fn plain_put(bytes: usize) -> Request<Body> {
+    grpc(PUT, false, &prost::Message::encode_to_vec(&aspen_model::PutRequest::new("k", vec![0; bytes])))
+}
+
+#[tokio::test(start_paused = true)]
+async fn body_holds_as_much_memory_as_it_has_bytes_and_the_next_one_waits() {
+    let (router, writes) = beside_writes_of(&[60_000, 60_000, 60_000, 120_000]).await;
+    for (bytes, fits) in [(19_000, true), (21_000, false), (79_000, true), (81_000, false)] {
+        assert_eq!(is_served(&router, plain_put(bytes)).await, fits, "{bytes} bytes");
+    }
+    let waiting = tokio::spawn(router.clone().oneshot(plain_put(81_000)));
+    assert!(is_served(&router, plain_put(1_000)).await, "a small body does not wait behind it");
+    assert!(!waiting.is_finished());
+    writes[3].abort();
+    assert_eq!(code(&waiting.await.unwrap().unwrap()), Code::Unimplemented);
+}
+
+#[tokio::test(start_paused = true)]
+async fn compressed_message_takes_memory_for_what_it_may_grow_to() {
+    let compressed = || grpc(PUT, true, &HEXLOWER.decode(COMPRESSED_PUT.as_bytes()).unwrap());
+    assert!(is_served(&beside_writes_of(&[]).await.0, compressed()).await);
+    assert!(!is_served(&beside_writes_of(&[120_000]).await.0, compressed()).await);
 }
 
 #[tokio::test(start_paused = true)]

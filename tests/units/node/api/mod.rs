@@ -201,14 +201,8 @@ async fn wrong_method_is_told_the_right_one() {
 }
 
 #[tokio::test]
-async fn size_limits_each_have_their_own_error() {
+async fn body_over_the_limit_is_refused_with_the_limit() {
     let router = api(FakeStore::default());
-    let value = "v".repeat(limits::VALUE_MAX_BYTES + 1);
-    let request = post("/write", &format!(r#"{{"put":{{"key":"a","value":"{value}"}}}}"#));
-    assert_eq!(refusal(&router, request).await, (413, "value_too_large".to_owned()));
-    let key = "k".repeat(limits::KEY_MAX_BYTES + 1);
-    let request = post("/read", &format!(r#"{{"get":{{"key":"{key}"}}}}"#));
-    assert_eq!(refusal(&router, request).await, (413, "key_too_large".to_owned()));
     let request = post("/write", &" ".repeat(limits::HTTP_BODY_MAX_BYTES + 1));
     let (status, body) = answer(&router, request).await;
     assert_eq!((status, &body["error"]["code"]), (413, &json!("body_too_large")));
@@ -349,33 +343,38 @@ async fn token_is_asked_for_everywhere_but_on_the_two_probes() {
 }
 
 #[tokio::test]
-async fn overload_is_answered_at_once_and_probes_still_work() {
+async fn request_waits_for_its_turn_and_probes_still_work() {
     let bounds = Bounds { requests_max_count: 1, ..Bounds::default() };
     let store = FakeStore::hanging();
     let started = store.started.clone();
     let router = router_within(state(store), bounds);
     let first = tokio::spawn(router.clone().oneshot(post("/read", r#"{"get":{"key":"a"}}"#)));
     started.notified().await;
-    let second = post("/read", r#"{"get":{"key":"a"}}"#);
-    assert_eq!(refusal(&router, second).await, (503, "overloaded".to_owned()));
+    let mut second = Box::pin(answer(&router, get("/cluster")));
+    assert!(futures::poll!(&mut second).is_pending());
     assert_eq!(text(&router, get("/health")).await.0, StatusCode::OK);
     assert_eq!(text(&router, get("/metrics")).await.1, "aspen_up 1\n");
     first.abort();
-    assert!(first.await.is_err(), "the first request hangs until it is dropped");
-    assert_eq!(answer(&router, get("/cluster")).await.0, 200, "its place is free again");
+    assert_eq!(second.await.0, 200);
 }
 
-#[tokio::test]
-async fn bodies_beyond_the_memory_for_them_are_refused() {
-    let bounds = Bounds { bodies_max_bytes: 100, ..Bounds::default() };
-    let store = FakeStore::hanging();
-    let started = store.started.clone();
-    let router = router_within(state(store), bounds);
+#[tokio::test(start_paused = true)]
+async fn request_that_gets_no_turn_or_no_memory_in_time_is_refused_as_overloaded() {
     let body = format!(r#"{{"put":{{"key":"a","value":"{}"}}}}"#, "v".repeat(40));
-    let first = tokio::spawn(router.clone().oneshot(post("/write", &body)));
-    started.notified().await;
-    assert_eq!(refusal(&router, post("/write", &body)).await, (503, "overloaded".to_owned()));
-    first.abort();
+    for (bounds, cause) in [
+        (Bounds { bodies_max_bytes: 100, ..Bounds::default() }, "request bodies"),
+        (Bounds { requests_max_count: 1, ..Bounds::default() }, "requests in work"),
+    ] {
+        let store = FakeStore::hanging();
+        let started = store.started.clone();
+        let router = router_within(state(store), bounds);
+        let first = tokio::spawn(router.clone().oneshot(post("/write", &body)));
+        started.notified().await;
+        let (status, refused) = answer(&router, post("/write", &body)).await;
+        assert_eq!((status, &refused["error"]["code"]), (503, &json!("overloaded")));
+        assert!(refused["error"]["message"].as_str().unwrap().contains(cause), "{refused}");
+        first.abort();
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ fn put_with(k: &str, lease: i64) -> Request {
 }
 
 fn attached(tables: &Tables, id: u64) -> Vec<Bytes> {
-    keys_of_lease(tables, id, usize::MAX).unwrap().0
+    keys_of_lease(tables, id, usize::MAX, usize::MAX).unwrap().0
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::response_op::Response;
 use aspen_model::{
     Admission, AuthChange, BackupTotals, ClusterVersion, CompactionRequest, Compare, DeleteRangeRequest,
     HistoryPurge, Joiner, KeyRange, KvError, LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, PublicKey,
@@ -15,10 +16,13 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::COMPACT_STEP_MAX_RECORDS;
+use super::budget::Budget;
 use super::*;
 use crate::backup::BackupRow;
 use crate::blocks::Totals;
-use crate::tables::{TableWriter, Tables, dump};
+use crate::listing::Source;
+use crate::read;
+use crate::tables::{Table, TableWriter, Tables, dump};
 
 mod auth_changes;
 mod leasing;
@@ -94,7 +98,7 @@ fn purge(tables: &mut TableWriter) -> bool {
 
 fn read_at(tables: &Tables, range: KeyRange, at: Option<u64>) -> Result<RangeResponse, KvError> {
     let request = RangeRequest { revision: at.map_or(0, |at| Revision(at).into()), ..range.into() };
-    read::read(tables, &request, &|| true).unwrap().map(|(_, reply)| reply)
+    read::read(tables, &request).unwrap().map(|(_, reply)| reply)
 }
 
 /// Keys and values as text.
@@ -172,13 +176,13 @@ fn write_that_is_refused_changes_nothing() {
 /// one holds until the cluster has it.
 #[test]
 fn bounds_that_decide_what_a_write_does_are_those_of_cluster_version_1() {
-    let budget = crate::read::Budget::WRITE;
+    let budget = Budget::FIRST_VERSION;
     let bounds = [
-        ("deleted keys", limits::DELETE_MAX_KEYS as u64, 20_000),
-        ("deleted bytes", DELETE_MAX_BYTES as u64, 16 << 20),
-        ("returned bytes", budget.returned_bytes as u64, 1_792 << 10),
+        ("deleted keys", budget.deleted_keys.max as u64, 20_000),
+        ("deleted bytes", budget.deleted_bytes.max as u64, 16 << 20),
+        ("returned bytes", budget.returned_bytes.max as u64, 1_792 << 10),
         ("bytes that a key counts for", limits::KV_OVERHEAD_BYTES as u64, 64),
-        ("scanned bytes", budget.scanned_bytes as u64, 128 << 20),
+        ("scanned bytes", budget.scanned_bytes.max as u64, 128 << 20),
         ("old rows", budget.old_rows as u64, 250_000),
         ("purged changes", COMPACT_STEP_MAX_RECORDS as u64, 1_000),
         ("sessions", limits::SESSIONS_MAX_COUNT, 10_000),
@@ -194,6 +198,38 @@ fn bounds_that_decide_what_a_write_does_are_those_of_cluster_version_1() {
     for (bound, value, of_version_1) in bounds {
         assert_eq!(value, of_version_1, "{bound}");
     }
+}
+
+#[test]
+fn bounds_that_decide_what_a_write_does_are_those_of_cluster_version_2() {
+    let Budget { deleted_keys, deleted_bytes, scanned_bytes, .. } = Budget::SECOND_VERSION;
+    assert_eq!((deleted_keys.max, deleted_bytes.max, scanned_bytes.max), (1 << 20, 256 << 20, 2 << 30));
+    assert_eq!((COPY_CEILING_BYTES, limits::REQUEST_CEILING_BYTES), (192 << 20, 10 << 20));
+}
+
+#[test]
+fn in_version_2_a_large_delete_is_one_revision_and_can_be_taken_back() {
+    let mut tables = TableWriter::default();
+    let total = limits::DELETE_MAX_KEYS + 1;
+    let mut applier = Applier::begin(&mut tables).unwrap();
+    applier.apply(&Request::new(LeaseGrantRequest { ttl: 60, id: 7 })).unwrap().unwrap();
+    for number in 0..2 * total {
+        let put = PutRequest::new(format!("{}{number:06}", ["k", "l"][number % 2]), "");
+        applier.apply(&Request::new(PutRequest { lease: [0, 7][number % 2], ..put })).unwrap().unwrap();
+    }
+    applier.finish();
+    let raised = |request| Request { follows_version_2: true, ..request };
+    let stands = dump(&tables);
+    let keeps = PutRequest { ignore_value: true, ..PutRequest::new("absent", "") };
+    let refused = Request::all(vec![DeleteRangeRequest::from(prefix("k")).into(), keeps.into()]);
+    assert_eq!(apply(&mut tables, &raised(refused)).unwrap_err().code(), "key_not_found");
+    assert!(dump(&tables) == stands, "a refused write leaves no trace");
+
+    let reply = apply(&mut tables, &raised(Request::delete(prefix("k")))).unwrap();
+    assert_eq!(deleted(&reply), i64::try_from(total).unwrap());
+    let revoked = apply(&mut tables, &raised(Request::new(LeaseRevokeRequest { id: 7 }))).unwrap();
+    assert_eq!(revoked.revision, reply.revision + 1);
+    assert_eq!([Table::Keys, Table::LeaseKeys, Table::Leases].map(|table| rows(&tables, table)), [0; 3]);
 }
 
 #[test]
@@ -278,7 +314,7 @@ fn read_limit_and_empty_spans() {
         apply(&mut tables, &put(k, k)).unwrap();
     }
     let request = RangeRequest { limit: 2, ..RangeRequest::from(prefix("")) };
-    let (_, reply) = read::read(&tables, &request, &|| true).unwrap().unwrap();
+    let (_, reply) = read::read(&tables, &request).unwrap().unwrap();
     assert_eq!((reply.kvs.len(), reply.more), (2, true));
     let span = |start: &'static str, end: &'static str| KeyRange::span(start, Some(end.into()));
     assert_eq!(read_at(&tables, span("a", "c"), None).unwrap().kvs.len(), 2);
@@ -289,7 +325,7 @@ fn read_limit_and_empty_spans() {
 }
 
 #[test]
-fn read_of_an_older_revision_goes_through_so_many_rows_and_no_more() {
+fn write_that_reads_an_older_revision_goes_through_so_many_rows_and_no_more() {
     let mut tables = TableWriter::default();
     for k in ["a", "b", "c"] {
         apply(&mut tables, &put(k, "old")).unwrap();
@@ -299,14 +335,16 @@ fn read_of_an_older_revision_goes_through_so_many_rows_and_no_more() {
     }
     let read = |range, max_rows| {
         let request = RangeRequest::from(range).at(Revision(4));
-        let (revisions, budget) =
-            (Head::load(&tables).unwrap().revisions, &mut Budget { old_rows: max_rows, ..Budget::READ });
-        read::read_within(&tables, revisions, &request, Extent::Page, budget).unwrap()
+        let source = Source::new(&tables, Head::load(&tables).unwrap().revisions, None);
+        let budget = &mut Budget { old_rows: max_rows, ..Budget::FIRST_VERSION };
+        whole_range::read(&source, &request, budget).map_err(|failure| match failure {
+            Failure::Refused(error) => error,
+            Failure::Broken(error) => panic!("{error}"),
+        })
     };
     let all = read(prefix(""), 13).unwrap();
     assert_eq!((all.kvs.len(), all.more), (3, false), "three keys and ten changes");
-    let cut = read(prefix(""), 12).unwrap();
-    assert_eq!((cut.kvs.len(), cut.more), (2, true), "the next page begins with the third key");
+    assert_eq!(read(prefix(""), 12).unwrap_err().code(), "history_too_long");
     let error = read(KeyRange::key(key("c")), 10).unwrap_err();
     let max_rows = limits::READ_ROWS_MAX_COUNT;
     assert_eq!(
@@ -324,7 +362,7 @@ fn damaged_value_is_an_error_and_no_answer() {
     let mut sealed = tables.get(Table::Keys, b"a").unwrap().unwrap().to_vec();
     *sealed.last_mut().unwrap() ^= 1;
     tables.put(Table::Keys, b"a", sealed);
-    let error = read::read(&tables, &RangeRequest::get(key("a")), &|| true).unwrap_err().to_string();
+    let error = read::read(&tables, &RangeRequest::get(key("a"))).unwrap_err().to_string();
     assert!(error.contains("keys") && error.contains("checksum"), "{error}");
 }
 
@@ -358,6 +396,33 @@ fn compaction_takes_effect_at_once_and_is_cleared_up_in_steps() {
     while purge(&mut tables) {}
     assert_eq!(rows(&tables, Table::Tombstones), 0);
     assert_eq!(rows(&tables, Table::Changes), 1);
+}
+
+#[test]
+fn compaction_in_the_middle_of_a_purge_leaves_no_deletion_behind() {
+    let mut tables = TableWriter::default();
+    for number in 0..COMPACT_STEP_MAX_RECORDS * 3 / 2 {
+        apply(&mut tables, &put(&format!("k{number:06}"), "1")).unwrap();
+    }
+    let deleted_at = Revision::from(apply(&mut tables, &Request::delete(prefix("k"))).unwrap().revision);
+    apply(&mut tables, &put("other", "")).unwrap();
+    let compact = |revision| Request { follows_version_2: true, ..Request::compact(revision) };
+    apply(&mut tables, &compact(deleted_at)).unwrap();
+    assert!(purge(&mut tables) && purge(&mut tables), "the second step ends among the deletions");
+    apply(&mut tables, &compact(deleted_at.next())).unwrap();
+    while purge(&mut tables) {}
+    assert_eq!((rows(&tables, Table::Tombstones), rows(&tables, Table::Changes)), (0, 1));
+}
+
+#[test]
+fn purge_of_large_values_takes_several_steps() {
+    let mut tables = TableWriter::default();
+    for _ in 0..20 {
+        apply(&mut tables, &put("a", &"x".repeat(1 << 20))).unwrap();
+    }
+    compact(&mut tables, 21).unwrap();
+    apply(&mut tables, &Request { follows_version_2: true, ..Request::new(HistoryPurge {}) }).unwrap();
+    assert_eq!(rows(&tables, Table::Changes), 5, "16 changes were read, and 15 had one before them");
 }
 
 #[test]

@@ -10,6 +10,8 @@ use aspen_model::{
 use bytes::Bytes;
 
 use super::*;
+use crate::found::{self, Found, Query};
+use crate::listing::{Allowance, Censuses};
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -242,8 +244,56 @@ pub(super) fn txn() -> impl Strategy<Value = TxnRequest> {
     txn(nested.boxed()).prop_filter("a member refuses it", |txn| Request::new(txn.clone()).validate().is_ok())
 }
 
+/// Reads the missing keys of a response in the smallest steps, from tables that may have later writes.
+fn with_all_keys(tables: &Tables, censuses: &Censuses, mut found: Found) -> Response {
+    let source = Source::new(tables, Head::load(tables).unwrap().revisions, Some(censuses));
+    let mut operations = found::operations(&mut found.response);
+    for (operation, mut listing) in found.missing {
+        let mut kvs = Vec::new();
+        while !listing.is_done() {
+            if listing.needs_sort_memory() {
+                listing.grant_sort_memory();
+            }
+            let mut allowance = Allowance { bytes: listing.needs_bytes().unwrap_or(0), rows: 2 };
+            listing.step(&source, &mut allowance, &mut kvs).unwrap();
+        }
+        found::complete(operations[operation], kvs, &listing);
+    }
+    found.response
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
+
+    #[test]
+    fn keys_that_are_read_later_and_in_steps_are_those_that_the_transaction_saw(txns in vec(txn(), 1..30)) {
+        let (mut tables, censuses) = (TableWriter::default(), Censuses::default());
+        let mut model = Model { history: vec![Keys::new(); 2], ..Model::default() };
+        apply(&mut tables, &Request::new(LeaseGrantRequest { ttl: 60, id: 1 })).unwrap();
+        // The first step has no memory, so all keys that the write did not return are left to later steps.
+        let begin = |tables: &Tables, query: &Query| {
+            let source = Source::new(tables, Head::load(tables).unwrap().revisions, Some(&censuses));
+            query.run_within(&source, Allowance { bytes: 0, rows: 1 }).unwrap()
+        };
+        let mut begun = Vec::new();
+        for txn in txns {
+            let expected = model.txn(&txn).map(Response::ResponseTxn);
+            let found = if txn.only_reads() {
+                begin(&tables, &Query::Txn(txn))
+            } else {
+                let request = Request { follows_version_2: true, may_defer_keys: true, ..Request::new(txn.clone()) };
+                apply(&mut tables, &request).and_then(|reply| {
+                    let Some(reply::Outcome::Txn(ran)) = reply.outcome else { panic!("it is a transaction") };
+                    begin(&tables, &Query::Deferred(OneOf::RequestTxn(txn), Response::ResponseTxn(ran)))
+                })
+            };
+            begun.push((found, expected));
+        }
+        for (found, expected) in begun {
+            let response = found.map(|found| with_all_keys(&tables, &censuses, found));
+            prop_assert_eq!(response.map_err(|error| error.code()), expected);
+        }
+    }
 
     #[test]
     fn transactions_do_what_those_of_etcd_do(txns in vec(txn(), 1..30), compact_at in 0_usize..30) {

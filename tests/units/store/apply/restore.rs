@@ -59,7 +59,7 @@ fn step(tables: &mut TableWriter, step: &RestoreStep) -> Result<Reply, KvError> 
 
 fn pairs(tables: &Tables) -> Vec<(String, String)> {
     let everything = RangeRequest::from(KeyRange::all());
-    let (_, range) = read::read(tables, &everything, &|| true).unwrap().unwrap();
+    let (_, range) = read::read(tables, &everything).unwrap().unwrap();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     range.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
@@ -83,12 +83,12 @@ fn restored_keys_are_changed_at_one_revision_above_all_that_was_seen() {
     assert_eq!(revisions(&tables), (5 + GAP, 5 + GAP));
 
     let read = RangeRequest::get(key("c"));
-    let (_, range) = read::read(&tables, &read, &|| true).unwrap().unwrap();
+    let (_, range) = read::read(&tables, &read).unwrap().unwrap();
     let kv = &range.kvs[0];
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (4, at(5), 2));
     assert_eq!(pairs(&tables), [("a".into(), "1".into()), ("c".into(), "3".into())]);
     let older = RangeRequest::get(key("b")).at(Revision(5));
-    let error = read::read(&tables, &older, &|| true).unwrap().unwrap_err();
+    let error = read::read(&tables, &older).unwrap().unwrap_err();
     assert!(matches!(error, KvError::Compacted { .. }), "{error}");
     for (table, rows) in
         [(Table::Changes, 2), (Table::Tombstones, 0), (Table::StagedKeys, 0), (Table::StagedChanges, 0)]
@@ -98,7 +98,7 @@ fn restored_keys_are_changed_at_one_revision_above_all_that_was_seen() {
     let next = apply(&mut tables, &put("c", "4")).unwrap();
     assert_eq!(next.revision, at(6));
     let before = read.at(Revision(5 + GAP));
-    let (_, range) = read::read(&tables, &before, &|| true).unwrap().unwrap();
+    let (_, range) = read::read(&tables, &before).unwrap().unwrap();
     assert_eq!(range.kvs[0].value, "3", "the write can be undone");
 }
 
@@ -257,7 +257,7 @@ fn store_that_lost_its_newest_writes_keeps_its_keys_and_moves_on() {
     apply(&mut tables, &put("a", "3")).unwrap();
     apply(&mut tables, &put("b", "3")).unwrap();
     let before = RangeRequest::get(key("b")).at(Revision(5 + GAP));
-    let (_, range) = read::read(&tables, &before, &|| true).unwrap().unwrap();
+    let (_, range) = read::read(&tables, &before).unwrap().unwrap();
     assert_eq!((&*range.kvs[0].value, range.kvs[0].mod_revision), (&b"2"[..], 5));
 }
 

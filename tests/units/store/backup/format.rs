@@ -138,7 +138,7 @@ fn keys_that_no_store_can_have_are_refused() {
     let refused = |rows: &[BackupRow<'_>]| {
         let mut chunk = Vec::new();
         rows.iter().for_each(|row| row.encode(&mut chunk));
-        take_rows(&chunk, b"a", Revision(5)).err()
+        take_rows(&chunk, b"a", Revision(5), RowLimits::FIRST_VERSION).err()
     };
     assert_eq!(refused(&[row(b"b"), row(b"c")]), None);
     let large = vec![b'z'; limits::KEY_MAX_BYTES + 1];
@@ -161,7 +161,7 @@ fn keys_that_no_store_can_have_are_refused() {
     ] {
         assert!(refused(&rows).is_some(), "{rows:?}");
     }
-    assert!(take_rows(b"\xff\xff\xff\xff", b"", Revision(5)).is_err());
+    assert!(take_rows(b"\xff\xff\xff\xff", b"", Revision(5), RowLimits::FIRST_VERSION).is_err());
 }
 
 #[test]
@@ -198,7 +198,7 @@ proptest! {
         let mut found = Vec::new();
         for part in &parts {
             if let Decoded::Chunk { rows, .. } = part {
-                for row in take_rows(rows, b"", Revision(u64::MAX)).unwrap() {
+                for row in take_rows(rows, b"", Revision(u64::MAX), RowLimits::FIRST_VERSION).unwrap() {
                     found.push((row.key.to_vec(), row.value.to_vec()));
                 }
             }

@@ -171,11 +171,14 @@ async fn hanging_sync_of_the_state_holds_up_neither_reads_nor_writes() {
     assert!(tokio::task::spawn_blocking(move || held.wait_for_held_sync()).await.unwrap());
     let work = async {
         apply(&mut store, (24..48).map(|index| entry(index, 900_000))).await.unwrap();
-        reader.read_in_task(RangeRequest::get(Bytes::from("k"))).await.unwrap()
+        let (mut found, view) =
+            reader.find(crate::found::Query::Range(RangeRequest::get("k"))).await.unwrap();
+        let listing = Box::new(found.missing.remove(0).1);
+        reader.step(view.unwrap(), listing, 1_000_000, |kvs| kvs).await.unwrap()
     };
     let (_, read) =
         tokio::time::timeout(Duration::from_secs(10), work).await.expect("nobody waits for the disk");
-    assert_eq!((read.kvs.len(), reader.applied_index()), (1, Some(47)));
+    assert_eq!((read.len(), reader.applied_index()), (1, Some(47)));
     disk.release_syncs();
     assert!(saved.await.unwrap().unwrap());
 }

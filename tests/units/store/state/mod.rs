@@ -25,6 +25,7 @@ use crate::tables::Row;
 use crate::types::{Entry, LogId};
 use crate::{StorageError, StorageOptions, state_disk};
 
+mod large;
 mod leases;
 mod room;
 mod watches;

@@ -179,8 +179,7 @@ fn reads_and_writes_go_on_while_the_state_is_copied() {
             let mut written = 0;
             while written < 20 || !done.load(Ordering::Relaxed) {
                 apply(state, first + written, vec![put(written % 5_000)]);
-                let (revision, _) =
-                    state.read(&RangeRequest::get(Bytes::from(name(1))), &|| true).unwrap().unwrap();
+                let (revision, _) = state.read(&RangeRequest::get(Bytes::from(name(1)))).unwrap().unwrap();
                 assert_eq!(revision, state.marks().revision());
                 written += 1;
             }

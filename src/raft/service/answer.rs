@@ -1,0 +1,198 @@
+//! Answers of any size: a response, and the keys that are yet to be read while it is sent.
+//!
+//! # Invariants
+//! - All keys of an answer are those of one point of the history, whatever is written or compacted meanwhile.
+//! - Each step of reading ends within [`limits::REQUEST_TIMEOUT_MS`], and holds memory for the bytes that it has read.
+
+use std::sync::Arc;
+
+use aspen_model::response_op::Response;
+use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
+use aspen_store::found::{self, Found};
+use aspen_store::listing::Listing;
+use aspen_store::state_disk::View;
+
+use super::{KvService, deadline};
+use crate::reply_memory::{Reserved, WORKSPACE_BYTES};
+
+/// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// Steps of long replies that run at a time. The other threads that read, and the cores, are left to small requests.
+pub(super) const LONG_STEPS_MAX_COUNT: usize = 4;
+
+/// Keys and values of an answer that is needed in memory as a whole. Its JSON must fit what the client library takes.
+const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+/// The answer to a read or a write of keys.
+pub struct Answer {
+    /// The revision of the write, or the newest one of the state that was read.
+    pub revision: Revision,
+    pub response: Response,
+    /// The memory of the keys in `response`.
+    pub share: ReplyShare,
+    /// The keys that `response` lacks, for each operation by its index among [`found::operations`].
+    pub missing: Vec<(usize, Keys)>,
+}
+
+/// The keys of one operation that are yet to be read. A clone reads the same ones again.
+#[derive(Clone)]
+pub struct Keys {
+    service: KvService,
+    view: View,
+    /// Absent during a step, and after one has failed.
+    listing: Option<Box<Listing>>,
+    workspace: Option<Arc<Reserved>>,
+}
+
+impl Answer {
+    pub(super) fn new(service: &KvService, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
+        let keys = |(operation, listing)| {
+            let view = view.clone().expect("missing keys come with a view");
+            (
+                operation,
+                Keys { service: service.clone(), view, listing: Some(Box::new(listing)), workspace: None },
+            )
+        };
+        let missing = found.missing.into_iter().map(keys).collect();
+        Self { revision: found.revision, response: found.response, share, missing }
+    }
+
+    /// Reads all missing keys into the response.
+    ///
+    /// # Errors
+    /// [`KvError::RangeTooLarge`] above 32 MiB, and those of [`Keys::next`].
+    pub async fn into_whole(mut self) -> Result<Self, KvError> {
+        let Some((_, first)) = self.missing.first() else { return Ok(self) };
+        let (service, mut bytes) = (first.service.clone(), 0);
+        for (_, keys) in &self.missing {
+            let mut keys = keys.clone();
+            while !keys.listing().is_done() {
+                bytes += keys.next(|kvs| held_bytes(&kvs)).await?.0;
+                if bytes > WHOLE_MAX_BYTES {
+                    return Err(KvError::RangeTooLarge { max_bytes: WHOLE_MAX_BYTES });
+                }
+            }
+        }
+        let reserved = service.0.replies.large.reserve(bytes).await?;
+        let mut operations = found::operations(&mut self.response);
+        for (operation, mut keys) in self.missing.drain(..) {
+            let mut kvs = Vec::new();
+            while !keys.listing().is_done() {
+                keys.reserve_workspace().await?;
+                kvs.append(&mut keys.step(keys.chunk_bytes(), |kvs| kvs).await?);
+            }
+            found::complete(operations[operation], kvs, keys.listing());
+        }
+        Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
+    }
+
+    /// Reads the missing keys of a page, as many as [`limits::RANGE_MAX_BYTES`] hold and at least one.
+    pub(super) async fn into_page(mut self) -> Result<Self, KvError> {
+        let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
+        let (service, mut max_bytes) = (keys.service.clone(), limits::RANGE_MAX_BYTES);
+        let mut reserved = service.0.replies.large.reserve(max_bytes).await?;
+        let mut kvs = Vec::new();
+        while !keys.listing().is_done() {
+            keys.reserve_workspace().await?;
+            kvs.append(&mut keys.step(max_bytes - held_bytes(&kvs), |kvs| kvs).await?);
+            match keys.listing().needs_bytes() {
+                Some(bytes) if kvs.is_empty() => {
+                    drop(reserved);
+                    (reserved, max_bytes) = (service.0.replies.large.reserve(bytes).await?, bytes);
+                }
+                Some(_) => keys.listing_mut().end_page(),
+                None => {}
+            }
+        }
+        self.share = reserved.keep(held_bytes(&kvs));
+        found::complete(&mut self.response, kvs, keys.listing());
+        Ok(self)
+    }
+}
+
+impl Keys {
+    /// How far the keys are read, and at the end their count.
+    pub fn listing(&self) -> &Listing {
+        self.listing.as_ref().expect("no keys are read after a step has failed")
+    }
+
+    fn listing_mut(&mut self) -> &mut Listing {
+        self.listing.as_mut().expect("no keys are read after a step has failed")
+    }
+
+    /// Reads the next chunk, which may be empty, and passes it to `map` on a thread that may block. The share is the
+    /// chunk's memory.
+    ///
+    /// # Errors
+    /// [`KvError::RepliesFull`] if memory stays short, and those of a disk that fails or hangs.
+    pub async fn next<T: Send + 'static>(
+        &mut self,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(T, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.service.0.replies.large.reserve(self.chunk_bytes()).await?;
+        self.next_in(reserved, map).await
+    }
+
+    /// The same for a chunk that is kept while others are read. There is none if that would have to wait for memory.
+    ///
+    /// # Errors
+    /// Those of a disk that fails or hangs.
+    pub async fn next_to_keep<T: Send + 'static>(
+        &mut self,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<Option<(T, ReplyShare)>, KvError> {
+        match self.service.0.replies.kept_chunks.try_reserve(self.chunk_bytes()) {
+            Some(reserved) if !self.listing().needs_sort_memory() => {
+                self.next_in(reserved, map).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn chunk_bytes(&self) -> usize {
+        self.listing().needs_bytes().unwrap_or(0).max(CHUNK_BYTES)
+    }
+
+    async fn reserve_workspace(&mut self) -> Result<(), KvError> {
+        if self.listing().needs_sort_memory() {
+            self.workspace =
+                Some(Arc::new(self.service.0.replies.workspaces.reserve(WORKSPACE_BYTES).await?));
+            self.listing_mut().grant_sort_memory();
+        }
+        Ok(())
+    }
+
+    async fn next_in<T: Send + 'static>(
+        &mut self,
+        reserved: Reserved,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(T, ReplyShare), KvError> {
+        let (bytes, mapped) = self.step(self.chunk_bytes(), |kvs| (held_bytes(&kvs), map(kvs))).await?;
+        Ok((mapped, reserved.keep(bytes)))
+    }
+
+    async fn step<T: Send + 'static>(
+        &mut self,
+        max_bytes: usize,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<T, KvError> {
+        let service = &self.service;
+        // The steps before this one each end within their own time limit.
+        let _turn = service.0.long_steps.acquire().await.expect("the semaphore is never closed");
+        let listing = self.listing.take().expect("no keys are read after a step has failed");
+        let step = service.reader().step(self.view.clone(), listing, max_bytes, map);
+        let (listing, mapped) = service.read_in_time(deadline(), step).await??;
+        if listing.is_done() {
+            self.workspace = None;
+        }
+        self.listing = Some(listing);
+        Ok(mapped)
+    }
+}
+
+/// What keys take up in memory.
+fn held_bytes(kvs: &[KeyValue]) -> usize {
+    kvs.iter().map(|kv| kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES).sum()
+}

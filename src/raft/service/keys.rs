@@ -1,0 +1,215 @@
+//! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
+
+use aspen_model::reply::Outcome;
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::response_op::Response;
+use aspen_model::{
+    BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Staleness,
+    WriteReply, limits,
+};
+use aspen_store::found::{self, FIRST_STEP_MAX_BYTES, Query};
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::answer::Answer;
+use super::leader_view::millis;
+use super::{KvService, deadline, deadline_of, history};
+use crate::backup::BackupStream;
+use crate::interface::KeyValueStore;
+
+/// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
+const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
+
+impl KvService {
+    /// The limits of the requests that this node accepts.
+    pub fn limits(&self) -> limits::RequestLimits {
+        self.0.parts.limits
+    }
+
+    /// Whether a request is waiting for the memory that other replies hold.
+    pub fn is_short_of_reply_memory(&self) -> bool {
+        self.0.replies.is_short()
+    }
+
+    /// Reads a range as etcd does: all that is asked for, with the exact number of keys.
+    ///
+    /// # Errors
+    /// Those of [`KeyValueStore::read`].
+    pub async fn range(&self, request: RangeRequest) -> Result<Answer, KvError> {
+        request.validate()?;
+        let until = deadline();
+        self.await_readable(request.serializable, until).await?;
+        self.answer(Query::Range(request), until).await
+    }
+
+    /// Runs a put, a delete or a transaction as etcd does. A transaction that only reads does not enter the log.
+    ///
+    /// # Errors
+    /// Those of [`KeyValueStore::write`].
+    ///
+    /// # Panics
+    /// If the request is of another kind.
+    pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
+        self.check(&request)?;
+        if let Some(answer) = self.answer_if_read(&request).await? {
+            return Ok(answer);
+        }
+        request.may_defer_keys = request.reads() && self.cluster_version()? >= ClusterVersion::SECOND;
+        let until = deadline_of(&request);
+        let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
+            Ok(written) => written,
+            Err(error) => return Err(self.blame_version(error, &request)),
+        };
+        let (op, response) = match (request.op, reply.outcome) {
+            (Some(Op::Put(op)), Some(Outcome::Put(put))) => {
+                (OneOf::RequestPut(op), Response::ResponsePut(put))
+            }
+            (Some(Op::DeleteRange(op)), Some(Outcome::DeleteRange(delete))) => {
+                (OneOf::RequestDeleteRange(op), Response::ResponseDeleteRange(delete))
+            }
+            (Some(Op::Txn(op)), Some(Outcome::Txn(txn))) => {
+                (OneOf::RequestTxn(op), Response::ResponseTxn(txn))
+            }
+            (_, other) => panic!("a write of keys was answered with {other:?}"),
+        };
+        let revision = reply.revision.into();
+        if !found::has_deferred_keys(&response) {
+            return Ok(Answer { revision, response, share, missing: Vec::new() });
+        }
+        drop(share);
+        let answer = Box::pin(self.read_deferred(index, Query::Deferred(op, response), until)).await?;
+        Ok(Answer { revision, ..answer })
+    }
+
+    /// Reads the keys of a write that has taken effect. No error may say that it has not.
+    async fn read_deferred(&self, index: u64, query: Query, until: Instant) -> Result<Answer, KvError> {
+        let began = Instant::now();
+        let read = async {
+            self.read_in_time(until.max(deadline()), self.reader().applied(index)).await?;
+            self.answer(query, deadline()).await
+        };
+        read.await.map_err(|error| {
+            tracing::warn!("a write took effect, but the keys for its reply could not be read: {error}");
+            KvError::OutcomeUnknown { waited_ms: millis(began.elapsed()) }
+        })
+    }
+
+    /// Names the cluster's version as the cause of a refusal that the next version would not give.
+    fn blame_version(&self, error: KvError, request: &Request) -> KvError {
+        let is_of_limit = matches!(
+            error,
+            KvError::DeletesTooMuch { .. }
+                | KvError::ReturnsTooMuch { .. }
+                | KvError::ReadsTooMuch { .. }
+                | KvError::HistoryTooLong { .. }
+        );
+        if is_of_limit && !request.follows_version_2 {
+            self.lacks_version(ClusterVersion::SECOND)
+        } else {
+            error
+        }
+    }
+
+    fn check(&self, request: &Request) -> Result<(), KvError> {
+        request.ensure_within(&self.0.parts.limits)?;
+        request.validate()
+    }
+
+    /// Answers a transaction that only reads. One with a session is logged, so that a retry gets the same reply.
+    async fn answer_if_read(&self, request: &Request) -> Result<Option<Answer>, KvError> {
+        match request.op() {
+            Op::Txn(txn) if request.session.is_none() && txn.only_reads() => {
+                let until = deadline();
+                self.await_readable(txn.is_serializable(), until).await?;
+                Box::pin(self.answer(Query::Txn(txn.clone()), until)).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Has a checked request applied under the newest rules that the cluster has. Returns its log index too.
+    async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
+        let replies = &self.0.replies;
+        let reserved = replies.reserve_for_write(request).await?;
+        let until = deadline_of(request);
+        let (index, reply) = self.run_at_index(request, until).await?;
+        let bytes = prost::Message::encoded_len(&reply);
+        let reserved = match reserved {
+            _ if bytes <= UNCOUNTED_MAX_BYTES => None,
+            // The write has taken effect, so its reply is sent also if memory stays short.
+            None => replies.small.reserve(bytes).await.ok(),
+            reserved => reserved,
+        };
+        let share = reserved.map_or_else(ReplyShare::default, |reserved| reserved.keep(bytes));
+        Ok((index, WriteReply { reply, share }))
+    }
+
+    /// Waits until this node's state may answer a read.
+    async fn await_readable(&self, is_serializable: bool, until: Instant) -> Result<(), KvError> {
+        if is_serializable { self.ensure_readable() } else { self.await_linearizable(until).await }
+    }
+
+    /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.
+    async fn answer(&self, query: Query, mut until: Instant) -> Result<Answer, KvError> {
+        let (pool, mut reserved) = (&self.0.replies.small, None);
+        loop {
+            let found = self.read_in_time(until, self.reader().find(query.clone())).await??;
+            let bytes = found.0.response.encoded_len();
+            if bytes <= UNCOUNTED_MAX_BYTES {
+                return Ok(Answer::new(self, found, ReplyShare::default()));
+            }
+            if let Some(reserved) = reserved.or_else(|| pool.try_reserve(bytes)) {
+                return Ok(Answer::new(self, found, reserved.keep(bytes)));
+            }
+            drop(found);
+            reserved = Some(pool.reserve(bytes.max(FIRST_STEP_MAX_BYTES)).await?);
+            until = deadline();
+        }
+    }
+}
+
+#[async_trait]
+impl KeyValueStore for KvService {
+    async fn write(&self, mut request: Request) -> Result<WriteReply, KvError> {
+        self.check(&request)?;
+        if let Some(answer) = self.answer_if_read(&request).await? {
+            let Answer { revision, response, share, .. } = Box::pin(answer.into_whole()).await?;
+            let Response::ResponseTxn(txn) = response else {
+                panic!("a transaction was answered with {response:?}")
+            };
+            let reply =
+                Reply { revision: revision.into(), replayed: false, outcome: Some(Outcome::Txn(txn)) };
+            return Ok(WriteReply { reply, share });
+        }
+        let (_, written) = self.write_logged(&mut request).await?;
+        if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {
+            history::await_purge(self).await;
+        }
+        Ok(written)
+    }
+
+    async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
+        request.validate()?;
+        let until = deadline();
+        self.await_readable(request.serializable, until).await?;
+        // What is applied after this moment can only make the answer fresher.
+        let fresh_at = request.serializable.then(|| self.fresh_at());
+        let mut answer = self.answer(Query::Page(request), until).await?;
+        if !answer.missing.is_empty() {
+            answer = Box::pin(answer.into_page()).await?;
+        }
+        let Answer { revision, response, share, .. } = answer;
+        let Response::ResponseRange(range) = response else {
+            panic!("a range was answered with {response:?}")
+        };
+        // The age includes the time that the read itself took.
+        let age_ms = |fresh_at: Option<std::time::Instant>| fresh_at.map(|moment| millis(moment.elapsed()));
+        let staleness = fresh_at.map(|fresh_at| Staleness { age_ms: age_ms(fresh_at) });
+        Ok(ReadReply { revision, range, staleness, share })
+    }
+
+    async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
+        self.begin_backup(origin).await
+    }
+}

@@ -1,0 +1,104 @@
+//! What one write may do. All other writes wait while it is applied.
+//!
+//! These limits decide the result of a logged request, so they must stay as they are. Other limits need another cluster
+//! version.
+
+use aspen_model::{KvError, Request, limits};
+
+/// Bytes of keys that one write deletes in cluster version 1. A row remembers each of them until it is compacted.
+pub const DELETE_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// The same from version 2 on: a million keys as long as those of Kubernetes.
+pub const DELETE_CEILING_BYTES: usize = 256 * 1024 * 1024;
+
+/// Bytes of keys and values that one write compares and reads in cluster version 1.
+const SCAN_MAX_BYTES: usize = 128 * 1024 * 1024;
+
+/// The same from version 2 on: all that etcd holds with its default quota.
+const SCAN_CEILING_BYTES: usize = 2 * 1024 * 1024 * 1024;
+
+/// Bytes of values that the puts with `ignore_value` of one write may copy, if the write defers keys: 128 of the
+/// longest values that etcd takes by default.
+pub const COPY_CEILING_BYTES: usize = limits::TXN_OPS_MAX_COUNT * limits::REQUEST_MAX_BYTES;
+
+const _: () = assert!(limits::KEY_MAX_BYTES <= DELETE_MAX_BYTES);
+const _: () = assert!(limits::REQUEST_CEILING_BYTES <= DELETE_CEILING_BYTES);
+
+/// A limit, and how much of it is left.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(crate) max: usize,
+    left: usize,
+}
+
+impl Limit {
+    const fn new(max: usize) -> Self {
+        Self { max, left: max }
+    }
+
+    pub(super) fn left(self) -> usize {
+        self.left
+    }
+
+    /// Takes an amount, or else returns the limit.
+    fn take(&mut self, amount: usize) -> Result<(), usize> {
+        self.left = self.left.checked_sub(amount).ok_or(self.max)?;
+        Ok(())
+    }
+}
+
+/// What a write may still do, in all its operations together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    /// Keys and values that it returns or copies.
+    pub(crate) returned_bytes: Limit,
+    /// Keys and values that it compares or reads.
+    pub(crate) scanned_bytes: Limit,
+    /// Rows that it reads at older revisions.
+    pub(crate) old_rows: usize,
+    pub(crate) deleted_keys: Limit,
+    pub(crate) deleted_bytes: Limit,
+}
+
+impl Budget {
+    pub(crate) const FIRST_VERSION: Self = Self {
+        returned_bytes: Limit::new(limits::TXN_READ_MAX_BYTES),
+        scanned_bytes: Limit::new(SCAN_MAX_BYTES),
+        old_rows: limits::READ_ROWS_MAX_COUNT,
+        deleted_keys: Limit::new(limits::DELETE_MAX_KEYS),
+        deleted_bytes: Limit::new(DELETE_MAX_BYTES),
+    };
+
+    pub(crate) const SECOND_VERSION: Self = Self {
+        scanned_bytes: Limit::new(SCAN_CEILING_BYTES),
+        deleted_keys: Limit::new(limits::DELETE_CEILING_KEYS),
+        deleted_bytes: Limit::new(DELETE_CEILING_BYTES),
+        ..Self::FIRST_VERSION
+    };
+
+    pub(super) fn of(request: &Request) -> Self {
+        let mut budget = if request.follows_version_2 { Self::SECOND_VERSION } else { Self::FIRST_VERSION };
+        if request.may_defer_keys {
+            budget.returned_bytes = Limit::new(COPY_CEILING_BYTES);
+        }
+        budget
+    }
+
+    /// Counts a key with its value that is returned or copied.
+    pub(super) fn give(&mut self, bytes: usize) -> Result<(), KvError> {
+        self.returned_bytes.take(bytes).map_err(|max_bytes| KvError::ReturnsTooMuch { max_bytes })
+    }
+
+    /// Counts a key or a value that is compared or read.
+    pub(super) fn scan(&mut self, bytes: usize) -> Result<(), KvError> {
+        let taken = self.scanned_bytes.take(bytes + limits::KV_OVERHEAD_BYTES);
+        taken.map_err(|max_bytes| KvError::ReadsTooMuch { max_bytes })
+    }
+
+    /// Counts a key that is deleted.
+    pub(super) fn delete(&mut self, bytes: usize) -> Result<(), KvError> {
+        let (max_keys, max_bytes) = (self.deleted_keys.max, self.deleted_bytes.max);
+        let taken = self.deleted_keys.take(1).and_then(|()| self.deleted_bytes.take(bytes));
+        taken.map_err(|_| KvError::DeletesTooMuch { max_keys, max_bytes })
+    }
+}

@@ -1,0 +1,231 @@
+//! Puts, deletes and transactions.
+//!
+//! A request with `may_defer_keys` gets the keys that it reads in its reply only while they are few. Otherwise the
+//! operation's response gets a header instead, and the member that accepted the request reads the keys from its history
+//! ([`crate::found`]). The size of a reply therefore neither delays other writes nor decides whether the write takes effect.
+
+use std::vec;
+
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::response_op::Response;
+use aspen_model::{
+    DeleteRangeRequest, DeleteRangeResponse, KeyRange, KvError, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, Request, ResponseHeader, ResponseOp, Revision, TxnRequest, TxnResponse, next_key, reply,
+};
+use bytes::Bytes;
+
+use super::budget::Budget;
+use super::{Applier, Failure, comparison, whole_range};
+use crate::encoding::{self, Change, Changed, Live, Previous};
+use crate::listing::{Allowance, Listing, Source};
+use crate::read;
+use crate::tables::{StateError, Table};
+
+/// What the reads of a write may take before their keys are deferred. Thousands of such replies are in flight at a time.
+const INLINE: Allowance =
+    if cfg!(test) { Allowance { bytes: 200, rows: 8 } } else { Allowance { bytes: 16 * 1024, rows: 1_024 } };
+
+/// Keys that a delete collects at a time.
+const DELETE_BATCH_KEYS: usize = 4_096;
+
+/// A write in progress, and what it may still do.
+pub(super) struct Run {
+    /// Whether `success` runs, for each transaction in the order in which they come.
+    choices: vec::IntoIter<bool>,
+    pub(super) next: Change,
+    pub(super) budget: Budget,
+    /// Present if keys may be deferred.
+    inline: Option<Allowance>,
+}
+
+impl Run {
+    pub(super) fn new(current: Revision, request: &Request) -> Self {
+        Self {
+            choices: Vec::new().into_iter(),
+            next: Change::after(current),
+            budget: Budget::of(request),
+            inline: request.may_defer_keys.then_some(INLINE),
+        }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.next.sub > 0
+    }
+}
+
+impl Applier<'_> {
+    /// Changes keys, all at one revision or none.
+    pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
+        let mut run = Run::new(self.head.revisions.current, request);
+        let (savepoint, keys) = (self.tables.savepoint(), self.head.keys);
+        let done = match request.op() {
+            Op::Put(put) => self.put(put, &mut run).map(reply::Outcome::Put),
+            Op::DeleteRange(delete) => self.delete(delete, &mut run).map(reply::Outcome::DeleteRange),
+            Op::Txn(txn) => {
+                let mut choices = Vec::new();
+                comparison::choose(self.tables, txn, &mut run.budget, &mut choices)?;
+                run.choices = choices.into_iter();
+                self.txn(txn, &mut run).map(reply::Outcome::Txn)
+            }
+            other => unreachable!("{other:?} changes no key by itself"),
+        };
+        match &done {
+            Ok(_) if run.has_changes() => self.head.revisions.current = run.next.revision,
+            Err(Failure::Refused(_)) if run.has_changes() => {
+                self.tables.take_back(savepoint);
+                self.head.keys = keys;
+            }
+            _ => {}
+        }
+        done
+    }
+
+    fn txn(&mut self, txn: &TxnRequest, run: &mut Run) -> Result<TxnResponse, Failure> {
+        let succeeded = run.choices.next().expect("each transaction that runs was decided on");
+        let mut response = TxnResponse { succeeded, ..TxnResponse::default() };
+        for op in if succeeded { &txn.success } else { &txn.failure } {
+            let done = match op.request.as_ref().expect("a request is validated before it is logged") {
+                OneOf::RequestRange(range) => Response::ResponseRange(self.range(range, run)?),
+                OneOf::RequestPut(put) => Response::ResponsePut(self.put(put, run)?),
+                OneOf::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete(delete, run)?),
+                OneOf::RequestTxn(txn) => Response::ResponseTxn(self.txn(txn, run)?),
+            };
+            response.responses.push(ResponseOp { response: Some(done) });
+        }
+        Ok(response)
+    }
+
+    /// The tables with the changes of the write so far.
+    fn source(&self, run: &Run) -> Source<'_> {
+        Source {
+            tables: self.tables,
+            next: run.next,
+            compacted: self.head.revisions.compacted,
+            censuses: None,
+        }
+    }
+
+    /// Reads what earlier operations of the write have left or, with a revision, what was there before it.
+    fn range(&self, range: &RangeRequest, run: &mut Run) -> Result<RangeResponse, Failure> {
+        let source = self.source(run);
+        let Some(allowance) = &mut run.inline else {
+            return whole_range::read(&source, range, &mut run.budget);
+        };
+        let (mut listing, mut kvs) = (Listing::new(range.clone(), source.point_of(range)?), Vec::new());
+        listing.step(&source, allowance, &mut kvs)?;
+        Ok(if listing.is_done() {
+            RangeResponse { header: None, kvs, more: listing.more(), count: listing.count() }
+        } else {
+            let header =
+                ResponseHeader { revision: self.head.revisions.current.into(), ..Default::default() };
+            RangeResponse { header: Some(header), ..RangeResponse::default() }
+        })
+    }
+
+    fn put(&mut self, put: &PutRequest, run: &mut Run) -> Result<PutResponse, Failure> {
+        let (key, change) = (&*put.key, run.next);
+        let before = read::live(self.tables, key)?;
+        if before.is_none() && (put.ignore_value || put.ignore_lease) {
+            return Err(KvError::KeyNotFound { key: String::from_utf8_lossy(key).into_owned() }.into());
+        }
+        let mut response = PutResponse::default();
+        let mut value = put.value.clone();
+        let may_defer = put.prev_kv && run.inline.is_some();
+        if may_defer {
+            let RangeResponse { header, mut kvs, .. } =
+                self.range(&RangeRequest::get(put.key.clone()), run)?;
+            response = PutResponse { header, prev_kv: kvs.pop() };
+        }
+        let returns = put.prev_kv && !may_defer;
+        if let Some(before) = before.filter(|_| returns || put.ignore_value) {
+            let before = read::key_value(key, before, read::value(self.tables, key, &before)?);
+            // A value that is kept is written once more, so it counts as one that is returned.
+            run.budget.give(read::cost(&before))?;
+            if put.ignore_value {
+                value.clone_from(&before.value);
+            }
+            if returns {
+                response.prev_kv = Some(before);
+            }
+        }
+        let lease = match before.filter(|_| put.ignore_lease) {
+            Some(before) => before.lease,
+            None => self.living_lease(put.lease)?,
+        };
+        self.attach(key, before.map_or(0, |before| before.lease), lease);
+        let (create_revision, version, previous) = match before {
+            Some(before) => (before.create_revision, before.version + 1, Previous::Put(before.changed)),
+            None => (change.revision, 1, self.take_tombstone(key)?),
+        };
+        let live = Live { create_revision, changed: change, version, lease };
+        self.tables.put_header(Table::Keys, key, &live);
+        self.head.keys += u64::from(before.is_none());
+        let (row, changed) = (change.to_key(), Changed { key, live: Some(live), previous });
+        self.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &changed, &value));
+        run.next.sub += 1;
+        Ok(response)
+    }
+
+    /// Removes the tombstone of a key that is set again, and returns the change that it stands for.
+    fn take_tombstone(&mut self, key: &[u8]) -> Result<Previous, StateError> {
+        let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(Previous::None) };
+        let (deleted, _) = encoding::unseal_open(Table::Tombstones, key, &sealed)?;
+        self.tables.remove(Table::Tombstones, key);
+        Ok(Previous::Deleted(deleted))
+    }
+
+    fn delete(&mut self, delete: &DeleteRangeRequest, run: &mut Run) -> Result<DeleteRangeResponse, Failure> {
+        let mut response = DeleteRangeResponse::default();
+        let may_defer = delete.prev_kv && run.inline.is_some();
+        if may_defer {
+            let RangeResponse { header, kvs, .. } = self.range(&delete.range().into(), run)?;
+            (response.header, response.prev_kvs) = (header, kvs);
+        }
+        // All keys are counted before the first one is deleted, so that a refusal is quick.
+        let mut keys = Vec::new();
+        read::visit_live(self.tables, &delete.range(), |key, live| {
+            run.budget.delete(key.len())?;
+            response.deleted += 1;
+            if keys.len() < DELETE_BATCH_KEYS {
+                keys.push((Bytes::copy_from_slice(key), live));
+            }
+            Ok::<_, Failure>(true)
+        })?;
+        while !keys.is_empty() {
+            for (key, before) in &keys {
+                if delete.prev_kv && !may_defer {
+                    let before = read::key_value(key, *before, read::value(self.tables, key, before)?);
+                    run.budget.give(read::cost(&before))?;
+                    response.prev_kvs.push(before);
+                }
+                self.delete_key(key, *before, run);
+            }
+            keys = match keys.get(DELETE_BATCH_KEYS - 1) {
+                Some((last, _)) => self.first_keys(&KeyRange { key: next_key(last), ..delete.range() })?,
+                None => Vec::new(),
+            };
+        }
+        Ok(response)
+    }
+
+    /// The next batch of keys for a delete.
+    fn first_keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Live)>, StateError> {
+        let mut keys = Vec::new();
+        read::visit_live(self.tables, range, |key, live| {
+            keys.push((Bytes::copy_from_slice(key), live));
+            Ok::<_, StateError>(keys.len() < DELETE_BATCH_KEYS)
+        })?;
+        Ok(keys)
+    }
+
+    pub(super) fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {
+        self.attach(key, before.lease, 0);
+        self.tables.remove(Table::Keys, key);
+        self.tables.put_header(Table::Tombstones, key, &run.next);
+        self.head.keys -= 1;
+        let changed = Changed { key, live: None, previous: Previous::Put(before.changed) };
+        self.tables.put_header(Table::Changes, &run.next.to_key(), &changed);
+        run.next.sub += 1;
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads a range inside a write whose reply holds all of its keys.
+//!
+//! Whether such a read exceeds the write's [`Budget`] decides whether the write takes effect. So what is counted here, and
+//! in which order, must stay as it is.
+
+use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, SortTarget, limits};
+use bytes::Bytes;
+
+use super::Failure;
+use super::budget::Budget;
+use crate::encoding::Live;
+use crate::listing::{Order, Pause, Scan, Source, is_within};
+use crate::read::{cost, key_value, value};
+use crate::tables::{StateError, Tables};
+
+/// Reads all that a request asks for, or fails.
+pub(super) fn read(
+    source: &Source<'_>,
+    request: &RangeRequest,
+    budget: &mut Budget,
+) -> Result<RangeResponse, Failure> {
+    let before = source.point_of(request)?;
+    let is_old = before < source.next;
+    let mut rows_left = if is_old { budget.old_rows } else { usize::MAX };
+    let mut whole = Whole {
+        tables: source.tables,
+        request,
+        order: Order::of(request),
+        response: RangeResponse::default(),
+        unsorted: Vec::new(),
+        unsorted_bytes: 0,
+        keys_max_count: usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX),
+        budget,
+    };
+    let mut refusal = None;
+    let mut scan = Scan::new(request.range(), before);
+    let pause = scan.run(source.tables, source.next, &mut rows_left, |key, live| {
+        refusal = whole.add(key, live)?.err();
+        Ok(refusal.is_none())
+    })?;
+    if pause == Pause::OutOfRows {
+        let (requested, max_rows) = (request.revision.into(), limits::READ_ROWS_MAX_COUNT);
+        return Err(KvError::HistoryTooLong { requested, max_rows }.into());
+    }
+    if is_old {
+        whole.budget.old_rows = rows_left;
+    }
+    let response = whole.finish()?;
+    refusal.map_or(Ok(response), |refusal| Err(refusal.into()))
+}
+
+/// A response that is being filled.
+struct Whole<'r> {
+    tables: &'r Tables,
+    request: &'r RangeRequest,
+    order: Option<Order>,
+    response: RangeResponse,
+    /// The candidates for a sorted response, in any order.
+    unsorted: Vec<(KeyValue, Live)>,
+    unsorted_bytes: usize,
+    keys_max_count: usize,
+    budget: &'r mut Budget,
+}
+
+impl Whole<'_> {
+    /// Counts a key, and keeps it if it belongs to the response.
+    fn add(&mut self, key: &[u8], live: Live) -> Result<Result<(), KvError>, StateError> {
+        if let Err(refusal) = self.budget.scan(key.len()) {
+            return Ok(Err(refusal));
+        }
+        self.response.count += 1;
+        if self.request.count_only || !is_within(self.request, &live) {
+            return Ok(Ok(()));
+        }
+        if let Some(order) = self.order {
+            let value = if order.target == SortTarget::Value {
+                value(self.tables, key, &live)?
+            } else {
+                Bytes::new()
+            };
+            return Ok(self.sort_in(order, key_value(key, live, value), live));
+        }
+        if self.response.kvs.len() == self.keys_max_count {
+            self.response.more = true;
+            return Ok(Ok(()));
+        }
+        let value = if self.request.keys_only { Bytes::new() } else { value(self.tables, key, &live)? };
+        let kv = key_value(key, live, value);
+        Ok(self.budget.give(cost(&kv)).map(|()| self.response.kvs.push(kv)))
+    }
+
+    /// Keeps a key that may be among those of the response.
+    fn sort_in(&mut self, order: Order, kv: KeyValue, live: Live) -> Result<(), KvError> {
+        self.unsorted_bytes += cost(&kv);
+        self.unsorted.push((kv, live));
+        // Seldom, so that it takes no more time than to look at the keys.
+        let is_due = self.unsorted.len() / 2 >= self.keys_max_count;
+        if is_due || self.unsorted_bytes / 2 > self.budget.returned_bytes.left() {
+            self.prune(order);
+            { *self.budget }.give(self.unsorted_bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Drops the candidates that come after the last key of the response.
+    fn prune(&mut self, order: Order) {
+        if self.unsorted.len() <= self.keys_max_count {
+            return;
+        }
+        self.response.more = true;
+        let last = self.keys_max_count - 1;
+        self.unsorted.select_nth_unstable_by(last, |(left, _), (right, _)| order.compare(left, right));
+        self.unsorted.truncate(self.keys_max_count);
+        self.unsorted_bytes = self.unsorted.iter().map(|(kv, _)| cost(kv)).sum();
+    }
+
+    fn finish(mut self) -> Result<RangeResponse, Failure> {
+        if let Some(order) = self.order {
+            self.prune(order);
+            self.unsorted.sort_unstable_by(|(left, _), (right, _)| order.compare(left, right));
+            for (mut kv, live) in std::mem::take(&mut self.unsorted) {
+                if order.target != SortTarget::Value && !self.request.keys_only {
+                    kv.value = value(self.tables, &kv.key, &live)?;
+                }
+                self.budget.give(cost(&kv))?;
+                self.response.kvs.push(kv);
+            }
+        }
+        if self.request.keys_only {
+            self.response.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
+        Ok(self.response)
+    }
+}
