@@ -130,9 +130,11 @@ impl Watch {
             let frame = tokio::time::timeout(Duration::from_millis(SILENCE_MAX_MS), body.frame()).await;
             match frame {
                 Ok(Some(Ok(frame))) => {
+                    // An event can have thousands of frames, so the earlier ones are not searched again.
+                    let mut searched = self.input.len().saturating_sub(1);
                     self.input.extend_from_slice(&frame.into_data().unwrap_or_default());
-                    while let Some(end) = self.input.windows(2).position(|end| end == b"\n\n") {
-                        let event = self.input.split_to(end + 2);
+                    while let Some(end) = self.input[searched..].windows(2).position(|end| end == b"\n\n") {
+                        let event = self.input.split_to(std::mem::take(&mut searched) + end + 2);
                         self.ready.extend(parse(&event));
                     }
                 }

@@ -231,6 +231,11 @@ impl DiskState {
         self.store.watched(|| read(&self.store.tables()))
     }
 
+    /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
+    pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
+        self.store.views.open(self.store.tables(), oldest)
+    }
+
     pub(crate) fn leases(&self) -> &Arc<LeaseClock> {
         &self.store.leases
     }

@@ -45,3 +45,4 @@ mod support;
 mod systemd;
 mod transport_figures;
 mod upgrade;
+mod watches;

@@ -17,6 +17,7 @@ mod long_reply;
 mod maintenance;
 mod messages_in;
 mod method;
+mod outgoing;
 mod queue;
 mod status;
 mod watch;
@@ -26,7 +27,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::messages::etcdserverpb::ResponseHeader;
+use aspen_model::messages::etcdserverpb::{ResponseHeader, WatchResponse};
 use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
 use aspen_raft::service::KvService;
 use tokio::time::Instant;
@@ -118,7 +119,7 @@ pub(super) fn methods() -> Methods {
         .keys::<_, DeleteRangeResponse, _>("etcdserverpb.KV/DeleteRange", "kv/deleterange", kv::delete_range)
         .keys::<_, TxnResponse, _>("etcdserverpb.KV/Txn", "kv/txn", kv::txn)
         .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)
-        .stream("etcdserverpb.Watch/Watch", "watch", watch::watch)
+        .encoded_stream::<_, WatchResponse, _>("etcdserverpb.Watch/Watch", "watch", watch::watch)
         .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
         .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
         .stream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", lease::keep_alive)

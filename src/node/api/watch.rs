@@ -1,19 +1,24 @@
 //! Watches for browsers, `curl` and Aspen's own clients: server-sent events.
 
+pub(super) mod rope;
+mod sse;
+
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::json::{ChangesForm, Encoding, WatchForm};
-use aspen_model::{AuthError, KeyRange, KvError, Revision};
-use aspen_store::watch::{News, WatchStream, Watched};
+use aspen_model::{AuthError, Event, KeyRange, KvError, Revision};
+use aspen_store::watch::{ChunkError, Chunks, News, WatchStream, Watched};
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::State;
-use axum::http::HeaderMap;
-use axum::response::sse::{Event, Sse};
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
@@ -28,6 +33,9 @@ const WATCH_IDLE_MS: u64 = 5_000;
 /// The header in which a browser says what it has seen last.
 const LAST_EVENT_ID: &str = "last-event-id";
 
+/// One event in chunks. An error breaks the connection off, and clients discard the incomplete event.
+type Message = BoxStream<'static, Result<Bytes, ChunkError>>;
+
 /// A watch that is sent as server-sent events.
 struct EventStream {
     shared: Arc<Shared>,
@@ -36,7 +44,9 @@ struct EventStream {
     changes: WatchStream,
     encoding: Encoding,
     /// Changes of further revisions.
-    ready: VecDeque<(Revision, Vec<aspen_model::Event>)>,
+    ready: VecDeque<Event>,
+    /// The revision after which the client would resume.
+    sent: Revision,
     /// Ends when the sender's token is revoked.
     revoked: BoxFuture<'static, ()>,
     has_ended: bool,
@@ -49,7 +59,7 @@ pub(super) async fn watch(
     Extension(sender): Extension<Credentials>,
     headers: HeaderMap,
     Asked(form): Asked<WatchForm>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
+) -> Result<Response, ApiError> {
     let caller = shared.caller(&sender)?;
     let range = form.range()?;
     shared.ensure_may_read(&caller, &range)?;
@@ -76,15 +86,30 @@ pub(super) async fn watch(
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
     let newest = changes.add(0, watched, from);
     // The client learns at once that the watch has begun, and where.
-    let begun = from.map_or(newest, |from| Revision(from.0 - 1));
-    let begun = stream::iter([Ok(Event::default().id(begun.to_string()))]);
+    let sent = from.map_or(newest, |from| Revision(from.0 - 1));
     let (stopping, revoked) = (shared.api.stopping.clone(), shared.revocation(&sender).boxed());
     let (encoding, ready) = (form.encoding, VecDeque::new());
-    let events =
-        EventStream { shared, caller, range, changes, encoding, ready, revoked, has_ended: false, _place };
-    let events = stream::unfold(events, |mut events| async move { Some((Ok(events.next().await?), events)) });
+    let events = EventStream {
+        shared,
+        caller,
+        range,
+        changes,
+        encoding,
+        ready,
+        sent,
+        revoked,
+        has_ended: false,
+        _place,
+    };
+    let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     // A client that has the last id goes on at another member.
-    Ok(Sse::new(begun.chain(events).take_until(stopping.cancelled_owned())))
+    let body = short(sse::progress(sent)).chain(events.flatten()).take_until(stopping.cancelled_owned());
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+fn short(event: Bytes) -> Message {
+    stream::iter([Ok(event)]).boxed()
 }
 
 /// The revision behind the last one that a client has seen; none if the client has seen nothing yet.
@@ -107,26 +132,29 @@ fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
 
 impl EventStream {
     /// The next event; none behind an error.
-    async fn next(&mut self) -> Option<Event> {
+    async fn next(&mut self) -> Option<Message> {
         if self.has_ended {
             return None;
         }
         Some(self.event().await.unwrap_or_else(|refusal| {
             self.has_ended = true;
-            let form = ApiError::from(refusal).form();
-            Event::default().event("error").json_data(form).expect("an error is JSON")
+            short(sse::error(&ApiError::from(refusal).form()))
         }))
     }
 
-    async fn event(&mut self) -> Result<Event, Refusal> {
+    async fn event(&mut self) -> Result<Message, Refusal> {
         loop {
             // Before each event: nothing that was written after a revocation is sent.
             self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
-            if let Some((revision, events)) = self.ready.pop_front() {
-                let form = ChangesForm::new(revision, &events, self.encoding);
-                let form = form.map_err(|error| KvError::BadRequest { reason: error.to_string() })?;
-                let event = Event::default().id(revision.to_string());
-                return Ok(event.json_data(form).expect("changes are JSON"));
+            if let Some(revision) = self.ready.front().map(revision_of) {
+                let count = self.ready.iter().take_while(|event| revision_of(event) == revision).count();
+                let events: Vec<Event> = self.ready.drain(..count).collect();
+                ensure_encodable(&events, self.encoding)?;
+                self.sent = revision;
+                return Ok(rope::encode(
+                    sse::changes(revision, self.encoding),
+                    stream::iter([Ok(events)]).boxed(),
+                ));
             }
             let idle = Duration::from_millis(WATCH_IDLE_MS);
             let news = tokio::select! {
@@ -136,23 +164,63 @@ impl EventStream {
             };
             let Ok(news) = news else {
                 self.changes.ask_progress();
+                // A watch that waits for its turn at the history still shows that the node is there.
+                if self.changes.progress_of_each([0].into_iter()).is_empty() {
+                    return Ok(short(sse::progress(self.sent)));
+                }
                 continue;
             };
             match news? {
-                News::Changes { events, .. } => {
-                    let revision = |event: &aspen_model::Event| {
-                        Revision::from(event.kv.as_ref().map_or(0, |kv| kv.mod_revision))
-                    };
-                    let of_revision = events.chunk_by(|left, right| revision(left) == revision(right));
-                    self.ready.extend(of_revision.map(|events| (revision(&events[0]), events.to_vec())));
+                News::Changes { events, .. } => self.ready = events.into(),
+                News::Large { large, .. } => {
+                    self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
+                    let (revision, chunks) = (large.revision(), self.changes.chunks(large));
+                    return self.large(revision, chunks).await;
                 }
-                News::Compacted { oldest, .. } => {
-                    let requested = Revision(0);
-                    return Err(KvError::Compacted { requested, compacted: oldest }.into());
+                News::Compacted { oldest, .. } => return Err(self.compacted(oldest)),
+                News::Progress { revision } => {
+                    self.sent = revision;
+                    return Ok(short(sse::progress(revision)));
                 }
-                // It sets what a client has seen, and tells it nothing.
-                News::Progress { revision } => return Ok(Event::default().id(revision.to_string())),
             }
         }
     }
+
+    async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
+        // An event that has begun cannot become an error any more, so text is checked in a pass of its own.
+        let mut checked = chunks.clone();
+        while self.encoding == Encoding::Utf8 {
+            match checked.next().await {
+                Ok(Some(events)) => ensure_encodable(&events, self.encoding)?,
+                Ok(None) => break,
+                Err(ChunkError::Compacted { oldest }) => return Err(self.compacted(oldest)),
+                Err(ChunkError::State(error)) => return Err(error.into()),
+            }
+        }
+        self.sent = revision;
+        let events = stream::try_unfold(chunks, |mut chunks| async move {
+            Ok(chunks.next().await?.map(|events| (events, chunks)))
+        });
+        Ok(rope::encode(sse::changes(revision, self.encoding), events.boxed()))
+    }
+
+    fn compacted(&self, oldest: Revision) -> Refusal {
+        KvError::Compacted { requested: self.sent.next(), compacted: oldest }.into()
+    }
+}
+
+fn revision_of(event: &Event) -> Revision {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision).into()
+}
+
+/// Refuses events whose keys or values the encoding cannot carry.
+fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError> {
+    let is_binary = |event: &&Event| {
+        let mut bytes = event.kv.iter().chain(&event.prev_kv).flat_map(|kv| [&kv.key, &kv.value]);
+        encoding == Encoding::Utf8 && bytes.any(|bytes| std::str::from_utf8(bytes).is_err())
+    };
+    let Some(event) = events.iter().find(is_binary) else { return Ok(()) };
+    // The form names the field.
+    let form = ChangesForm::new(revision_of(event), std::slice::from_ref(event), encoding);
+    form.map(drop).map_err(|error| KvError::BadRequest { reason: error.to_string() })
 }

@@ -26,7 +26,7 @@ struct Held {
 pub(super) struct Views(Mutex<Vec<Weak<Held>>>);
 
 impl View {
-    pub(super) fn tables(&self) -> Tables {
+    pub(crate) fn tables(&self) -> Tables {
         lock(&self.0.tables).clone().expect("a view has tables")
     }
 }

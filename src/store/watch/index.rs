@@ -3,34 +3,33 @@
 //! Nearly all watch one key or a prefix. Those are looked up by the key and by each of its beginnings that is as long as a
 //! prefix somebody watches. Other ranges are gone through one by one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use aspen_model::KeyRange;
 use bytes::Bytes;
 
-type Numbers = Vec<u64>;
-
+/// Ranges by their numbers. Very many can be the same, so a number is removed without a search through all of them.
 #[derive(Default)]
-pub(super) struct Index {
-    keys: HashMap<Bytes, Numbers>,
+pub(super) struct Index<N> {
+    keys: HashMap<Bytes, BTreeSet<N>>,
     /// By their length.
-    prefixes: BTreeMap<usize, HashMap<Bytes, Numbers>>,
-    ranges: Vec<(KeyRange, u64)>,
+    prefixes: BTreeMap<usize, HashMap<Bytes, BTreeSet<N>>>,
+    ranges: BTreeMap<N, KeyRange>,
 }
 
-impl Index {
-    pub(super) fn add(&mut self, range: &KeyRange, number: u64) {
+impl<N: Copy + Ord> Index<N> {
+    pub(super) fn add(&mut self, range: &KeyRange, number: N) {
         if range.is_key() {
-            self.keys.entry(range.key.clone()).or_default().push(number);
+            self.keys.entry(range.key.clone()).or_default().insert(number);
         } else if let Some(prefix) = prefix_of(range) {
             let same_length = self.prefixes.entry(prefix.len()).or_default();
-            same_length.entry(prefix).or_default().push(number);
+            same_length.entry(prefix).or_default().insert(number);
         } else {
-            self.ranges.push((range.clone(), number));
+            self.ranges.insert(number, range.clone());
         }
     }
 
-    pub(super) fn remove(&mut self, range: &KeyRange, number: u64) {
+    pub(super) fn remove(&mut self, range: &KeyRange, number: N) {
         if range.is_key() {
             remove(&mut self.keys, &range.key, number);
         } else if let Some(prefix) = prefix_of(range) {
@@ -41,22 +40,22 @@ impl Index {
                 }
             }
         } else {
-            self.ranges.retain(|(_, known)| *known != number);
+            self.ranges.remove(&number);
         }
     }
 
     /// The numbers of the ranges that have a key.
-    pub(super) fn of(&self, key: &Bytes) -> impl Iterator<Item = u64> {
+    pub(super) fn of(&self, key: &[u8]) -> impl Iterator<Item = N> {
         let prefixes = self.prefixes.range(..=key.len());
         let prefixes = prefixes.filter_map(|(length, same_length)| same_length.get(&key[..*length]));
-        let ranges = self.ranges.iter().filter(|(range, _)| range.contains(key)).map(|(_, number)| *number);
+        let ranges = self.ranges.iter().filter(|(_, range)| range.contains(key)).map(|(number, _)| *number);
         self.keys.get(key).into_iter().chain(prefixes).flatten().copied().chain(ranges)
     }
 }
 
-fn remove(numbers: &mut HashMap<Bytes, Numbers>, key: &Bytes, number: u64) {
+fn remove<N: Ord>(numbers: &mut HashMap<Bytes, BTreeSet<N>>, key: &Bytes, number: N) {
     if let Some(known) = numbers.get_mut(key) {
-        known.retain(|known| *known != number);
+        known.remove(&number);
         if known.is_empty() {
             numbers.remove(key);
         }

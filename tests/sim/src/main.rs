@@ -10,6 +10,7 @@ use aspen_sim::many::{self, Plan};
 use aspen_sim::runner::{self, Report};
 use aspen_sim::scenario::Scenario;
 use aspen_sim::{planted, scenarios};
+use aspen_store::planted::Bug;
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -38,6 +39,9 @@ struct Arguments {
     /// Look for the bugs that are planted on purpose.
     #[arg(long)]
     planted: bool,
+    /// With --planted: only the bugs whose name contains this text.
+    #[arg(long, requires = "planted")]
+    bug: Option<String>,
     /// Keep the run of --seed as an artifact, although it passed.
     #[arg(long)]
     keep: bool,
@@ -64,7 +68,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         None => std::thread::available_parallelism().map_or(2, usize::from),
     };
     if arguments.planted {
-        return Ok(hunt(arguments.from, jobs));
+        let text = arguments.bug.as_deref().unwrap_or_default();
+        let bugs: Vec<Bug> = Bug::ALL.into_iter().filter(|bug| bug.name().contains(text)).collect();
+        if bugs.is_empty() {
+            bail!("no injected bug has '{text}' in its name");
+        }
+        return Ok(hunt(&bugs, arguments.from, jobs));
     }
     let scenario = arguments.scenario.as_deref().map(named).transpose()?;
     if let Some(seed) = arguments.seed {
@@ -168,8 +177,8 @@ fn replay(arguments: &Arguments, scenario: &'static Scenario, seed: u64) -> anyh
     Ok(true)
 }
 
-fn hunt(from: u64, jobs: usize) -> bool {
-    let all = planted::hunt(from, jobs, |bug| println!("looking for: {}", bug.name()));
+fn hunt(bugs: &[Bug], from: u64, jobs: usize) -> bool {
+    let all = planted::hunt(bugs, from, jobs, |bug| println!("looking for: {}", bug.name()));
     println!("{}", planted::table(from, &all));
     all.iter().all(|caught| caught.found.is_some())
 }

@@ -37,6 +37,7 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::WatchResumesLate => watches::RESUMABLE,
         Bug::WatchEventFromFuture => watches::NO_FUTURE,
         Bug::ProgressTooEarly => watches::PROGRESS,
+        Bug::ProgressBelowStart => watches::MONOTONIC,
         Bug::LeaseTimeNotBegunAnew => leases::NEVER_EARLY,
         Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
@@ -54,8 +55,8 @@ pub struct Caught {
     pub found: Option<(u64, String, String)>,
 }
 
-/// Looks for each bug.
-pub fn hunt(from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
+/// Looks for each of these bugs.
+pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
     let caught = |bug: Bug| {
         begins(bug);
         let scenario = Scenario::named(scenario_for(bug)).expect("bugs are looked for in known scenarios");
@@ -74,7 +75,7 @@ pub fn hunt(from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<Caught> {
         }
         Caught { bug, scenario: scenario.name, found }
     };
-    Bug::ALL.into_iter().map(caught).collect()
+    bugs.iter().copied().map(caught).collect()
 }
 
 /// The lowest seed that fails, with the invariant and what was seen.

@@ -1,4 +1,7 @@
 //! A client that watches all keys, now at one node and now at another.
+//!
+//! It resumes as etcd's Go client does: after its last event, or after the last progress that a node reported, also if
+//! that lies before the event.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,7 +23,7 @@ const PATIENCE: Duration = Duration::from_millis(1_000);
 pub struct Watcher {
     cluster: Cluster,
     oracle: Arc<Mutex<Oracle>>,
-    /// The first revision that it was not told.
+    /// The revision at which it resumes.
     next: Revision,
 }
 
@@ -49,11 +52,16 @@ impl Watcher {
     }
 
     fn take(&mut self, node: NodeId, told: Told) -> Result<(), Violation> {
-        self.next = watches::check(node, self.next, &told)?;
+        watches::check(node, self.next, &told)?;
         for (revision, events) in told.changes.iter().flat_map(watches::by_revision) {
             lock(&self.oracle).told(node, revision, events)?;
             self.cluster.world().count("changes told by watches");
+            self.next = revision.next();
         }
+        if let Some((_, revision)) = told.progress {
+            self.next = revision.next();
+        }
+        self.next = told.compacted.unwrap_or(self.next);
         Ok(())
     }
 }

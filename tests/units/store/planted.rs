@@ -49,6 +49,8 @@ pub enum Bug {
     WatchEventFromFuture,
     /// A watch reports progress ahead of the events that wait for it.
     ProgressTooEarly,
+    /// A node that lags reports progress below the start of a resumed watch.
+    ProgressBelowStart,
     /// A new leader counts the time of leases from when they were granted.
     LeaseTimeNotBegunAnew,
     /// The leader does not revoke expired leases.
@@ -61,7 +63,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -81,6 +83,7 @@ impl Bug {
         Self::WatchResumesLate,
         Self::WatchEventFromFuture,
         Self::ProgressTooEarly,
+        Self::ProgressBelowStart,
         Self::LeaseTimeNotBegunAnew,
         Self::LeaseNeverExpires,
         Self::LeaseOutlivesSnapshot,
@@ -109,6 +112,7 @@ impl Bug {
             Self::WatchResumesLate => "watch resumed one revision late",
             Self::WatchEventFromFuture => "event with a revision not yet applied",
             Self::ProgressTooEarly => "progress of a watch told too early",
+            Self::ProgressBelowStart => "progress below the start of a watch",
             Self::LeaseTimeNotBegunAnew => "lease time not begun anew by a new leader",
             Self::LeaseNeverExpires => "expired lease not revoked",
             Self::LeaseOutlivesSnapshot => "ended lease kept after a snapshot",

@@ -7,8 +7,8 @@ use aspen_model::messages::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use aspen_model::{KeyRange, KeyValue, PutRequest, Revision, TxnRequest};
-use aspen_store::watch::{News, WatchStream, Watched};
+use aspen_model::{Event, KeyRange, KeyValue, PutRequest, Revision, TxnRequest};
+use aspen_store::watch::{ChunkError, News, WatchStream, Watched, is_put};
 use futures::{StreamExt, stream};
 use tonic::Status;
 
@@ -124,26 +124,43 @@ impl Observer {
             let Ok(news) = tokio::time::timeout(pause, self.changes.next()).await else { continue };
             match news? {
                 News::Changes { events, up_to, .. } => {
-                    for event in events {
-                        let is_put = aspen_store::watch::is_put(&event);
-                        let kv = event.kv.unwrap_or_default();
-                        self.queue.retain(|known| known.key != kv.key);
-                        if is_put {
-                            self.queue.push(kv);
-                        }
+                    let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+                    // A candidate that is deleted together with the leader never leads.
+                    for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
+                        self.apply(events);
                         self.note(up_to);
                     }
                 }
-                News::Compacted { .. } => {
-                    let name = self.name.escape_ascii();
-                    return Err(Status::unavailable(format!(
-                        "the history of election {name} is compacted: observe it anew"
-                    ))
-                    .into());
+                News::Large { large, .. } => {
+                    let (revision, mut chunks) = (large.revision(), self.changes.chunks(large));
+                    loop {
+                        match chunks.next().await {
+                            Ok(Some(events)) => self.apply(&events),
+                            Ok(None) => break self.note(revision),
+                            Err(ChunkError::Compacted { .. }) => return Err(self.compacted()),
+                            Err(ChunkError::State(error)) => return Err(error.into()),
+                        }
+                    }
                 }
+                News::Compacted { .. } => return Err(self.compacted()),
                 News::Progress { .. } => {}
             }
         }
+    }
+
+    fn apply(&mut self, events: &[Event]) {
+        for event in events {
+            let kv = event.kv.as_ref().expect("an event has a key");
+            self.queue.retain(|known| known.key != kv.key);
+            if is_put(event) {
+                self.queue.push(kv.clone());
+            }
+        }
+    }
+
+    fn compacted(&self) -> Refusal {
+        let name = self.name.escape_ascii();
+        Status::unavailable(format!("the history of election {name} is compacted: observe it anew")).into()
     }
 
     /// Has the client told who leads, unless it knows.

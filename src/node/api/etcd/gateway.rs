@@ -1,6 +1,5 @@
 //! Serves methods as JSON, as etcd's gateway does.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use serde_json::json;
 use tonic::Status;
 
 use super::method::{Answered, Handler, Messages, Method, begin, run_unary};
+use super::outgoing::Outgoing;
 use super::status::http_code;
 use super::{Credentials, Etcd, Refusal, json, long_reply};
 use crate::api::body::RawBody;
@@ -81,7 +81,7 @@ async fn answer(
 }
 
 /// A line for each message. An error before the first one also decides the status.
-async fn as_lines(mut responses: Messages<Bytes>, method: Arc<Method>) -> Response {
+async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
     let responses = match first {
         Ok(Some(Err(refusal))) => {
@@ -93,12 +93,13 @@ async fn as_lines(mut responses: Messages<Bytes>, method: Arc<Method>) -> Respon
         Ok(None) => stream::empty().boxed(),
         Err(_) => responses,
     };
-    let lines = responses.map(move |message| {
+    let lines = responses.flat_map(move |message| {
         let line = match message {
-            Ok(message) => json!({ "result": json::encode(&method.response, &message) }),
+            Ok(Outgoing::Long(long)) => return long.into_json_line(),
+            Ok(Outgoing::Whole(message)) => json!({ "result": json::encode(&method.response, &message) }),
             Err(refusal) => stream_error_form(&refusal.into()),
         };
-        Ok::<_, Infallible>(format!("{line}\n"))
+        stream::iter([Ok(format!("{line}\n").into())]).boxed()
     });
     (JSON, Body::from_stream(lines)).into_response()
 }

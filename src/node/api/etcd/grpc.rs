@@ -1,7 +1,7 @@
 //! Serves methods as gRPC.
 //!
-//! tonic decompresses messages, and frames the responses of streams. A call with one request is framed here, which saves
-//! two buffers and two copies for each put and get, and lets a long reply be sent in chunks.
+//! tonic only decompresses messages. They are framed here, which saves two buffers and two copies for each put and get, and
+//! lets a long reply be sent in chunks.
 
 use std::convert::Infallible;
 
@@ -10,18 +10,17 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bytes::{Buf, BufMut, Bytes};
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use bytes::{Buf, Bytes};
+use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use tonic::codec::{BufferSettings, Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::server::Grpc;
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Code, Status};
-use tower::service_fn;
 
 use super::long_reply::{self, Chunks};
 use super::method::{Answered, Method, Streaming, Unary, begin, run_unary};
+use super::outgoing::grpc_body;
 use super::status::{self, http_code};
 use super::{Credentials, Etcd, Refusal, messages_in};
 use crate::api::body::RawBody;
@@ -33,11 +32,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// First size of the two buffers of a stream. Thousands of streams are open, and most of their messages are short.
-const STREAM_BUFFER_BYTES: usize = 1024;
-
-/// Responses of a stream that are sent together when they are ready together.
-const STREAM_CHUNK_BYTES: usize = 32 * 1024;
+/// First size of the buffer for a decompressed message. Most messages are short.
+const DECODE_BUFFER_BYTES: usize = 1024;
 
 /// An encoded message behind its prefix.
 pub(super) struct Framed(Vec<u8>);
@@ -168,15 +164,13 @@ pub(super) async fn streaming(
     etcd: Etcd,
     call: &Streaming,
     sender: &Credentials,
-    mut request: Request,
+    request: Request,
 ) -> Response {
-    let mut requests = Some(messages_in::messages(etcd.clone(), std::mem::take(request.body_mut())));
-    let serve = service_fn(|_: tonic::Request<tonic::Streaming<Bytes>>| {
-        let begun = begin(etcd.clone(), sender, requests.take().expect("it is called once"), call);
-        async { Ok::<_, Status>(tonic::Response::new(begun.await?.err_into::<Status>())) }.boxed()
-    });
-    let mut grpc = Grpc::new(Encoded).accept_compressed(CompressionEncoding::Gzip);
-    grpc.streaming(serve, request).boxed().await.into_response()
+    let requests = messages_in::messages(etcd.clone(), request.into_body());
+    match begin(etcd, sender, requests, call).await {
+        Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
+        Err(refusal) => refused(refusal),
+    }
 }
 
 /// A response that has a status and no message.
@@ -194,35 +188,6 @@ pub(in crate::api) fn counted_status(response: &Response) -> StatusCode {
 /// Passes encoded messages through tonic as they are.
 struct Encoded;
 
-impl Codec for Encoded {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Encoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put_slice(&message);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(STREAM_BUFFER_BYTES, STREAM_CHUNK_BYTES)
-    }
-}
-
 impl Decoder for Encoded {
     type Item = Bytes;
     type Error = Status;
@@ -232,6 +197,6 @@ impl Decoder for Encoded {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        Encoder::buffer_settings(self)
+        BufferSettings::new(DECODE_BUFFER_BYTES, DECODE_BUFFER_BYTES)
     }
 }

@@ -20,6 +20,7 @@ use prost::{Message, Name};
 use tonic::Status;
 
 use super::grpc::Framed;
+use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS, Refusal, gateway, grpc};
 use crate::api::streams::until;
 
@@ -36,7 +37,7 @@ pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;
 type Call<Q, A> = Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
 
 pub(super) type Unary = Call<Bytes, Answered>;
-pub(super) type Streaming = Call<Messages<Bytes>, Messages<Bytes>>;
+pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
 
 /// What a method with one request answers.
 pub(super) enum Answered {
@@ -219,8 +220,26 @@ impl Methods {
         let call = move |etcd, caller, requests: Messages<Bytes>| {
             let begun = call(etcd, caller, requests.map(|message| decode(message?)).boxed());
             begun
-                .map_ok(|answers| answers.map_ok(|answer| Bytes::from(answer.encode_to_vec())).boxed())
+                .map_ok(|answers| {
+                    answers.map_ok(|answer| Outgoing::Whole(answer.encode_to_vec().into())).boxed()
+                })
                 .boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+    }
+
+    /// Adds a method whose two sides are streams, and which encodes its responses of type `A` by itself.
+    pub(super) fn encoded_stream<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Messages<Q>) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Messages<Outgoing>, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, requests: Messages<Bytes>| {
+            call(etcd, caller, requests.map(|message| decode(message?)).boxed()).boxed()
         };
         self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
     }
@@ -304,7 +323,7 @@ pub(super) async fn begin(
     sender: &Credentials,
     requests: Messages<Bytes>,
     call: &Streaming,
-) -> Result<Messages<Bytes>, Refusal> {
+) -> Result<Messages<Outgoing>, Refusal> {
     let place = etcd.stream_place()?;
     let caller = etcd.caller_with_leader(sender).await?;
     let end = etcd.end_of_stream(sender).map(move |error| {

@@ -145,7 +145,7 @@ impl Etcd {
             let news = stopping.run_until_cancelled(changes.next()).await;
             match news.ok_or_else(Refusal::stopping)?? {
                 // A compacted deletion is found by the next look.
-                News::Changes { .. } | News::Compacted { .. } => return Ok(()),
+                News::Changes { .. } | News::Large { .. } | News::Compacted { .. } => return Ok(()),
                 News::Progress { .. } => {}
             }
         }

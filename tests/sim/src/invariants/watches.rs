@@ -9,6 +9,7 @@
 //!   resumable:  revision(e(1)) = f, and the watch ends as compacted only if its next revision is compacted
 //!   reliable:   revision(e(i + 1)) ≤ revision(e(i)) + 1, and an applied revision is reported without a request
 //!   progress:   the node's revision at the request ≤ the reported revision ≤ max(revision(e(n)), f - 1)
+//!   monotonic:  max(revision(e(n)), f - 1) ≤ the reported revision
 //! ```
 //!
 //! Every revision changes a key, so a gap is a lost event. The oracle checks the content of the events.
@@ -28,18 +29,18 @@ pub const ATOMIC: &str = "watches: atomic";
 pub const RESUMABLE: &str = "watches: resumable";
 pub const RELIABLE: &str = "watches: reliable";
 pub const PROGRESS: &str = "watches: truthful progress";
+pub const MONOTONIC: &str = "watches: progress never goes back";
 
 /// Revision 1 is the empty store.
 pub const FIRST_CHANGE: Revision = Revision(2);
 
-/// Checks a watch that started at `from`. Returns the revision at which its client resumes.
-pub fn check(node: NodeId, from: Revision, told: &Told) -> Result<Revision, Violation> {
+/// Checks a watch that started at `from`.
+pub fn check(node: NodeId, from: Revision, told: &Told) -> Result<(), Violation> {
     let watch = Watch { node, from, told };
     watch.check_events()?;
     watch.check_transactions()?;
     let next = watch.check_gaps()?;
-    watch.check_end(next)?;
-    Ok(told.compacted.unwrap_or(next))
+    watch.check_end(next)
 }
 
 /// The events of a response, grouped by revision.
@@ -117,6 +118,9 @@ impl Watch<'_> {
             }
             Told { progress: Some((asked_at, revision)), .. } if revision < asked_at => {
                 self.broken(PROGRESS, format!("reports progress to {revision} when asked at {asked_at}"))
+            }
+            Told { progress: Some((_, revision)), .. } if revision.next() < next => {
+                self.broken(MONOTONIC, format!("reports progress to {revision} when it is at {next}"))
             }
             _ => Ok(()),
         }

@@ -226,6 +226,11 @@ async fn watch(handlers: &Handlers, from: Revision, time: Duration) -> Told {
         }
         let mut next = pin!(stream.next());
         let mut news = match asked_at {
+            // A node that lags behind the start of the watch reports no progress until it has caught up.
+            Some(revision) if revision.next() < from => match soon(&mut next).await {
+                None => return told,
+                news => news,
+            },
             Some(_) => Some(next.as_mut().await),
             None => tokio::time::timeout(left, &mut next).await.ok(),
         };
@@ -240,6 +245,7 @@ async fn watch(handlers: &Handlers, from: Revision, time: Duration) -> Told {
             Some(Ok(News::Changes { events, up_to, .. })) => {
                 told.changes.push(Changes { events, up_to, applied: handlers.reader.revision() });
             }
+            Some(Ok(News::Large { large, .. })) => panic!("no client writes a large revision: {large:?}"),
             Some(Ok(News::Compacted { oldest, .. })) => return Told { compacted: Some(oldest), ..told },
             Some(Ok(News::Progress { revision })) => {
                 return Told { progress: Some((asked_at.unwrap_or_default(), revision)), ..told };

@@ -2,10 +2,11 @@
 
 use aspen_model::{Event, EventType, KeyValue, LeaseGrantRequest};
 use bytes::Bytes;
+use futures::FutureExt;
 
 use super::*;
 use crate::apply::tests::txns;
-use crate::watch::{News, WatchStream, Watched};
+use crate::watch::{ChunkError, News, WatchStream, Watched};
 
 /// All keys at one revision.
 type Keys = BTreeMap<Bytes, KeyValue>;
@@ -42,6 +43,13 @@ async fn drain(stream: &mut WatchStream, told: &mut BTreeMap<i64, Vec<Event>>) {
     loop {
         match stream.next().await.unwrap() {
             News::Changes { id, events, .. } => told.entry(id).or_default().extend(events),
+            News::Large { id, large } => {
+                let mut chunks = stream.chunks(large);
+                while let Some(events) = chunks.next().await.unwrap() {
+                    assert!(events.len() < 1_000, "a chunk has {} events", events.len());
+                    told.entry(id).or_default().extend(events);
+                }
+            }
             News::Progress { .. } => return,
             News::Compacted { id, oldest } => panic!("watch {id} was sent to revision {oldest}"),
         }
@@ -152,4 +160,91 @@ async fn a_watch_with_the_id_of_an_ended_one_gets_none_of_its_events() {
     let mut told = BTreeMap::new();
     drain(&mut stream, &mut told).await;
     assert_eq!(told, BTreeMap::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_waits_for_the_start_of_a_watch_and_holds_up_no_other_watch() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    puts(&mut state, 1, 3).await;
+    let mut stream = state.reader().watch();
+    stream.add(1, watched(KeyRange::key("other")), None);
+    stream.add(2, watched(KeyRange::all()), Some(Revision(7)));
+    stream.ask_progress();
+    assert!(stream.next().now_or_never().is_none(), "the client of watch 2 has seen revision 6");
+    assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(3))]);
+
+    puts(&mut state, 3, 6).await;
+    assert_eq!(stream.next().await.unwrap(), News::Progress { revision: Revision(6) });
+    assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(6)), (2, Revision(6))]);
+}
+
+/// Puts keys under `big/` from log index 1 on, one at each revision. Returns the next index.
+async fn fill(state: &mut StateMachine, count: u64, value: &str) -> u64 {
+    let entries = (1..=count).map(|index| entry(index, &put(&format!("big/{index:05}"), value)));
+    apply(state, entries.collect()).await;
+    count + 1
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_watch_gets_its_part_of_a_large_revision_in_order_live_and_from_the_history() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let index = fill(&mut state, 2_000, "value").await;
+    let (before, revision) = (keys(&state), state.reader().revision().next());
+    let ranges =
+        [KeyRange::all(), KeyRange::prefix("big/01"), KeyRange::key("big/01999"), KeyRange::key("k")];
+    let open = |state: &StateMachine| {
+        let mut stream = state.reader().watch();
+        for (id, range) in (0..).zip(&ranges) {
+            stream.add(id, watched(range.clone()), Some(revision));
+        }
+        stream.add(9, Watched { deletions: false, ..watched(KeyRange::prefix("big/")) }, Some(revision));
+        stream
+    };
+    let live = open(&state);
+    let requests = [Request::delete(KeyRange::prefix("big/")), put("k", "after")];
+    apply(&mut state, (index..).zip(&requests).map(|(index, request)| entry(index, request)).collect()).await;
+    for mut stream in [live, open(&state)] {
+        let mut told = BTreeMap::new();
+        drain(&mut stream, &mut told).await;
+        for (id, range) in (0..).zip(&ranges) {
+            let mut expected = changes(revision.into(), &before, &Keys::new(), range);
+            expected.extend(changes(revision.next().into(), &Keys::new(), &keys(&state), range));
+            assert!(told.remove(&id) == Some(expected), "watch {id}");
+        }
+        assert!(told.is_empty(), "a filter lets deletions pass");
+    }
+}
+
+#[tokio::test]
+async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_some_minutes() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let index = fill(&mut state, 6, &"x".repeat(400_000)).await;
+    apply(&mut state, vec![entry(index, &Request::delete(KeyRange::all()))]).await;
+    let revision = state.reader().revision();
+    assert!(state.reader().save().unwrap());
+    drop(state);
+
+    let mut state = disk.open();
+    let mut stream = state.reader().watch();
+    stream.add(0, watched(KeyRange::all()), Some(revision));
+    let News::Large { large, .. } = stream.next().await.unwrap() else { panic!("previous values count") };
+    let (mut one, mut other) = (stream.chunks(large.clone()), stream.chunks(large));
+    let value = |events: Vec<Event>| events[0].prev_kv.clone().unwrap().value;
+    let (first, second) =
+        (value(one.next().await.unwrap().unwrap()), value(other.next().await.unwrap().unwrap()));
+    assert_eq!((first.as_ptr(), first.len()), (second.as_ptr(), 400_000));
+
+    let requests =
+        [put("k", "v"), Request::compact(revision.next()), Request::new(aspen_model::HistoryPurge {})];
+    apply(&mut state, (index + 1..).zip(&requests).map(|(index, request)| entry(index, request)).collect())
+        .await;
+    assert!(state.reader().save().unwrap());
+    assert_eq!(value(one.next().await.unwrap().unwrap()).len(), 400_000);
+
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(matches!(one.next().await, Err(ChunkError::Compacted { oldest }) if oldest == revision.next()));
 }
