@@ -28,6 +28,9 @@ const KEPT_CHUNKS_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// applied. They come from Aspen's own API, or from a cluster of version 1.
 const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
 
+/// Memory for the operations of large transactions, beside their keys.
+const OPERATIONS_MAX_BYTES: usize = 128 * 1024 * 1024;
+
 /// Memory for sorting a large range, or for listing a lease with many keys.
 pub const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
 
@@ -45,6 +48,7 @@ pub struct ReplyMemory {
     pub(crate) kept_chunks: Pool,
     whole_writes: Pool,
     pub(crate) workspaces: Pool,
+    pub(crate) operations: Pool,
 }
 
 #[derive(Debug)]
@@ -68,6 +72,7 @@ impl Default for ReplyMemory {
             large: Pool::new(REPLIES_MAX_BYTES),
             kept_chunks: Pool::new(KEPT_CHUNKS_MAX_BYTES),
             whole_writes: Pool::new(WHOLE_WRITES_MAX_BYTES),
+            operations: Pool::new(OPERATIONS_MAX_BYTES),
             workspaces: Pool::new(2 * WORKSPACE_BYTES),
         }
     }
@@ -98,7 +103,7 @@ impl ReplyMemory {
 
     /// Whether a request is waiting for memory.
     pub(crate) fn is_short(&self) -> bool {
-        let pools = [&self.small, &self.large, &self.whole_writes, &self.workspaces];
+        let pools = [&self.small, &self.large, &self.whole_writes, &self.workspaces, &self.operations];
         pools.iter().any(|pool| pool.waiting.load(Ordering::Relaxed) > 0)
     }
 }

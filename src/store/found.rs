@@ -6,7 +6,7 @@
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    KeyValue, KvError, RangeRequest, RangeResponse, ResponseOp, Revision, TxnRequest, TxnResponse,
+    KeyValue, KvError, RangeRequest, RangeResponse, RequestOp, ResponseOp, Revision, TxnRequest, TxnResponse,
 };
 
 use crate::apply::{self, Failure};
@@ -46,28 +46,54 @@ impl Query {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
 
-    pub(crate) fn run(&self, source: &Source<'_>) -> Result<Result<Found, KvError>, StateError> {
-        self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows: STEP_MAX_ROWS })
+    /// The operations in both branches of its transaction, at any depth.
+    pub fn operations(&self) -> usize {
+        fn of(txn: &TxnRequest) -> usize {
+            let count =
+                |op: &RequestOp| if let Some(OneOf::RequestTxn(txn)) = &op.request { 1 + of(txn) } else { 1 };
+            txn.success.iter().chain(&txn.failure).map(count).sum()
+        }
+        match self {
+            Self::Txn(txn) | Self::Deferred(OneOf::RequestTxn(txn), _) => of(txn),
+            _ => 1,
+        }
+    }
+
+    /// Does the first step. Comparisons of large ranges end early once `is_wanted` says that no task waits for them.
+    pub(crate) fn run(
+        &self,
+        source: &Source<'_>,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Result<Found, KvError>, StateError> {
+        self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows: STEP_MAX_ROWS }, is_wanted)
     }
 
     pub(crate) fn run_within(
         &self,
         source: &Source<'_>,
         allowance: Allowance,
+        is_wanted: &dyn Fn() -> bool,
     ) -> Result<Result<Found, KvError>, StateError> {
-        match self.begin(source, allowance) {
+        match self.begin(source, allowance, is_wanted) {
             Ok(found) => Ok(Ok(found)),
             Err(Failure::Refused(error)) => Ok(Err(error)),
             Err(Failure::Broken(error)) => Err(error),
         }
     }
 
-    fn begin(&self, source: &Source<'_>, allowance: Allowance) -> Result<Found, Failure> {
+    fn begin(
+        &self,
+        source: &Source<'_>,
+        allowance: Allowance,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Found, Failure> {
         let mut step = FirstStep { source, allowance, operations: 0, missing: Vec::new() };
         let response = match self {
             Self::Range(range) => step.range(Listing::new(range.clone(), source.point_of(range)?))?,
             Self::Page(range) => step.range(Listing::page(range.clone(), source.point_of(range)?))?,
-            Self::Txn(txn) => step.txn(txn, &mut apply::choose_branches(source.tables, txn)?.into_iter())?,
+            Self::Txn(txn) => {
+                step.txn(txn, &mut apply::choose_branches(source.tables, txn, is_wanted)?.into_iter())?
+            }
             Self::Deferred(request, response) => {
                 let mut response = response.clone();
                 step.deferred(request, &mut response, &mut 0)?;
@@ -172,7 +198,7 @@ impl FirstStep<'_> {
 pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listing) {
     match response {
         Response::ResponseRange(range) => {
-            (range.kvs, range.more, range.count) = (kvs, listing.more(), listing.count())
+            (range.kvs, range.more, range.count) = (kvs, listing.more(), listing.count());
         }
         Response::ResponsePut(put) => put.prev_kv = kvs.pop(),
         Response::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,

@@ -53,6 +53,26 @@ fn mount(base: &Path, id: u64, test: &str) -> Option<Disk> {
     Disk::mount(&base.join(format!("n{id}")), "size=64m", test)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn delete_that_a_full_disk_has_no_space_for_is_done_in_parts() {
+    const KEYS: usize = 25_600;
+    let dir = TempDir::new().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    let Some(disk) = mount(dir.path(), 1, "delete_that_a_full_disk_has_no_space_for") else { return };
+    node.start_serving();
+    let client = node.client();
+    let mut revision = 0;
+    for first in (0..KEYS).step_by(128) {
+        let pairs = (first..first + 128).map(|key| (format!("many/{key:06}"), ""));
+        revision = client.set_multi(pairs).await.unwrap().revision.cast_unsigned();
+    }
+    node.post("/nodes/1/snapshot", &json!({})).ok();
+    disk.fill_up_to(14 * MIB);
+    wait_until("the disk is full", || disk_of(&node)["state"] == "full");
+    let deleted = client.delete_prefix("many/").await.unwrap();
+    assert!(deleted.deleted == KEYS as u64 && deleted.revision.0 > revision + 1, "{deleted:?}");
+}
+
 #[test]
 fn full_disk_refuses_data_in_time_and_takes_it_again_once_there_is_room() {
     let dir = TempDir::new().unwrap();

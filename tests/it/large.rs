@@ -338,6 +338,10 @@ async fn key_or_value_may_fill_a_request_and_more_is_refused_as_etcd_does() {
     let created = WatchResponse::decode(first.into_data().unwrap().slice(5..)).unwrap();
     assert!(created.created && !created.canceled, "{created:?}");
 
+    let keep = |key: &Bytes| PutRequest { ignore_value: true, ..PutRequest::new(key.clone(), "") }.into();
+    put(&client, &PutRequest::new("l", value(3, most))).await.unwrap();
+    txn(&client, &all_of(["k".into(), "l".into()].iter().map(keep).collect())).await.unwrap();
+
     let refused = put(&client, &PutRequest::new("k", value(0, most + 20))).await.unwrap_err();
     assert_eq!(refused, (3, "etcdserver: request is too large".to_owned()));
     assert_eq!(put(&client, &PutRequest::new("k", value(0, 3 << 20))).await.unwrap_err().0, 8);

@@ -539,17 +539,22 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
     services[0].write(put("k", &"x".repeat(1_000_000))).await.unwrap();
     let read = || services[0].write(Request::all(vec![RangeRequest::get("k").into()]));
     let mut held = Vec::new();
-    let refused = loop {
-        match read().await {
-            Ok(reply) => held.push(reply),
-            Err(refused) => break refused,
+    let waiting = loop {
+        let mut next = Box::pin(read());
+        let is_short = async {
+            while !services[0].is_short_of_reply_memory() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::select! {
+            reply = &mut next => held.push(reply.unwrap()),
+            () = is_short => break next,
         }
-        assert!(held.len() < 100, "they have no bound");
+        assert!(held.len() < 200, "they have no bound");
     };
-    assert!(matches!(refused, KvError::RepliesFull { .. }), "{refused}");
     services[0].write(put("other", "v")).await.expect("a write that returns no keys takes none of it");
     drop(held);
-    read().await.unwrap();
+    waiting.await.unwrap();
 }
 
 /// Whoever still asks a removed node is told, and goes elsewhere; there is nothing to wait for.

@@ -29,15 +29,24 @@ const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// Longest body that counts as small. Small ones do not wait behind large ones.
 const SMALL_MAX_BYTES: usize = 64 * 1024;
 
+/// Large bodies that wait for memory. Each holds what flow control has let its client send, and all together must leave
+/// part of a connection's window to the bodies that have their memory.
+pub(super) const LARGE_WAITING_MAX_COUNT: usize = 4_096;
+
 /// The memory for bodies.
 pub(super) struct BodyMemory {
     small: Arc<Semaphore>,
     large: Arc<Semaphore>,
+    large_waiting: Semaphore,
 }
 
 impl BodyMemory {
     pub(super) fn new(max_bytes: usize) -> Self {
-        Self { small: Arc::new(Semaphore::new(max_bytes)), large: Arc::new(Semaphore::new(max_bytes)) }
+        Self {
+            small: Arc::new(Semaphore::new(max_bytes)),
+            large: Arc::new(Semaphore::new(max_bytes)),
+            large_waiting: Semaphore::new(LARGE_WAITING_MAX_COUNT),
+        }
     }
 }
 
@@ -119,6 +128,8 @@ impl BodyBudget {
         if let Ok(permit) = pool.clone().try_acquire_many_owned(permits) {
             return Ok(Self(permit));
         }
+        let waiting = (bytes > SMALL_MAX_BYTES).then(|| shared.bodies.large_waiting.try_acquire());
+        let _waiting = waiting.transpose().map_err(|_| ApiError::BodiesFull { max_bytes })?;
         let acquired = tokio::time::timeout(shared.bounds.wait(), pool.clone().acquire_many_owned(permits));
         let acquired = Box::pin(acquired).await.map_err(|_| ApiError::BodiesFull { max_bytes })?;
         Ok(Self(acquired.expect("the semaphore is never closed")))

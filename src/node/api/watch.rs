@@ -188,11 +188,11 @@ impl EventStream {
 
     async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
         // An event that has begun cannot become an error any more, so text is checked in a pass of its own.
-        let mut checked = chunks.clone();
-        while self.encoding == Encoding::Utf8 {
-            match checked.next().await {
+        let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
+        while let Some(rest) = &mut unchecked {
+            match rest.next().await {
                 Ok(Some(events)) => ensure_encodable(&events, self.encoding)?,
-                Ok(None) => break,
+                Ok(None) => unchecked = None,
                 Err(ChunkError::Compacted { oldest }) => return Err(self.compacted(oldest)),
                 Err(ChunkError::State(error)) => return Err(error.into()),
             }

@@ -11,7 +11,9 @@ use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
 use aspen_store::found::{self, Found};
 use aspen_store::listing::Listing;
 use aspen_store::state_disk::View;
+use tokio::time::Instant;
 
+use super::leader_view::millis;
 use super::{KvService, deadline};
 use crate::reply_memory::{Reserved, WORKSPACE_BYTES};
 
@@ -33,6 +35,24 @@ pub struct Answer {
     pub share: ReplyShare,
     /// The keys that `response` lacks, for each operation by its index among [`found::operations`].
     pub missing: Vec<(usize, Keys)>,
+    pub effect: Effect,
+}
+
+/// Whether the request of an answer has changed anything.
+#[derive(Clone, Copy, Debug)]
+pub enum Effect {
+    None,
+    /// It is a write that was applied. It began at this moment.
+    Applied(Instant),
+}
+
+impl Effect {
+    /// The error for a client whose reply cannot be completed. After a write, no error may say that it was refused.
+    pub fn blame(self, error: KvError) -> KvError {
+        let Self::Applied(began) = self else { return error };
+        tracing::warn!("a write took effect, but its reply could not be completed: {error}");
+        KvError::OutcomeUnknown { waited_ms: millis(began.elapsed()) }
+    }
 }
 
 /// The keys of one operation that are yet to be read. A clone reads the same ones again.
@@ -55,14 +75,19 @@ impl Answer {
             )
         };
         let missing = found.missing.into_iter().map(keys).collect();
-        Self { revision: found.revision, response: found.response, share, missing }
+        Self { revision: found.revision, response: found.response, share, missing, effect: Effect::None }
     }
 
     /// Reads all missing keys into the response.
     ///
     /// # Errors
     /// [`KvError::RangeTooLarge`] above 32 MiB, and those of [`Keys::next`].
-    pub async fn into_whole(mut self) -> Result<Self, KvError> {
+    pub async fn into_whole(self) -> Result<Self, KvError> {
+        let effect = self.effect;
+        self.read_missing().await.map_err(|error| effect.blame(error))
+    }
+
+    async fn read_missing(mut self) -> Result<Self, KvError> {
         let Some((_, first)) = self.missing.first() else { return Ok(self) };
         let (service, mut bytes) = (first.service.clone(), 0);
         for (_, keys) in &self.missing {
@@ -195,4 +220,16 @@ impl Keys {
 /// What keys take up in memory.
 fn held_bytes(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_reply_to_an_applied_write_is_no_refusal() {
+        let short = KvError::RepliesFull { max_bytes: 1 };
+        assert_eq!(Effect::None.blame(short.clone()), short);
+        assert_eq!(Effect::Applied(Instant::now()).blame(short).code(), "outcome_unknown");
+    }
 }

@@ -22,6 +22,9 @@ use super::{KvService, unreadable};
 use crate::handover::{self, Unwell};
 use crate::observe::{self, Route};
 
+/// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
+const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
+
 impl KvService {
     /// Reserves disk room for a proposal, or returns how the attempt ends without it.
     pub(super) async fn reserve_room(
@@ -44,9 +47,23 @@ impl KvService {
         let (growth, deleted) =
             Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
-        self.refuse_without_quorum(&unwell, growth, needed_bytes)?;
-        let reserved = parts.disk.reserve(growth, needed_bytes).await;
-        reserved.map_err(|no_room| self.refusal(no_room, growth, &unwell))
+        let reserved = match self.refuse_without_quorum(&unwell, growth, needed_bytes) {
+            Ok(()) => {
+                let reserved = parts.disk.reserve(growth, needed_bytes).await;
+                reserved.map_err(|no_room| self.refusal(no_room, growth, &unwell))
+            }
+            Err(refused) => Err(refused),
+        };
+        let can_be_split =
+            request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
+        match reserved {
+            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
+            Err(Attempt::Done(_)) if can_be_split => {
+                let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
+                Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
+            }
+            reserved => reserved,
+        }
     }
 
     /// A change of the membership goes on for as long as deletes do.

@@ -12,7 +12,7 @@ use aspen_store::found::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::answer::Answer;
+use super::answer::{Answer, Effect};
 use super::leader_view::millis;
 use super::{KvService, deadline, deadline_of, history};
 use crate::backup::BackupStream;
@@ -20,6 +20,9 @@ use crate::interface::KeyValueStore;
 
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
+
+/// Memory that an operation of a transaction takes while it is answered: its request, its listing and its response.
+const OPERATION_BYTES: usize = 1_024;
 
 impl KvService {
     /// The limits of the requests that this node accepts.
@@ -55,8 +58,9 @@ impl KvService {
         if let Some(answer) = self.answer_if_read(&request).await? {
             return Ok(answer);
         }
-        request.may_defer_keys = request.reads() && self.cluster_version()? >= ClusterVersion::SECOND;
-        let until = deadline_of(&request);
+        let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
+        request.may_defer_keys = !is_plain_put && self.cluster_version()? >= ClusterVersion::SECOND;
+        let (effect, until) = (Effect::Applied(Instant::now()), deadline_of(&request));
         let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
             Ok(written) => written,
             Err(error) => return Err(self.blame_version(error, &request)),
@@ -75,24 +79,14 @@ impl KvService {
         };
         let revision = reply.revision.into();
         if !found::has_deferred_keys(&response) {
-            return Ok(Answer { revision, response, share, missing: Vec::new() });
+            return Ok(Answer { revision, response, share, missing: Vec::new(), effect });
         }
         drop(share);
-        let answer = Box::pin(self.read_deferred(index, Query::Deferred(op, response), until)).await?;
-        Ok(Answer { revision, ..answer })
-    }
-
-    /// Reads the keys of a write that has taken effect. No error may say that it has not.
-    async fn read_deferred(&self, index: u64, query: Query, until: Instant) -> Result<Answer, KvError> {
-        let began = Instant::now();
-        let read = async {
+        let answer = Box::pin(async {
             self.read_in_time(until.max(deadline()), self.reader().applied(index)).await?;
-            self.answer(query, deadline()).await
-        };
-        read.await.map_err(|error| {
-            tracing::warn!("a write took effect, but the keys for its reply could not be read: {error}");
-            KvError::OutcomeUnknown { waited_ms: millis(began.elapsed()) }
-        })
+            self.answer_txn(Query::Deferred(op, response)).await
+        });
+        Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
 
     /// Names the cluster's version as the cause of a refusal that the next version would not give.
@@ -104,7 +98,7 @@ impl KvService {
                 | KvError::ReadsTooMuch { .. }
                 | KvError::HistoryTooLong { .. }
         );
-        if is_of_limit && !request.follows_version_2 {
+        if is_of_limit && !request.follows_version_2 && !request.may_defer_keys {
             self.lacks_version(ClusterVersion::SECOND)
         } else {
             error
@@ -120,9 +114,8 @@ impl KvService {
     async fn answer_if_read(&self, request: &Request) -> Result<Option<Answer>, KvError> {
         match request.op() {
             Op::Txn(txn) if request.session.is_none() && txn.only_reads() => {
-                let until = deadline();
-                self.await_readable(txn.is_serializable(), until).await?;
-                Box::pin(self.answer(Query::Txn(txn.clone()), until)).await.map(Some)
+                self.await_readable(txn.is_serializable(), deadline()).await?;
+                Box::pin(self.answer_txn(Query::Txn(txn.clone()))).await.map(Some)
             }
             _ => Ok(None),
         }
@@ -148,6 +141,17 @@ impl KvService {
     /// Waits until this node's state may answer a read.
     async fn await_readable(&self, is_serializable: bool, until: Instant) -> Result<(), KvError> {
         if is_serializable { self.ensure_readable() } else { self.await_linearizable(until).await }
+    }
+
+    /// [`Self::answer`] for a query that may have very many operations, each of which takes memory beside its keys.
+    async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
+        let bytes = query.operations() * OPERATION_BYTES;
+        if bytes <= FIRST_STEP_MAX_BYTES {
+            return self.answer(query, deadline()).await;
+        }
+        let reserved = self.0.replies.operations.reserve(bytes).await?;
+        let answer = self.answer(query, deadline()).await?;
+        Ok(Answer { share: ReplyShare::new((answer.share, reserved)), ..answer })
     }
 
     /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.

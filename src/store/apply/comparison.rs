@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 use aspen_model::compare::{CompareResult, CompareTarget, TargetUnion};
 use aspen_model::request_op::Request as OneOf;
-use aspen_model::{Compare, TxnRequest};
+use aspen_model::{Compare, KvError, TxnRequest};
 
 use super::Failure;
 use super::budget::Budget;
@@ -15,9 +15,13 @@ use crate::read;
 use crate::tables::Tables;
 
 /// Decides the branches of a transaction that only reads. It may compare as much as a write.
-pub(crate) fn choose_branches(tables: &Tables, txn: &TxnRequest) -> Result<Vec<bool>, Failure> {
+pub(crate) fn choose_branches(
+    tables: &Tables,
+    txn: &TxnRequest,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Vec<bool>, Failure> {
     let (mut budget, mut choices) = (Budget::SECOND_VERSION, Vec::new());
-    choose(tables, txn, &mut budget, &mut choices)?;
+    choose(tables, txn, &mut budget, &mut choices, is_wanted)?;
     Ok(choices)
 }
 
@@ -27,10 +31,11 @@ pub(super) fn choose(
     txn: &TxnRequest,
     budget: &mut Budget,
     choices: &mut Vec<bool>,
+    is_wanted: &dyn Fn() -> bool,
 ) -> Result<(), Failure> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        if !holds(tables, compare, budget)? {
+        if !holds(tables, compare, budget, is_wanted)? {
             succeeded = false;
             break;
         }
@@ -38,16 +43,24 @@ pub(super) fn choose(
     choices.push(succeeded);
     for op in if succeeded { &txn.success } else { &txn.failure } {
         if let Some(OneOf::RequestTxn(txn)) = &op.request {
-            choose(tables, txn, budget, choices)?;
+            choose(tables, txn, budget, choices, is_wanted)?;
         }
     }
     Ok(())
 }
 
 /// Whether a comparison holds for each key of its range. A range without keys counts as one key that does not exist.
-fn holds(tables: &Tables, compare: &Compare, budget: &mut Budget) -> Result<bool, Failure> {
+fn holds(
+    tables: &Tables,
+    compare: &Compare,
+    budget: &mut Budget,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<bool, Failure> {
     let (mut is_any_there, mut holds) = (false, true);
     read::visit_live(tables, &compare.range(), |key, live| {
+        if !is_wanted() {
+            return Err(KvError::Storage { reason: "no task waits for the answer".to_owned() }.into());
+        }
         budget.scan(key.len())?;
         is_any_there = true;
         holds = holds_for(tables, compare, Some((key, live)), budget)?;

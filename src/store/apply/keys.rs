@@ -64,7 +64,7 @@ impl Applier<'_> {
             Op::DeleteRange(delete) => self.delete(delete, &mut run).map(reply::Outcome::DeleteRange),
             Op::Txn(txn) => {
                 let mut choices = Vec::new();
-                comparison::choose(self.tables, txn, &mut run.budget, &mut choices)?;
+                comparison::choose(self.tables, txn, &mut run.budget, &mut choices, &|| true)?;
                 run.choices = choices.into_iter();
                 self.txn(txn, &mut run).map(reply::Outcome::Txn)
             }

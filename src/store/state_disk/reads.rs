@@ -65,15 +65,15 @@ impl DiskState {
     ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
         if query.is_of_one_key() {
             let in_memory = self.store.tables_in_memory();
-            match self.store.watched(|| query.run(&self.store.source(&in_memory)?)) {
+            match self.store.watched(|| query.run(&self.store.source(&in_memory)?, &|| true)) {
                 Err(StateError::NotInMemory) => {}
                 Ok(Ok(found)) if !found.missing.is_empty() => {}
                 found => return Ok(found?.map(|found| (found, None))),
             }
         }
         let store = self.store.clone();
-        self.look_in_task(Turn::Last, move |tables, _| {
-            Ok(query.run(&store.source(tables)?)?.map(|found| {
+        self.look_in_task(Turn::Last, move |tables, is_wanted| {
+            Ok(query.run(&store.source(tables)?, is_wanted)?.map(|found| {
                 let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
                 (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
             }))

@@ -163,7 +163,7 @@ impl WatchStream {
                 return Some(News::Changes { id, events, up_to: revision });
             }
             Delivery::Large(large) => {
-                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), large))))
+                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), large))));
             }
             Delivery::Behind { from } => {
                 (known.number, known.from) = (None, from);

@@ -151,7 +151,7 @@ async fn put_takes_its_value_from_the_argument_or_from_standard_input() {
         let run = run_on(answer, &["put", "a", value], stdin).await;
         assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, "set at revision 8\n"), "{}", run.stderr);
     }
-    let huge = vec![b'v'; 10_000_000];
+    let huge = vec![b'v'; aspen_model::limits::REQUEST_CEILING_BYTES + 1];
     let run = run_on(|_, _| panic!("nothing must be sent"), &["put", "a", "-"], &huge).await;
     assert_eq!(run.exit, Exit::Usage);
     assert!(run.stderr.contains("more than the"), "{}", run.stderr);

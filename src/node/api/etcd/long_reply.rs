@@ -70,6 +70,7 @@ impl<T> Missing<T> {
 
 /// One gRPC message.
 pub(super) fn as_grpc(answer: Answer) -> Chunks {
+    let effect = answer.effect;
     let measured = async move {
         let Answer { mut response, share, missing, .. } = answer;
         let (mut by_operation, mut kept_bytes_left) = (BTreeMap::new(), KEPT_MAX_BYTES);
@@ -84,7 +85,7 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
         message.prepend(grpc::plain_prefix(message.bytes).to_vec());
         Ok(send(message.parts, share))
     };
-    stream::once(measured).try_flatten().boxed()
+    stream::once(measured).try_flatten().map_err(move |error| effect.blame(error)).boxed()
 }
 
 /// The gRPC messages of `RangeStream`: chunks of keys, of which the last one has the header, `more` and `count`.

@@ -283,7 +283,7 @@ impl Session {
         let head = self.head(watch_id, up_to)?;
         match self.watches.get(&watch_id).map(|options| options.has_fragments) {
             Some(true) => {
-                self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from))
+                self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
             }
             Some(false) => self.send(WatchResponse { events, ..head }),
             None => {}

@@ -43,9 +43,13 @@ const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
 /// much outside of the node's budget. A larger request takes a round trip for each window.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 
-/// The same for all streams of a connection. 4,096 large requests can wait for memory before they hold up other streams.
+/// The same for all streams of a connection. The large requests that may wait for memory take half of it.
 /// Memory is taken only for bytes that have arrived.
-const CONNECTION_WINDOW_BYTES: u32 = 4_096 * STREAM_WINDOW_BYTES;
+const CONNECTION_WINDOW_BYTES: u32 = 8_192 * STREAM_WINDOW_BYTES;
+
+const _: () = assert!(
+    crate::api::body::LARGE_WAITING_MAX_COUNT * 2 <= (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize
+);
 
 /// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
 const SMALL_FRAME_COST_BYTES: u32 = 256;

@@ -273,7 +273,7 @@ proptest! {
         // The first step has no memory, so all keys that the write did not return are left to later steps.
         let begin = |tables: &Tables, query: &Query| {
             let source = Source::new(tables, Head::load(tables).unwrap().revisions, Some(&censuses));
-            query.run_within(&source, Allowance { bytes: 0, rows: 1 }).unwrap()
+            query.run_within(&source, Allowance { bytes: 0, rows: 1 }, &|| true).unwrap()
         };
         let mut begun = Vec::new();
         for txn in txns {
