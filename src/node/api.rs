@@ -59,6 +59,7 @@ mod user_token;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use axum::Router;
@@ -118,6 +119,12 @@ const LOGINS_MAX_COUNT: usize = 2_048;
 
 /// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
 pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
+
+/// Keys of all watches of etcd's API together: 256 bytes for each of two million.
+const WATCH_KEYS_MAX_BYTES: usize = 512 * 1024 * 1024;
+
+/// Renewals in progress that all streams share: the bursts of 64 streams.
+const SHARED_RENEWALS_MAX_COUNT: usize = 65_536;
 
 /// Renders a page of figures in the text format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
@@ -196,6 +203,12 @@ struct Shared {
     caller_lookups: Mutex<()>,
     /// Taken by probes that wait for a read.
     check_reads: Semaphore,
+    /// Whether the last of those reads failed.
+    has_check_read_failed: AtomicBool,
+    /// The bytes of the keys of etcd's watches.
+    watch_keys: Arc<Semaphore>,
+    /// Renewals in progress beyond those that each stream has for itself.
+    renewals: Arc<Semaphore>,
     /// Held by the one defragmentation that is in progress.
     defragmenting: Arc<Mutex<()>>,
 }
@@ -234,6 +247,9 @@ impl Api {
             own_cluster: OwnCluster::default(),
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(checks::READS_MAX_COUNT),
+            has_check_read_failed: AtomicBool::new(false),
+            watch_keys: Arc::new(Semaphore::new(WATCH_KEYS_MAX_BYTES)),
+            renewals: Arc::new(Semaphore::new(SHARED_RENEWALS_MAX_COUNT)),
             defragmenting: Arc::default(),
         });
         Self { routes: routes(shared.clone()), shared }

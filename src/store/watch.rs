@@ -155,6 +155,10 @@ pub(crate) fn tell(state: &Arc<DiskState>) {
     });
 }
 
+/// Events of one revision for all watchers together, which are listed in memory. With more, the watchers read the revision
+/// from the history, each at its own pace.
+const DELIVERIES_MAX_COUNT: usize = 4 * 1024 * 1024;
+
 impl Watches {
     pub(crate) fn count(&self) -> u64 {
         Arc::strong_count(&self.open) as u64 - 1
@@ -247,6 +251,11 @@ impl Registry {
             let mut wanted: Vec<(u64, &Changed)> = Vec::new();
             for change in of_revision {
                 wanted.extend(self.matching(change.candidate()).map(|(number, _)| (number, change)));
+                if wanted.len() > DELIVERIES_MAX_COUNT {
+                    self.seen = Revision(revision.0 - 1);
+                    filled.extend(self.leave_behind());
+                    return filled;
+                }
             }
             // Stable: the changes of each watcher stay in their order.
             wanted.sort_by_key(|(number, _)| *number);

@@ -4,6 +4,8 @@
 //! They need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them
 //! wait for a read.
 
+use std::sync::atomic::Ordering;
+
 use aspen_model::{NodeState, RangeRequest, Role};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -11,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use super::Shared;
 use super::error::ApiError;
 
-/// Checks that wait for a read at a time. Further ones answer from the node's state alone.
+/// Checks that wait for a read at a time. Further ones repeat the result of the last read.
 pub(super) const READS_MAX_COUNT: usize = 64;
 
 /// A check of etcd's.
@@ -56,9 +58,17 @@ impl Check {
             (Self::LinearizableRead, Serving) => false,
             (_, state) => return Err(state.as_str()),
         };
-        let Ok(_slot) = shared.check_reads.try_acquire() else { return Ok(()) };
+        let Ok(_slot) = shared.check_reads.try_acquire() else {
+            return if shared.has_check_read_failed.load(Ordering::Relaxed) {
+                Err("the last read failed")
+            } else {
+                Ok(())
+            };
+        };
         let request = RangeRequest { serializable, count_only: true, ..RangeRequest::get("health") };
-        shared.api.kv.read(request).await.map(drop).map_err(|error| error.code())
+        let read = shared.api.kv.read(request).await;
+        shared.has_check_read_failed.store(read.is_err(), Ordering::Relaxed);
+        read.map(drop).map_err(|error| error.code())
     }
 }
 

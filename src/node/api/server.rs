@@ -24,6 +24,7 @@ mod tests;
 use std::io::{self, Cursor};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -66,6 +67,10 @@ const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
 /// and a client that reads slowly would seem to read nothing until a third of them were sent.
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
+
+/// Answers on an HTTP/2 connection without an authorized request, after which it is closed. Its client could leave all of
+/// them untaken.
+const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
 
 /// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
 const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -290,9 +295,23 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let is_http2 = first.starts_with(&HTTP2_PREFACE);
     let read = Cursor::new(first).chain(read);
     let of_connection = known.clone();
+    // Requests in work on the same connection get the time that they have when the node stops.
+    let ending = shutdown.child_token();
+    let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
     // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
     let service = service_fn(move |request: Request<Incoming>| {
-        Box::pin(api.clone().answer(of_connection.clone(), request.map(Body::new))).never_error()
+        let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
+        let counted = (!of_connection.authenticated.is_cancelled())
+            .then(|| (of_connection.clone(), unauthenticated.clone()));
+        let count = move |_: &_| {
+            if let Some((known, counter)) = counted
+                && !known.authenticated.is_cancelled()
+                && counter.0.fetch_add(1, Ordering::Relaxed) >= UNAUTHENTICATED_ANSWERS_MAX_COUNT
+            {
+                counter.1.cancel();
+            }
+        };
+        Box::pin(answer.inspect(count)).never_error()
     });
     let mut write = TimeoutWriter::new(write);
     let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
@@ -312,8 +331,6 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let throttled_until = (is_for_probe || known.is_strangers()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
     let connection = http2::builder().serve_connection(TokioIo::new(Gathered::new(stream)), service);
-    // Requests in work on the same connection get the time that they have when the node stops.
-    let ending = shutdown.child_token();
     // The others idle for as long as they like.
     let let_in = async {
         tokio::time::sleep(header_timeout).await;

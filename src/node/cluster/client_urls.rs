@@ -6,7 +6,7 @@
 //! # Invariants
 //! Nothing but the member list depends on the file: if it is lost or corrupt, the members are asked again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
@@ -37,6 +37,14 @@ struct Known {
     /// Members that advertise nothing have no entry.
     urls: Urls,
     heard_at: BTreeMap<NodeId, Instant>,
+    /// Members that did not answer the last time.
+    unresponsive: BTreeSet<NodeId>,
+}
+
+impl Known {
+    fn is_stale(&self, node_id: NodeId, max_age: Duration) -> bool {
+        self.heard_at.get(&node_id).is_none_or(|at| at.elapsed() >= max_age)
+    }
 }
 
 impl ClientUrls {
@@ -45,20 +53,40 @@ impl ClientUrls {
         self.lock().urls.get(&node_id).cloned().unwrap_or_default()
     }
 
-    /// Asks the members that were not heard within `max_age`, all at once. It takes at most the time for a report.
+    /// Asks the members that were not heard within `max_age`, all at once. It takes at most the time for a report, and
+    /// leaves unresponsive members to [`Self::keep_known`].
     pub(crate) async fn refresh(&self, agents: &dyn NodeAgents, status: &ClusterStatus, max_age: Duration) {
-        let is_stale = |id: &NodeId| self.lock().heard_at.get(id).is_none_or(|at| at.elapsed() >= max_age);
+        self.ask(agents, status, |known, id| {
+            known.is_stale(id, max_age) && !known.unresponsive.contains(&id)
+        })
+        .await;
+    }
+
+    async fn ask(
+        &self,
+        agents: &dyn NodeAgents,
+        status: &ClusterStatus,
+        is_due: impl Fn(&Known, NodeId) -> bool,
+    ) {
         let ask = |node_id| async move {
-            if let Ok(AgentReply::Report(report)) = agents.ask(node_id, AgentRequest::Report).await {
-                let mut known = self.lock();
+            let answer = agents.ask(node_id, AgentRequest::Report).await;
+            let mut known = self.lock();
+            if let Ok(AgentReply::Report(report)) = answer {
+                known.unresponsive.remove(&node_id);
                 known.heard_at.insert(node_id, Instant::now());
                 known.urls.insert(node_id, report.client_urls);
                 known.urls.retain(|_, urls| !urls.is_empty());
+            } else {
+                known.unresponsive.insert(node_id);
             }
         };
-        let stale: Vec<NodeId> =
-            status.members.iter().map(|member| member.node_id).filter(is_stale).collect();
-        join_all(stale.into_iter().map(ask)).await;
+        let due: Vec<NodeId> = status
+            .members
+            .iter()
+            .map(|member| member.node_id)
+            .filter(|id| is_due(&self.lock(), *id))
+            .collect();
+        join_all(due.into_iter().map(ask)).await;
     }
 
     /// Reads the file, and then keeps it and the URLs up to date. It ends only if a thread panics.
@@ -74,7 +102,11 @@ impl ClientUrls {
         self.recall(&saved);
         loop {
             let status = cluster.status();
-            self.refresh(agents, &status, Duration::from_millis(IDLE_MAX_AGE_MS)).await;
+            let max_age = Duration::from_millis(IDLE_MAX_AGE_MS);
+            self.ask(agents, &status, |known, id| {
+                known.is_stale(id, max_age) || known.unresponsive.contains(&id)
+            })
+            .await;
             let urls = self.of_members(&status);
             if urls != saved && !status.members.is_empty() {
                 let path = path.clone();
@@ -88,7 +120,7 @@ impl ClientUrls {
     }
 
     fn recall(&self, saved: &Urls) {
-        let Known { urls, heard_at } = &mut *self.lock();
+        let Known { urls, heard_at, .. } = &mut *self.lock();
         let unheard = saved.iter().filter(|(node_id, _)| !heard_at.contains_key(node_id));
         urls.extend(unheard.map(|(node_id, urls)| (*node_id, urls.clone())));
     }

@@ -90,13 +90,13 @@ impl Queue {
         Some((id, delivery))
     }
 
-    /// Drops what waits for a watch that has ended. Its id may be used again for another range.
-    pub(super) fn forget(&mut self, ended: i64) {
+    /// Drops what waits for watches that have ended. Their ids may be used again for other ranges.
+    pub(super) fn forget(&mut self, has_ended: impl Fn(i64) -> bool) {
         self.waiting.retain(|(id, delivery)| {
-            if *id == ended {
+            if has_ended(*id) {
                 self.bytes -= delivery.bytes();
             }
-            *id != ended
+            !has_ended(*id)
         });
     }
 }

@@ -4,7 +4,7 @@
 //! Progress is reported only when no earlier event waits, and is never below a watch's position: the revision before its
 //! start, or the last one that it has read. A client resumes after the reported revision, and would get events twice.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -82,16 +82,29 @@ impl WatchStream {
 
     /// Ends a watch. It reports nothing more.
     pub fn remove(&mut self, id: i64) -> bool {
-        let Some(known) = self.known.remove(&id) else { return false };
-        match known.number {
-            Some(number) => self.state.watches().registry().remove(number),
-            None => self.behind.retain(|behind| *behind != id),
+        let is_known = self.known.contains_key(&id);
+        if is_known {
+            self.remove_all(&[id].into());
         }
-        self.reading.take_if(|(reader, _)| *reader == id);
+        is_known
+    }
+
+    /// Ends several watches, with one pass over what waits for the stream.
+    pub fn remove_all(&mut self, ids: &BTreeSet<i64>) {
+        let mut was_any_behind = false;
+        for known in ids.iter().filter_map(|id| self.known.remove(id)) {
+            match known.number {
+                Some(number) => self.state.watches().registry().remove(number),
+                None => was_any_behind = true,
+            }
+        }
+        if was_any_behind {
+            self.behind.retain(|behind| !ids.contains(behind));
+        }
+        self.reading.take_if(|(reader, _)| ids.contains(reader));
         let mut queue = self.inbox.queue();
-        queue.forget(id);
+        queue.forget(|id| ids.contains(&id));
         queue.watch_count = self.known.len();
-        true
     }
 
     /// Has [`Self::next`] say when all watches have reported what was applied before this call. If a watch begins at a

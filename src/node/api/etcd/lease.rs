@@ -1,5 +1,7 @@
 //! Leases.
 
+use std::sync::Arc;
+
 use aspen_model::messages::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
@@ -9,6 +11,7 @@ use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
 use aspen_store::auth::Access;
 use futures::{StreamExt, TryStreamExt};
+use tokio::sync::Semaphore;
 
 use super::kv::outcome;
 use super::method::Messages;
@@ -20,6 +23,9 @@ const ID_MAX: i64 = (1 << 53) - 1;
 /// Renewals of one stream that are in progress at a time. They share a round trip to the leader, so a burst of 10,000
 /// takes ten.
 const RENEWALS_MAX_COUNT: usize = 1_024;
+
+/// Those that a stream has for itself. It shares the rest with all other streams, which bounds their memory.
+const OWN_RENEWALS_MAX_COUNT: usize = 16;
 
 impl Etcd {
     /// Grants a lease. The cluster chooses its id where the client does not.
@@ -89,10 +95,22 @@ pub(super) async fn keep_alive(
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Result<Messages<LeaseKeepAliveResponse>, Refusal> {
     etcd.ensure_writer(&caller)?;
-    let renewals = requests.map_ok(move |LeaseKeepAliveRequest { id }| {
+    let (own, shared) = (Arc::new(Semaphore::new(OWN_RENEWALS_MAX_COUNT)), etcd.renewals.clone());
+    let requests = requests.and_then(move |request| {
+        let (own, shared) = (own.clone(), shared.clone());
+        async move {
+            let permit = match own.clone().try_acquire_owned().or_else(|_| shared.try_acquire_owned()) {
+                Ok(permit) => permit,
+                Err(_) => own.acquire_owned().await.expect("the semaphore is never closed"),
+            };
+            Ok((request, permit))
+        }
+    });
+    let renewals = requests.map_ok(move |(LeaseKeepAliveRequest { id }, permit)| {
         let allowed = etcd.ensure_still(&mut caller, |caller| etcd.ensure_writer(caller));
         let (etcd, caller) = (etcd.clone(), caller.clone());
         async move {
+            let _permit = permit;
             allowed?;
             etcd.ensure_may_use_lease(&caller, id).await?;
             let renewed = etcd.service()?.keep_alive(id).await?;

@@ -9,7 +9,7 @@
 mod long;
 mod response;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::watch_create_request::FilterType;
@@ -21,6 +21,7 @@ use aspen_model::{Event, KeyRange, Revision};
 use aspen_store::watch::{ChunkError, LargeRevision, News, WatchStream, Watched};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -76,6 +77,7 @@ struct Session {
 struct Options {
     range: KeyRange,
     has_fragments: bool,
+    _key_memory: OwnedSemaphorePermit,
 }
 
 pub(super) async fn watch(
@@ -154,14 +156,19 @@ impl Session {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Refusal> {
-        let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
-        let range = KeyRange { key, range_end: create.range_end.clone() };
+        // Copies, because a slice would keep all of the request.
+        let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
+        let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
         self.check_rights()?;
-        if let Some(cancel_reason) = self.refusal(&create, &range)? {
-            let refused = WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
-            self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
-            return Ok(());
-        }
+        let key_memory = match self.refusal(&create, &range)?.map_or_else(|| self.key_memory(&range), Err) {
+            Ok(key_memory) => key_memory,
+            Err(cancel_reason) => {
+                let refused =
+                    WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
+                self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
+                return Ok(());
+            }
+        };
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
         let reached = self.revision_reached_by_client(from).await?;
@@ -172,7 +179,8 @@ impl Session {
             deletions: !filters(FilterType::Nodelete),
             with_previous: create.prev_kv,
         };
-        self.watches.insert(watch_id, Options { range, has_fragments: create.fragment });
+        self.watches
+            .insert(watch_id, Options { range, has_fragments: create.fragment, _key_memory: key_memory });
         self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
         let newest = self.changes.add(watch_id, watched, from);
         // A client that reconnects before it has seen an event resumes from this revision.
@@ -180,6 +188,17 @@ impl Session {
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
         let oldest = self.etcd.service()?.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
+    }
+
+    /// Takes the memory for the keys of a watch, or says why there is none.
+    fn key_memory(&self, range: &KeyRange) -> Result<OwnedSemaphorePermit, String> {
+        let bytes = u32::try_from(range.key.len() + range.range_end.len()).unwrap_or(u32::MAX);
+        self.etcd.watch_keys.clone().try_acquire_many_owned(bytes).map_err(|_| {
+            let max_mib = crate::api::WATCH_KEYS_MAX_BYTES >> 20;
+            format!(
+                "the keys of this node's watches take {max_mib} MiB, which is the limit: use another member"
+            )
+        })
     }
 
     /// Why a watch is not created, if it is not.
@@ -357,8 +376,9 @@ impl Session {
         }
         self.caller = self.etcd.caller(self.caller.credentials())?;
         let is_denied = |options: &Options| self.etcd.ensure_may_read(&self.caller, &options.range).is_err();
-        let denied: Vec<i64> =
+        let denied: BTreeSet<i64> =
             self.watches.iter().filter(|(_, options)| is_denied(options)).map(|(id, _)| *id).collect();
+        self.changes.remove_all(&denied);
         denied.into_iter().try_for_each(|watch_id| {
             let cancel_reason = "etcdserver: permission denied".to_owned();
             self.end(WatchResponse { watch_id, cancel_reason, ..Default::default() })

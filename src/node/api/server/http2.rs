@@ -62,7 +62,7 @@ const MESSAGE_MIN_BYTES: u32 = 5;
 pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
 
 /// That pause. The body of an unauthenticated request stays unread for a second at most, so such a connection holds
-/// less than a megabyte.
+/// less than a megabyte of bodies.
 pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
 
 const _: () =
