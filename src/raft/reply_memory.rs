@@ -22,7 +22,7 @@ pub const REPLIES_MAX_BYTES: usize = 128 * 1024 * 1024;
 const SMALL_REPLIES_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Chunks that are kept while the length of their reply is measured, so that they are read once.
-const KEPT_CHUNKS_MAX_BYTES: usize = 64 * 1024 * 1024;
+const KEPT_CHUNKS_MAX_BYTES: usize = 128 * 1024 * 1024;
 
 /// Memory that is reserved for writes whose replies hold all of their keys, and whose size is not known before they are
 /// applied. They come from Aspen's own API, or from a cluster of version 1.

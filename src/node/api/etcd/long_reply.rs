@@ -27,8 +27,9 @@ use crate::api::reply::held;
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. Most pages fit.
-const KEPT_MAX_BYTES: usize = 16 * 1024 * 1024;
+/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. A page of 10,000 pods
+/// fits.
+const KEPT_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// The bytes of a reply.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
