@@ -24,6 +24,10 @@ pub const TXN_OPS_CEILING_COUNT: usize = 65_536;
 /// as many, and the reply must fit into one message between nodes.
 pub const TXN_NESTED_OPS_CEILING_COUNT: usize = 262_144;
 
+/// Levels of nested transactions. The protobuf decoder takes 100 nested messages, and a log entry or a reply with a deeper
+/// transaction has more. An entry that cannot be decoded would stop every member.
+pub const TXN_DEPTH_MAX_COUNT: usize = 49;
+
 /// The limits of a request that an operator can set. The node that accepts a request enforces them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestLimits {

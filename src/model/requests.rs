@@ -275,21 +275,27 @@ impl TxnRequest {
     }
 
     fn validate(&self) -> Result<(), KvError> {
-        self.validate_each()?;
+        self.validate_each(1)?;
         for list in [&self.success, &self.failure] {
             Written::by(list)?;
         }
         Ok(())
     }
 
-    fn validate_each(&self) -> Result<(), KvError> {
+    fn validate_each(&self, depth: usize) -> Result<(), KvError> {
+        if depth > limits::TXN_DEPTH_MAX_COUNT {
+            return Err(bad(format!(
+                "its transactions are nested more than {} deep",
+                limits::TXN_DEPTH_MAX_COUNT
+            )));
+        }
         self.compare.iter().try_for_each(Compare::validate)?;
         for op in self.success.iter().chain(&self.failure) {
             match &op.request {
                 Some(OneOf::RequestRange(range)) => range.validate()?,
                 Some(OneOf::RequestPut(put)) => put.validate()?,
                 Some(OneOf::RequestDeleteRange(delete)) => validate_key(&delete.key)?,
-                Some(OneOf::RequestTxn(txn)) => txn.validate_each()?,
+                Some(OneOf::RequestTxn(txn)) => txn.validate_each(depth + 1)?,
                 None => return Err(bad("it has an operation that this version does not know".to_owned())),
             }
         }

@@ -111,7 +111,6 @@ fn key_values() -> Vec<Case> {
             }),
         ),
         write("an empty key", json!({ "put": { "key": "", "value": "x" } })),
-        write("a key that is too long", json!({ "put": { "key": "k".repeat(5_000), "value": "x" } })),
         write("a value that is too long", json!({ "put": { "key": "k", "value": "v".repeat(1 << 20) } })),
         write(
             "the longest value",
@@ -135,6 +134,7 @@ fn key_values() -> Vec<Case> {
         ),
         read("a read at the newest revision", json!({ "get": { "key": "none" }, "revision": 1_000 })),
         read("a read at an older revision", json!({ "get": { "key": "a" }, "revision": 2 })),
+        write("a key above 4 KiB", json!({ "put": { "key": "k".repeat(5_000), "value": "x" } })),
         write("`compact`", json!({ "compact": { "revision": 2 } })),
     ]
 }

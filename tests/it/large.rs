@@ -228,6 +228,23 @@ async fn writes_through_a_follower_return_what_each_operation_saw_whatever_its_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transaction_that_is_nested_too_deep_for_the_log_is_refused() {
+    let cluster = Cluster::start(2, &[]).await;
+    let nested = |depth| {
+        let innermost = all_of(vec![PutRequest::new("k", "v").into(), RangeRequest::get("k").into()]);
+        (1..depth).fold(innermost, |inner, _| all_of(vec![inner.into()]))
+    };
+    for node in &cluster.nodes {
+        let client = Grpc::connect(node.http()).await;
+        for depth in [limits::TXN_DEPTH_MAX_COUNT + 1, limits::TXN_DEPTH_MAX_COUNT + 2] {
+            let (code, message) = txn(&client, &nested(depth)).await.unwrap_err();
+            assert!(code == 3 && message.contains("nested more than 49 deep"), "{code}: {message}");
+        }
+        txn(&client, &nested(limits::TXN_DEPTH_MAX_COUNT)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn transaction_that_only_reads_is_not_logged_and_needs_no_quorum_if_it_is_serializable() {
     let mut cluster = Cluster::start(2, &[]).await;
     let client = Grpc::connect(cluster.nodes[0].http()).await;

@@ -147,6 +147,12 @@ fn check_discovery(loaded: &Loaded) -> Result<(), ConfigError> {
     let reason = match metrics_addr {
         Some(addr) if addr.port() == 0 => "with port 0 no probe would know where to connect",
         Some(addr) if addr == http_addr => "it is the same as http_addr, and needs a port of its own",
+        Some(addr)
+            if addr.port() == http_addr.port()
+                && (addr.ip().is_unspecified() || http_addr.ip().is_unspecified()) =>
+        {
+            "it overlaps http_addr, and needs a port of its own"
+        }
         _ => return Ok(()),
     };
     Err(loaded.refused("metrics_addr", reason.to_owned()))

@@ -43,7 +43,7 @@ pub enum ParseClientUrlError {
 
 /// Text that is no [`AllowedHost`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no host name: leave out the scheme and the port")]
+#[error("'{0}' is no host name: write each name in full, without a wildcard, a scheme or a port")]
 pub struct ParseAllowedHostError(String);
 
 impl ClientUrl {

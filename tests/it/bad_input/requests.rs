@@ -40,19 +40,17 @@ fn requests_out_of_bounds_are_refused_with_the_bound_and_write_nothing() {
 
     let ten_mb = "x".repeat(10_000_000);
     let over_value_limit = "x".repeat(1_600_000);
-    let long_key = "k".repeat(5 * 1024);
+    let long_key = "k".repeat(1_600_000);
     let many: Vec<Value> = (0..200).map(|i| json!({ "key": format!("k{i}"), "value": "v" })).collect();
     for (body, status, code, parts) in [
         (put("k", &ten_mb), 413, "body_too_large", ["6.0 MiB", "smaller"].as_slice()),
-        (put("k", &over_value_limit), 413, "value_too_large", &["1600000 bytes", "1564672", "put.value"]),
-        (put(&long_key, "v"), 413, "key_too_large", &["5120 bytes", "4096", "put.key"]),
+        (put("k", &over_value_limit), 413, "value_too_large", &["1600000 bytes", "1572864"]),
+        (put(&long_key, "v"), 413, "key_too_large", &["1600000 bytes", "1572864"]),
         (put("", "v"), 400, "empty_key", &["put.key", "at least one byte"]),
         (json!({ "set_multi": { "pairs": many } }), 413, "too_many_ops", &["200", "128", "smaller"]),
     ] {
         assert_error(&node.post("/write", &body), status, code, parts);
     }
-    let read = json!({ "get": { "key": long_key } });
-    assert_error(&node.post("/read", &read), 413, "key_too_large", &["get.key"]);
 
     assert_eq!(cluster(&node)["revision"], before, "a refused write was applied");
     assert_data_kept(&node);

@@ -517,7 +517,7 @@ fn addresses_for_clients_and_probes_are_checked() {
     let urls = |urls: &str| Given::flags(&["--advertise-client-urls", urls]);
     urls("http://a:1,b:2").refused(&["flag --advertise-client-urls", "does not begin with http://"]);
     urls(&"http://a:1,".repeat(17)).refused(&["it has 17 URLs", "up to 16"]);
-    Given::file("allowed_hosts = ['a:1']").refused(&["allowed_hosts", "leave out the scheme and the port"]);
+    Given::file("allowed_hosts = ['a:1']").refused(&["allowed_hosts", "a scheme or a port"]);
     Given::flags(&["--metrics-addr", "127.0.0.1:4600"]).refused(&["metrics_addr", "same as http_addr"]);
     Given::flags(&["--metrics-addr", "127.0.0.1:0"]).refused(&["metrics_addr", "port 0"]);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::RangeStreamResponse;
-use aspen_model::{KvError, RangeRequest, ReplyShare, response_op};
+use aspen_model::{KvError, RangeRequest, ReplyShare, limits, response_op};
 use aspen_raft::service::answer::Answer;
 use axum::extract::Request;
 use axum::response::Response;
@@ -274,7 +274,14 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
 }
 
 fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {
-    M::decode(message).map_err(|error| Status::internal(error.to_string()).into())
+    M::decode(message).map_err(|error| match error.to_string() {
+        reason if reason.ends_with("recursion limit reached") => {
+            let reason =
+                format!("its transactions are nested more than {} deep", limits::TXN_DEPTH_MAX_COUNT);
+            KvError::BadRequest { reason }.into()
+        }
+        reason => Status::internal(reason).into(),
+    })
 }
 
 /// Calls a method, and again if users or roles were changed meanwhile.
