@@ -293,7 +293,11 @@ impl KvClient {
                     }
                     Ok(range.clone())
                 }
-                Err(ClientError::Refused { error, .. }) if error.code == "deletes_too_much" => {
+                Err(refused)
+                    if matches!(&refused, ClientError::Refused { error, .. } if error.code == "deletes_too_much")
+                        && !refused.is_outcome_unknown()
+                        && (is_all || part_keys > 1) =>
+                {
                     // A part is still too much where its values are long.
                     if !is_all {
                         part_keys = (part_keys / 2).max(1);

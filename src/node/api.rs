@@ -203,8 +203,8 @@ struct Shared {
     caller_lookups: Mutex<()>,
     /// Taken by probes that wait for a read.
     check_reads: Semaphore,
-    /// Whether the last of those reads failed.
-    has_check_read_failed: AtomicBool,
+    /// Whether the last of those reads failed: the linearizable one, and the serializable one.
+    has_check_read_failed: [AtomicBool; 2],
     /// The bytes of the keys of etcd's watches.
     watch_keys: Arc<Semaphore>,
     /// Renewals in progress beyond those that each stream has for itself.
@@ -247,7 +247,7 @@ impl Api {
             own_cluster: OwnCluster::default(),
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(checks::READS_MAX_COUNT),
-            has_check_read_failed: AtomicBool::new(false),
+            has_check_read_failed: Default::default(),
             watch_keys: Arc::new(Semaphore::new(WATCH_KEYS_MAX_BYTES)),
             renewals: Arc::new(Semaphore::new(SHARED_RENEWALS_MAX_COUNT)),
             defragmenting: Arc::default(),

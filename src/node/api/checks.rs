@@ -58,16 +58,13 @@ impl Check {
             (Self::LinearizableRead, Serving) => false,
             (_, state) => return Err(state.as_str()),
         };
+        let has_failed = &shared.has_check_read_failed[usize::from(serializable)];
         let Ok(_slot) = shared.check_reads.try_acquire() else {
-            return if shared.has_check_read_failed.load(Ordering::Relaxed) {
-                Err("the last read failed")
-            } else {
-                Ok(())
-            };
+            return if has_failed.load(Ordering::Relaxed) { Err("the last read failed") } else { Ok(()) };
         };
         let request = RangeRequest { serializable, count_only: true, ..RangeRequest::get("health") };
         let read = shared.api.kv.read(request).await;
-        shared.has_check_read_failed.store(read.is_err(), Ordering::Relaxed);
+        has_failed.store(read.is_err(), Ordering::Relaxed);
         read.map(drop).map_err(|error| error.code())
     }
 }

@@ -114,6 +114,7 @@ impl Retry {
                 | ClusterError::Kv(
                     KvError::SessionExpired { .. }
                         | KvError::DiskFull { .. }
+                        | KvError::DeletesTooMuch { .. }
                         | KvError::NoSuchRestore { .. }
                         | KvError::Removed { .. }
                         | KvError::LeaderVersion { .. }

@@ -160,7 +160,7 @@ impl Observer {
 
     fn compacted(&self) -> Refusal {
         let name = self.name.escape_ascii();
-        Status::unavailable(format!("the history of election {name} is compacted: observe it anew")).into()
+        Status::unavailable(format!("the history of election {name} is compacted: observe it again")).into()
     }
 
     /// Has the client told who leads, unless it knows.

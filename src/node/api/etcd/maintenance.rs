@@ -85,7 +85,8 @@ pub(super) async fn defragment(
         ended.inspect_err(|error| tracing::warn!("defragmentation failed: {error}")).map_err(not_defragmented)
     });
     work.await.map_err(|panic| Status::internal(panic.to_string()))??;
-    Ok(DefragmentResponse { header: etcd.header_now()? })
+    // As with etcd, it has no header.
+    Ok(DefragmentResponse::default())
 }
 
 fn not_defragmented(error: DefragmentError) -> Refusal {
