@@ -76,7 +76,7 @@ pub struct Flags {
     #[arg(long, value_name = "IP:PORT")]
     pub http_addr: Option<String>,
 
-    /// Comma-separated URLs that the member list shows for this node, such as https://berlin.example.com:4600
+    /// Comma-separated URLs that the member list shows for this node, such as `https://berlin.example.com:4600`
     /// [default: --http-addr, with an address of this machine in place of 0.0.0.0]
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     pub advertise_client_urls: Vec<String>,
