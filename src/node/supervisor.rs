@@ -246,6 +246,10 @@ fn fail(failure: &OnceLock<String>, stop: &CancellationToken, reason: String) {
 /// Runs one part.
 struct PartActor;
 
+impl ractor::Message for SupervisorMessage {}
+
+impl ractor::Message for PartMessage {}
+
 /// How a part's future ended.
 enum PartMessage {
     Ended(PartResult),

@@ -17,6 +17,9 @@ pub enum RaftMessage {
     Failed(String),
 }
 
+/// It stays within the process: no other node can send it.
+impl ractor::Message for RaftMessage {}
+
 /// Owns a Raft node.
 pub struct RaftActor;
 

@@ -1,6 +1,6 @@
 //! Which of the cryptographic libraries in the process TLS uses.
 
-/// Has TLS use ring wherever nothing else is said. A build with Hiqlite has a second library, and rustls panics rather
+/// Has TLS use ring wherever nothing else is said. ractor_cluster brings a second library, and rustls panics rather
 /// than choose between the two.
 pub fn choose_provider() {
     // It counts once a process; whoever was first has chosen.
