@@ -33,7 +33,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupBody, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
-        let call = Call::new(Method::GET, "/backup", Bytes::new(), Repeat::Freely, deadline);
+        let call = Call::new(Method::GET, "/backup?format=2", Bytes::new(), Repeat::Freely, deadline);
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
     }

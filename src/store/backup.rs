@@ -8,9 +8,10 @@
 mod format;
 mod growing;
 
+pub use crate::legacy::backup::{is_old_chunk, to_format_1};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use format::take_row;
-pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, etcd_padding};
+pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, VERSION, etcd_padding};
 pub(crate) use format::{BackupRow, RowLimits, take_rows, write};
 pub use growing::BackupPieces;
 pub(crate) use growing::growing;

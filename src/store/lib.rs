@@ -31,6 +31,7 @@ pub mod fuzzing;
 pub mod gap;
 mod head;
 pub mod lease_clock;
+mod legacy;
 pub mod listing;
 pub mod log_disk;
 #[cfg(any(test, feature = "simulated-disk"))]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -12,10 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use aspen_client::KvClient;
 use aspen_model::{KeyRange, RangeRequest};
 use bytes::Bytes;
+use data_encoding::BASE64;
+use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
 use crate::support::eventually;
-use crate::support::node::coverage_file;
+use crate::support::node::{Node, coverage_file};
 
 /// Keys that take up several chunks of a backup together.
 const KEYS: u64 = 40;
@@ -227,7 +229,7 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
     let step = whole.len() / 12;
     cases.extend((21..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup's ")));
     cases.push((altered(header_end + 9, 1), "fails its checksum: it was altered, or is damaged"));
-    cases.push((altered(8, 3), "has format 2, and this program knows format 1 only"));
+    cases.push((altered(8, 1), "has format 3, and this program reads formats 1 to 2"));
     cases.push((altered(0, 1), "this is no backup of Aspen's"));
     cases.push((b"#!/bin/sh\n".to_vec(), "this is no backup of Aspen's"));
     cases.push(([&whole[..], b"x"].concat(), "bytes follow"));
@@ -341,4 +343,104 @@ async fn write_by_hand_outlives_the_leader_also_after_a_restore() {
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill();
     assert_ends(&run(&cluster, &["put", "k", "2"]).await, 0, &["set at revision"]);
+}
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+}
+
+/// Compares all keys with those that the backup of 9a7cb37 holds.
+async fn assert_holds_keys_of_9a7cb37(node: &Node) {
+    let expected = fs::read(fixture("release-9a7cb37/expected.json")).unwrap();
+    let mut expected = serde_json::from_slice::<Value>(&expected).unwrap()["kvs"].take();
+    let page = node.client().range(KeyRange::all()).await.unwrap();
+    for kv in expected.as_array_mut().unwrap() {
+        kv["mod_revision"] = page.revision.0.into();
+    }
+    let found = page.range.kvs.iter().map(|kv| {
+        json!({
+            "key": BASE64.encode(&kv.key), "value": BASE64.encode(&kv.value), "version": kv.version, "lease": kv.lease,
+            "create_revision": kv.create_revision, "mod_revision": kv.mod_revision,
+        })
+    });
+    assert_eq!(found.collect::<Value>(), expected);
+}
+
+/// The steps that restore the backup of 9a7cb37 with its chunks as they are in the file, as that release sends them.
+fn steps_of_9a7cb37() -> Vec<Value> {
+    let file = fs::read(fixture("release-9a7cb37/backup.aspen")).unwrap();
+    let word = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap());
+    let id = uuid::Uuid::new_v4();
+    let mut steps = vec![json!({ "begin": { "id": id, "revision": 142, "replace": true } })];
+    let mut at = 12 + 8 + word(12) as usize;
+    while word(at) != 0 {
+        let (number, end) = (steps.len() - 1, at + 8 + word(at) as usize);
+        let rows = BASE64.encode(&file[at + 8..end]);
+        steps
+            .push(json!({ "chunk": { "id": id, "number": number, "checksum": word(at + 4), "rows": rows } }));
+        at = end;
+    }
+    let (keys, chunks, checksum) = (word(at + 8), word(at + 16), word(at + 24));
+    steps.push(json!({ "commit": { "id": id, "keys": keys, "chunks": chunks, "checksum": checksum } }));
+    steps
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_of_9a7cb37_restore_its_backup_through_any_members() {
+    let cluster = Cluster::start(2, &[]).await;
+    let mut revision = 0;
+    for (step, node) in steps_of_9a7cb37().iter().zip(cluster.nodes.iter().cycle()) {
+        revision = node.post("/restore", step).ok()["revision"].as_u64().unwrap();
+    }
+    for node in &cluster.nodes {
+        assert_holds_keys_of_9a7cb37(node).await;
+    }
+    let moved = cluster.nodes[0].post("/restore", &json!({ "move_on": { "id": uuid::Uuid::new_v4() } })).ok();
+    assert_eq!(moved["revision"], revision + 1_000_000_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_of_9a7cb37_is_checked_and_restored_also_in_a_cluster_of_version_1() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]).without_id();
+    fs::create_dir(&node.dir).unwrap();
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf"]).arg(fixture("release-7a7473f/data-dir.tar.gz"));
+    assert!(tar.arg("-C").arg(&node.dir).status().unwrap().success());
+    node.start_serving();
+
+    println!("a member of 7a7473f could not apply an old chunk");
+    let steps = steps_of_9a7cb37();
+    node.post("/restore", &steps[0]).ok();
+    let refused = node.post("/restore", &steps[1]);
+    assert!(refused.body.contains("takes cluster version 2"), "{refused:?}");
+
+    println!("the command converts the chunks before it sends them");
+    let (address, file) = (node.http().to_string(), fixture("release-9a7cb37/backup.aspen"));
+    let checked = output_of(aspen_at(&address, &["backup", "--check", path(&file)])).await;
+    assert_ends(&checked, 0, &["289 keys at revision 142"]);
+    let restored = output_of(aspen_at(&address, &["restore", path(&file), "--replace"])).await;
+    assert_ends(&restored, 0, &["restored 289 keys"]);
+    assert_holds_keys_of_9a7cb37(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_has_format_2_unless_the_client_names_none() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, file) = (&cluster.nodes[0], cluster.dir().join("backup"));
+    node.put("key", "value");
+    assert_ends(&run(&cluster, &["backup", path(&file)]).await, 0, &[]);
+    assert_eq!(fs::read(&file).unwrap()[..12], *b"ASPENBAK\x02\0\0\0");
+
+    // HTTP/1.0 has the body sent as it is, without chunks.
+    let (mut stream, mut answer) = (crate::support::http::connect(node.http()), Vec::new());
+    stream.write_all(b"GET /backup HTTP/1.0\r\nhost: localhost\r\n\r\n").unwrap();
+    stream.read_to_end(&mut answer).unwrap();
+    let body = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4..];
+    assert_eq!(body[..12], *b"ASPENBAK\x01\0\0\0");
+    fs::write(&file, body).unwrap();
+    assert_ends(&run(&cluster, &["backup", "--check", path(&file)]).await, 0, &["1 key at"]);
+
+    let refused = node.get("/backup?format=3");
+    assert!(refused.status == 400 && refused.body.contains("from 1 to 2"), "{refused:?}");
 }

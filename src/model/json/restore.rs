@@ -23,8 +23,8 @@ pub struct RestoreForm {
     /// Throw away what is staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<AbortRestoreForm>,
-    /// Keep the keys, and raise the revision.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Keep the keys, and raise the revision. It may also be sent as `move_on`.
+    #[serde(default, alias = "move_on", skip_serializing_if = "Option::is_none")]
     pub raise_revision: Option<RaiseRevisionForm>,
 }
 

@@ -42,7 +42,7 @@ export function backupPage({ signal }) {
 async function receive(signal, onProgress) {
   const parts = [];
   let bytes = 0;
-  for await (const chunk of chunks("/backup", SILENCE_MS, signal)) {
+  for await (const chunk of chunks("/backup?format=2", SILENCE_MS, signal)) {
     // The browser may move a Blob to the disk, but not an array.
     parts.push(new Blob([chunk]));
     onProgress((bytes += chunk.length));

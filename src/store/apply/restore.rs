@@ -35,6 +35,7 @@ use crate::blocks::Totals;
 use crate::encoding::{self, Change, Changed, Live, Previous};
 use crate::head::{self, Restored, Restoring};
 use crate::lease_clock::LeaseChange;
+use crate::legacy;
 use crate::tables::{StateError, Table};
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
@@ -102,6 +103,10 @@ impl Applier<'_> {
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
+        // The commit names the checksums of the chunks as they were sent, so old rows cannot be converted before the log.
+        let is_old = limits.allows_old_rows && legacy::backup::is_old_chunk(rows);
+        let converted = is_old.then(|| legacy::backup::convert(rows)).flatten();
+        let rows = converted.as_deref().unwrap_or(&rows[..]);
         let taken = match take_rows(rows, &restoring.last_key, restoring.backup_revision, limits) {
             Ok(taken) => taken,
             Err(reason) => return Ok(Err(bad(format!("chunk {number}: {reason}")))),

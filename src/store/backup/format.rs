@@ -2,7 +2,8 @@
 //!
 //! The header is a [`BackupHeader`] in postcard. A row is key length (u32), key, revision of creation
 //! (u64), revision of the last change (u64), version (u64), lease (u64) and its time to live in seconds (u64), value
-//! length (u32) and value; numbers are little-endian.
+//! length (u32) and value; numbers are little-endian. The decoder also reads format 1 (`legacy/backup.rs`), and returns
+//! its rows in this layout.
 //!
 //! # Invariants
 //! Keys grow strictly, so none is there twice. Of a file that is decoded no more than one block and one
@@ -21,16 +22,18 @@ use crate::blocks::{
 use crate::encoding::{self, Live};
 use crate::head::Head;
 use crate::tables::{StateError, Table, Tables};
-use crate::{apply, read};
+use crate::{apply, legacy, read};
 
 /// Bytes of a step of a restore beside the rows of its chunk: ids, numbers, framing.
 const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
 
 const _: () = assert!(SNAPSHOT_CHUNK_MAX_BYTES + RESTORE_STEP_OVERHEAD_BYTES <= limits::REQUEST_MAX_BYTES);
 
-// On people's disks: they must stay stable.
+// On people's disks: it must stay stable.
 const MAGIC: Magic = *b"ASPENBAK";
-const VERSION: u32 = 1;
+
+/// The format that is written. A change of the layout needs a new number.
+pub const VERSION: u32 = 2;
 
 /// Bytes of the numbers in a row: two lengths, and five of the key and its lease.
 const ROW_NUMBERS_BYTES: usize = 2 * size_of::<u32>() + 5 * size_of::<u64>();
@@ -47,12 +50,15 @@ pub(crate) struct RowLimits {
     value_max_bytes: usize,
     /// Key and value together.
     row_max_bytes: usize,
+    /// Whether a logged chunk may have the layout of 9a7cb37.
+    pub(crate) allows_old_rows: bool,
 }
 
 impl RowLimits {
     pub(crate) const FIRST_VERSION: Self = Self {
         key_max_bytes: limits::KEY_MAX_BYTES,
         value_max_bytes: limits::VALUE_MAX_BYTES,
+        allows_old_rows: false,
         ..Self::SECOND_VERSION
     };
 
@@ -60,6 +66,7 @@ impl RowLimits {
         key_max_bytes: limits::REQUEST_CEILING_BYTES,
         value_max_bytes: limits::REQUEST_CEILING_BYTES,
         row_max_bytes: limits::REQUEST_CEILING_BYTES,
+        allows_old_rows: true,
     };
 
     pub(crate) fn of(request: &Request) -> Self {
@@ -80,8 +87,17 @@ pub struct BackupHeader {
 
 /// Why bytes are no backup that can be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.of("backup"))]
+#[error("{}", describe(.0))]
 pub struct BackupError(BlockError);
+
+fn describe(error: &BlockError) -> String {
+    match error {
+        BlockError::Version { found, known } => format!(
+            "the backup has format {found}, and this program reads formats 1 to {known}: use the Aspen that made it, or a newer one"
+        ),
+        other => other.of("backup"),
+    }
+}
 
 impl From<BlockError> for BackupError {
     fn from(error: BlockError) -> Self {
@@ -209,7 +225,7 @@ pub(crate) fn take_rows<'c>(
     if taken.is_empty() { Err("it has no rows".to_owned()) } else { Ok(taken) }
 }
 
-/// A part of a backup whose checksum holds.
+/// A part of a backup whose checksum holds. Rows, checksums and totals are those of the current layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
     /// What it is a backup of.
@@ -234,7 +250,12 @@ pub enum Decoded {
 pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
+    /// Whether all rows have the layout of 9a7cb37. In format 1 it is unknown until the first chunk.
+    has_old_rows: Option<bool>,
+    /// Of the chunks in the file.
     totals: Totals,
+    /// Of the chunks as they were returned.
+    returned: Totals,
     last_key: Vec<u8>,
     /// Of all parts so far.
     length: usize,
@@ -271,6 +292,7 @@ impl BackupDecoder {
         self.length += length;
         let Some(header) = self.header else {
             let header = read_header(&part)?;
+            self.has_old_rows = (read_version(&part)? == VERSION).then_some(false);
             self.header = Some(header);
             return Ok(Some(Decoded::Header(header)));
         };
@@ -310,7 +332,7 @@ impl BackupDecoder {
             return Ok(None);
         }
         if before > 0 {
-            blocks::read_start(&mut &self.input[..], MAGIC, VERSION)?;
+            read_version(&self.input)?;
         }
         let length = *self.input[before..].first_chunk().expect("its length was looked at");
         let length = match u32::from_le_bytes(length) as usize {
@@ -328,7 +350,7 @@ impl BackupDecoder {
         let part = Part::Chunk(number);
         let Some((checksum, rows)) = blocks::read_block(&mut block, part)? else {
             blocks::read_trailer(&mut block, self.totals)?;
-            let Totals { rows: keys, chunks, checksum } = self.totals;
+            let Totals { rows: keys, chunks, checksum } = self.returned;
             if keys != header.keys {
                 let reason = format!("the header counts {} keys, and there are {keys}", header.keys);
                 return Err(BlockError::malformed(Part::Trailer, reason).into());
@@ -336,19 +358,39 @@ impl BackupDecoder {
             self.has_ended = true;
             return Ok(Decoded::End(BackupTotals { keys, chunks, checksum }));
         };
+        self.totals.add_chunk(checksum);
+        let (checksum, rows) =
+            if *self.has_old_rows.get_or_insert_with(|| legacy::backup::is_old_chunk(&rows)) {
+                let converted = legacy::backup::convert(&rows);
+                let rows = converted.ok_or_else(|| BlockError::malformed(part, "a row is cut off"))?;
+                (crc32c::crc32c(&rows), rows)
+            } else {
+                (checksum, rows)
+            };
         let taken = take_rows(&rows, &self.last_key, header.revision, RowLimits::SECOND_VERSION);
         let taken = taken.map_err(|reason| BlockError::malformed(part, reason))?;
         let keys = taken.len() as u64;
         let last = taken.last().map(|row| row.key.to_vec());
         self.last_key = last.expect("a chunk has rows");
-        self.totals.add_chunk(checksum);
         self.totals.rows += keys;
+        self.returned.add_chunk(checksum);
+        self.returned.rows += keys;
         Ok(Decoded::Chunk { number, checksum, keys, rows: rows.into() })
     }
 }
 
+/// The format that the start of a file names, if this program reads it.
+fn read_version(mut start: &[u8]) -> Result<u32, BlockError> {
+    match blocks::read_start(&mut start, MAGIC, VERSION) {
+        Ok(()) => Ok(VERSION),
+        Err(BlockError::Version { found: legacy::backup::VERSION, .. }) => Ok(legacy::backup::VERSION),
+        Err(error) => Err(error),
+    }
+}
+
 fn read_header(mut part: &[u8]) -> Result<BackupHeader, BackupError> {
-    let encoded = blocks::read_header(&mut part, MAGIC, VERSION)?;
+    let version = read_version(part)?;
+    let encoded = blocks::read_header(&mut part, MAGIC, version)?;
     match postcard::take_from_bytes::<BackupHeader>(&encoded) {
         Ok((header, [])) => match ensure_reached(header.revision) {
             Ok(()) => Ok(header),

@@ -47,7 +47,7 @@ fn error(bytes: &[u8]) -> BackupError {
 #[test]
 fn start_and_rows_of_the_form_are_stable() {
     let whole = small();
-    assert_eq!(&whole[..12], b"ASPENBAK\x01\0\0\0");
+    assert_eq!(&whole[..12], b"ASPENBAK\x02\0\0\0");
     let parts = decode([&whole[..]]).unwrap();
     let header = BackupHeader { origin: ORIGIN, revision: Revision(11), keys: 10 };
     assert_eq!(parts[0], Decoded::Header(header));
@@ -100,12 +100,42 @@ fn what_etcdctl_adds_to_a_backup_is_no_part_of_it() {
 #[test]
 fn newer_version_and_foreign_bytes_say_what_they_are() {
     let mut newer = small();
-    newer[8] = 2;
+    newer[8] = 3;
     let newer = error(&newer);
-    assert!(matches!(newer, BackupError(BlockError::Version { found: 2, known: 1 })), "{newer}");
+    assert!(matches!(newer, BackupError(BlockError::Version { found: 3, known: 2 })), "{newer}");
     for foreign in [&b"ASPENSNP\x01\0\0\0and more"[..], b"hi", b"SQLite format 3\0"] {
         let error = error(foreign);
         assert!(matches!(error, BackupError(BlockError::Foreign)), "{error}");
+    }
+}
+
+/// A backup in which each row is a chunk of its own, with these numbers after its version.
+fn of_rows(version: u32, leases: &[&[u64]]) -> Vec<u8> {
+    let header = BackupHeader { origin: ORIGIN, revision: Revision(5), keys: leases.len() as u64 };
+    let (mut bytes, encoded) = (Vec::new(), postcard::to_stdvec(&header).unwrap());
+    let mut chunks = ChunkWriter::begin(&mut bytes, MAGIC, version, &encoded).unwrap();
+    for (key, lease) in (b'a'..).zip(leases) {
+        let mut row = Vec::new();
+        blocks::push_bytes(&mut row, &[key]);
+        row.extend([2, 3, 1].iter().chain(*lease).flat_map(|number| number.to_le_bytes()));
+        blocks::push_bytes(&mut row, &vec![key; SNAPSHOT_CHUNK_MAX_BYTES]);
+        chunks.push(row.len(), |chunk| chunk.extend_from_slice(&row)).unwrap();
+    }
+    chunks.finish().unwrap();
+    bytes
+}
+
+#[test]
+fn both_layouts_of_format_1_decode_like_format_2_and_no_file_mixes_them() {
+    let (old, new): (&[u64], &[u64]) = (&[0], &[0, 0]);
+    let parts = decode([&of_rows(2, &[new, new])[..]]).unwrap();
+    assert!(matches!(parts[3], Decoded::End(BackupTotals { keys: 2, chunks: 2, .. })));
+    for layout in [old, new] {
+        assert!(decode([&of_rows(1, &[layout, layout])[..]]).unwrap() == parts, "{layout:?}");
+    }
+    for (version, rows) in [(1, [old, new]), (1, [new, old]), (2, [old, old])] {
+        let error = error(&of_rows(version, &rows));
+        assert!(matches!(error, BackupError(BlockError::Malformed(Part::Chunk(_), _))), "{error}");
     }
 }
 

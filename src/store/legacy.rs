@@ -1,0 +1,3 @@
+//! The stored formats of earlier releases.
+
+pub(crate) mod backup;
