@@ -1,7 +1,7 @@
 //! The file system as storage uses it: the only way by which log, state, metadata and snapshots reach a disk.
 //!
-//! There are two disks: the [real one](real), and one in memory (`simulated`) whose power can be cut at any
-//! operation. Code above this seam must never assume more than file systems promise: what was written
+//! There are three disks: the [real one](real), [`MemoryDisk`] for a node in memory, and one for tests (`simulated`) whose
+//! power can be cut at any operation. Code above this seam must never assume more than file systems promise: what was written
 //! is on disk once the file was synced, and a name (a new file, a rename, a removal) once its directory
 //! was.
 
@@ -13,12 +13,14 @@ use std::sync::Arc;
 use redb::StorageBackend;
 use rustix::io::Errno;
 
+mod memory;
 pub mod real;
 #[cfg(any(test, feature = "simulated-disk"))]
 #[path = "../../tests/units/store/disk/simulated/mod.rs"]
 pub mod simulated;
 mod spare;
 
+pub use memory::MemoryDisk;
 pub use real::RealDisk;
 #[cfg(any(test, feature = "simulated-disk"))]
 pub use simulated::SimulatedDisk;

@@ -263,8 +263,20 @@ impl Metadata {
     /// # Errors
     /// The directory is another key's, of a newer format, or damaged.
     pub fn open_unnamed(dir: &Path, public_key: PublicKey) -> Result<Self, MetadataError> {
+        Self::open_unnamed_on(&RealDisk, dir, public_key)
+    }
+
+    /// The same on any disk.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_unnamed_on(
+        disk: &dyn Disk,
+        dir: &Path,
+        public_key: PublicKey,
+    ) -> Result<Self, MetadataError> {
         let path = dir.join(METADATA_FILE);
-        let database = database::open_or_create(&RealDisk, &path, METADATA_CACHE_BYTES, |transaction| {
+        let database = database::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
             initialize(transaction, UNNAMED, public_key)
         })?;
         let inner = load(path, database)?;
@@ -272,6 +284,22 @@ impl Metadata {
             return Err(MetadataError::OtherKey { stored: inner.public_key, given: public_key });
         }
         Ok(Self(Arc::new(inner)))
+    }
+
+    /// Reads the metadata of a data directory, if it has any, and never changes the file.
+    ///
+    /// # Errors
+    /// The file is corrupt, or of a newer format.
+    pub fn read_only(dir: &Path) -> Result<Option<Self>, MetadataError> {
+        let path = dir.join(METADATA_FILE);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let database = super::overlay::open(&path).map_err(|damage| OpenDatabaseError::Damaged {
+            path: path.clone(),
+            problem: damage.to_string(),
+        })?;
+        Self::inspect(&path, database).map(Some)
     }
 
     /// Whether the directory has an id.
