@@ -62,9 +62,13 @@ fn main() -> ExitCode {
             telemetry::flush();
             // Each error's sentence includes that of its cause.
             tracing::error!("the node ends: {error}");
-            // The next start would make an empty directory, and perhaps an empty cluster.
-            let is_gone = |error: &NodeError| matches!(error, NodeError::DataDir(DataDirError::Gone { .. }));
-            let code = if error.downcast_ref().is_some_and(is_gone) { REFUSED } else { FAILED };
+            let is_final = |error: &NodeError| match error {
+                // The next start would make an empty directory, and perhaps an empty cluster.
+                NodeError::DataDir(DataDirError::Gone { .. }) => true,
+                NodeError::Medium(error) => error.is_refusal(),
+                _ => false,
+            };
+            let code = if error.downcast_ref().is_some_and(is_final) { REFUSED } else { FAILED };
             ExitCode::from(code)
         }
     };

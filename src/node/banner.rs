@@ -19,6 +19,8 @@ pub struct Banner {
     pub data_dir: PathBuf,
     /// How it stands.
     pub status: ClusterStatus,
+    /// Whether it keeps its data in memory alone.
+    pub in_memory: bool,
     /// Whether it comes to a cluster by itself, and makes none at anybody's word.
     pub makes_no_cluster: bool,
     /// How it takes part in a Hiqlite cluster, where that is its backend.
@@ -27,7 +29,7 @@ pub struct Banner {
 
 impl fmt::Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, http_addr, has_tls, data_dir, status, makes_no_cluster, hiqlite } = self;
+        let Self { peer, http_addr, has_tls, data_dir, status, in_memory, makes_no_cluster, hiqlite } = self;
         let url = format!("{}://{http_addr}", if *has_tls { "https" } else { "http" });
         let addr = if *has_tls { url.clone() } else { http_addr.to_string() };
         writeln!(f, "Aspen {} — node {}", env!("CARGO_PKG_VERSION"), peer.node_id)?;
@@ -46,6 +48,12 @@ impl fmt::Display for Banner {
         writeln!(f, "  console     {url}/")?;
         writeln!(f, "  data        {}", data_dir.display())?;
         writeln!(f, "  state       {}", status.detail)?;
+        if *in_memory {
+            writeln!(
+                f,
+                "  WARNING     --storage memory: all data, and this node's votes, are gone when it ends"
+            )?;
+        }
         let ticket = data_dir.join("endpoint");
         if status.state == NodeState::WaitingForInit && *makes_no_cluster {
             writeln!(f, "\nIts ticket, for its peers: {}", ticket.display())

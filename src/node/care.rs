@@ -170,7 +170,9 @@ const HERE: &str = "";
 /// to be changed.
 fn enter(path: &Path, is_to_change: bool) -> Result<Option<File>, DataDirError> {
     let dir = owner::enter(path)?;
-    if is_to_change { data_dir::lock(&dir, path).map(Some) } else { data_dir::lock_if_there(&dir, path) }
+    let locked =
+        if is_to_change { data_dir::lock(&dir, path).map(Some) } else { data_dir::lock_if_there(&dir, path) };
+    super::medium::refuse_offline_tools(locked, path)
 }
 
 /// Runs without the panic messages of the database library, which asserts what damaged files violate:

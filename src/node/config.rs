@@ -108,6 +108,8 @@ pub struct Config {
     pub join_ticket_file: Option<PathBuf>,
     /// Whether a node that joins with a ticket never gets a vote by itself.
     pub learner: bool,
+    /// Where the data is kept.
+    pub storage: Storage,
     /// What replicates it.
     pub control_backend: ControlBackend,
     /// How logs are written.
@@ -190,6 +192,16 @@ pub enum Bootstrap {
     Manual,
     /// It founds a cluster with its peers, all of which name each other.
     Static,
+}
+
+/// Where a node keeps its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Storage {
+    /// In the data directory.
+    Redb,
+    /// In memory, until the process exits.
+    Memory,
 }
 
 /// What replicates the data.

@@ -24,13 +24,15 @@ const LOCK_FILE_NAME: &str = "lock";
 pub const HIQLITE_DIR: &str = "hiqlite";
 
 /// Names by which a directory is known as Aspen's. They must stay stable.
-const OWN_NAMES: &[&str] = &["metadata.redb", "raft-log", "state.redb", SECRET_KEY_FILE_NAME, HIQLITE_DIR];
+const OWN_NAMES: &[&str] =
+    &["metadata.redb", "raft-log", "state.redb", SECRET_KEY_FILE_NAME, HIQLITE_DIR, "in-memory"];
 
 /// Names that Aspen, or a new file system, has too, but that say nothing on their own.
 const NEUTRAL_NAMES: &[&str] = &[
     LOCK_FILE_NAME,
     ENDPOINT_FILE_NAME,
     "endpoint.new",
+    "in-memory.new",
     "iroh-secret-key.new",
     "snapshots",
     SPARE_ROOM_FILE,
@@ -132,6 +134,15 @@ pub enum DataDirError {
     )]
     Gone {
         /// The path.
+        path: PathBuf,
+    },
+    /// Its node keeps nothing in it that could be checked.
+    #[error(
+        "the node of {} was last started with storage = \"memory\", so its keys, log and votes are not on disk, and there is nothing to verify, repair or recover. If it still runs, `aspen backup` saves its keys; they are lost when it exits",
+        path.display()
+    )]
+    InMemory {
+        /// The directory.
         path: PathBuf,
     },
     /// Anything else.

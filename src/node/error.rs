@@ -15,6 +15,7 @@ use aspen_store::tables::StateError;
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
 use super::join::ComeInError;
+use super::medium::MediumError;
 use crate::config::secret_file::SecretFileError;
 use crate::transport::BindError;
 use crate::transport::peers::DeclareError;
@@ -29,6 +30,9 @@ pub enum NodeError {
     /// The data directory.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// The setting `storage` does not fit what the node was before.
+    #[error(transparent)]
+    Medium(#[from] MediumError),
     /// The key.
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -17,6 +17,7 @@ use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
 use super::identity::Identity;
 use super::join::{ComeIn, ComeInError};
+use super::medium::Medium;
 use crate::access::{Access, Configured};
 use crate::api::ClientPort;
 use crate::api::{Tls, TlsPaths};
@@ -31,6 +32,7 @@ use crate::transport::{LinkTimeouts, Transport, TransportSettings};
 pub(super) struct Ground {
     pub(super) config: Config,
     pub(super) data_dir: DataDir,
+    pub(super) medium: Medium,
     pub(super) metadata: Metadata,
     pub(super) transport: Transport,
     pub(super) access: Access,
@@ -61,22 +63,25 @@ impl Ground {
             config.secret_key_file.as_deref(),
             config.credentials_dir.as_deref(),
         )?;
+        let medium = Medium::new(config.storage);
         let come_in = match read_join_ticket(&config) {
             // The ticket is a secret, which is deleted once it was used.
-            Err(error) if has_joined(&data_dir, &identity)? => {
+            Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has joined already, and starts without its join ticket: {error}");
                 None
             }
             read => read?,
         };
+        medium.claim(&config, data_dir.path(), come_in.is_some())?;
         let pass = come_in.as_ref().map(|come_in| come_in.relay_pass(&identity));
         let reach = Reach { pass, ..reach(&config) };
         if let Some(come_in) = &come_in {
             // On the heap: it holds a whole endpoint, and is run once in a node's life.
-            let settled = Box::pin(come_in.settle(&config, data_dir.path(), &identity, &reach));
+            let settled =
+                Box::pin(come_in.settle(&config, medium.disk(), data_dir.path(), &identity, &reach));
             asked_to_stop.run_until_cancelled(settled).await.ok_or(ComeInError::Stopped)??;
         }
-        let metadata = metadata(&config, &data_dir, &identity)?;
+        let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let book = book(&config, &metadata)?;
         let (access, tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
 
@@ -96,6 +101,7 @@ impl Ground {
         Ok(Self {
             config,
             data_dir,
+            medium,
             metadata,
             transport,
             access,
@@ -110,8 +116,8 @@ impl Ground {
 }
 
 /// Whether a cluster has allotted a node id to the directory. A node that was refused has its metadata already.
-fn has_joined(data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
-    if !data_dir.path().join(METADATA_FILE).exists() {
+fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
+    if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
         return Ok(false);
     }
     let metadata = Metadata::open_unnamed(data_dir.path(), identity.public_key())?;
@@ -161,15 +167,21 @@ fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
     Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
 }
 
-fn metadata(config: &Config, data_dir: &DataDir, identity: &Identity) -> Result<Metadata, NodeError> {
+fn metadata(
+    config: &Config,
+    medium: &Medium,
+    data_dir: &DataDir,
+    identity: &Identity,
+) -> Result<Metadata, NodeError> {
     let path = data_dir.path().join(METADATA_FILE);
     // The metadata is made first. To make it anew beside a log would give that log another owner.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
-    let left = others.find(|name| data_dir.path().join(name).exists());
-    if let Some(holds) = left.filter(|_| !path.exists()) {
+    let left = others.find(|name| medium.holds(&data_dir.path().join(name)));
+    if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
         return Err(NodeError::MetadataMissing { path, holds });
     }
-    let metadata = Metadata::open(data_dir.path(), config.node_id, identity.public_key())?;
+    let metadata =
+        Metadata::open_on(&*medium.disk(), data_dir.path(), config.node_id, identity.public_key())?;
     if metadata.recovery().is_some() {
         return Err(NodeError::RecoveryUnfinished { dir: data_dir.path().to_owned() });
     }

@@ -423,6 +423,7 @@ fn banner(
         http_addr,
         has_tls: config.tls_cert.is_some(),
         data_dir: data_dir.to_owned(),
+        in_memory: false,
         status: cluster.status(),
         makes_no_cluster: node_id != NodeId(1) || *mode == HiqliteMode::Remote,
         hiqlite: Some(backend),

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId, Peer, PublicKey};
 use aspen_raft::{RaftHandle, observe};
+use aspen_store::disk::Disk;
 use aspen_store::log_disk::{DiskLog, LOG_DIR, OpenLogError};
 use aspen_store::metadata::{Metadata, MetadataError};
 
@@ -112,12 +113,13 @@ impl ComeIn {
     pub(super) async fn settle(
         &self,
         config: &Config,
+        disk: Arc<dyn Disk>,
         data_dir: &std::path::Path,
         identity: &Identity,
         reach: &Reach,
     ) -> Result<(), ComeInError> {
         let given = self.ticket.cluster_id;
-        let metadata = Metadata::open_unnamed(data_dir, identity.public_key())?;
+        let metadata = Metadata::open_unnamed_on(&*disk, data_dir, identity.public_key())?;
         match (metadata.is_named(), metadata.cluster_id()) {
             (true, Some(own)) if own == given => return Ok(()),
             (_, Some(own)) => return Err(ComeInError::OtherCluster { own, given }),
@@ -131,7 +133,7 @@ impl ComeIn {
         }
         // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
         let log = data_dir.join(LOG_DIR);
-        drop(DiskLog::open(&log, Arc::default())?);
+        drop(DiskLog::open_on(disk, &log, Arc::default())?);
         metadata.name(node_id, given, &members)?;
         tracing::info!(cluster_id = %given, "this is node {node_id} of cluster {given} from now on");
         Ok(())

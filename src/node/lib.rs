@@ -24,6 +24,7 @@ mod hiqlite;
 mod host;
 pub mod identity;
 pub mod join;
+mod medium;
 pub mod metrics;
 pub mod open_files;
 mod owner;
@@ -52,6 +53,8 @@ pub use self::error::NodeError;
 use self::ground::Ground;
 pub use self::ground::check_secrets;
 use self::host::ProcessHost;
+use self::medium::Medium;
+pub use self::medium::MediumError;
 use self::parts::Parts;
 use self::peers::Exchange;
 use self::reload::Reload;
@@ -62,7 +65,7 @@ use self::systemd::Systemd;
 use crate::api::ApiState;
 use crate::cluster::agent::{AgentParts, NodeAgent};
 use crate::cluster::agents::Agents;
-use crate::config::{Bootstrap, Config, Loaded};
+use crate::config::{Bootstrap, Config, Loaded, Storage};
 use crate::metrics::Metrics;
 use crate::telemetry::LogControl;
 use crate::transport::Transport;
@@ -138,7 +141,8 @@ async fn run_on_raft(
 /// The running parts.
 struct Node {
     data_dir: DataDir,
-    presence: Presence,
+    /// None for a node in memory, which loses no data with its directory.
+    presence: Option<Presence>,
     supervision: Supervision,
     transport: Transport,
     cluster: Arc<RaftCluster>,
@@ -177,6 +181,7 @@ impl Node {
         let Ground {
             config,
             data_dir,
+            medium,
             metadata,
             transport,
             access,
@@ -189,7 +194,7 @@ impl Node {
         } = ground;
         let Surroundings { figures, logs, settings, source } = around;
         let timings = raft_start::timings(&config);
-        let started = raft_start::start(&config, &data_dir, &metadata, &transport, timings).await?;
+        let started = raft_start::start(&config, &medium, &data_dir, &metadata, &transport, timings).await?;
         let supervision = Supervision::start(stop.clone()).await?;
         let (actor, _) = Actor::spawn(None, RaftActor, started.raft.clone()).await?;
         supervision.adopt(actor.get_cell(), "raft");
@@ -312,8 +317,16 @@ impl Node {
         }
         parts.rollback(transport.clone(), started.log);
         parts.endpoint_file(transport.clone(), data_dir.path().to_owned());
-        let presence = Presence::of(data_dir.path(), METADATA_FILE)?;
-        parts.presence(presence.clone());
+        let presence = if let Medium::Memory(disk) = medium {
+            let (raft, dir) = (started.raft.clone(), data_dir.path().to_owned());
+            let watch = medium::watch(disk, raft, metadata.node_id(), dir, stop.clone());
+            supervision.run(supervisor::Part::vital("the storage in memory", watch));
+            None
+        } else {
+            let presence = Presence::of(data_dir.path(), METADATA_FILE)?;
+            parts.presence(presence.clone());
+            Some(presence)
+        };
         parts.whereabouts(transport.clone());
         parts.addresses_of_members(service.clone());
         parts.damage(started.scrubber.clone());
@@ -366,6 +379,7 @@ impl Node {
             has_tls: self.config.tls_cert.is_some(),
             data_dir: self.data_dir.path().to_owned(),
             status: self.cluster.status(),
+            in_memory: self.config.storage == Storage::Memory,
             makes_no_cluster: self.config.bootstrap == Bootstrap::Static || self.joins,
             hiqlite: None,
         }
@@ -383,7 +397,7 @@ impl Node {
         match self.supervision.failure() {
             Some(reason) => {
                 // Whatever failed first.
-                self.presence.ensure()?;
+                self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
                 Err(NodeError::PartFailed(reason.to_owned()))
             }
             None => Ok(()),

@@ -8,7 +8,6 @@ use aspen_raft::RaftHandle;
 use aspen_raft::construct::{self, RaftSettings, RaftTimings, Started};
 use aspen_raft::freshness::Freshness;
 use aspen_raft::voters::Voters;
-use aspen_store::disk::RealDisk;
 use aspen_store::foreign::KnownKeys;
 use aspen_store::gap::{self, Gap};
 use aspen_store::log_disk::{self, DiskLog, DiskLogReader, LOG_DIR};
@@ -25,7 +24,7 @@ use openraft::storage::{RaftLogReader, RaftStateMachine};
 
 use super::data_dir::DataDir;
 use super::error::NodeError;
-use super::free_space;
+use super::medium::Medium;
 use crate::config::Config;
 use crate::transport::Transport;
 
@@ -53,6 +52,7 @@ pub(super) struct StartedRaft {
 /// Opens the storage, and starts Raft on it.
 pub(super) async fn start(
     config: &Config,
+    medium: &Medium,
     data_dir: &DataDir,
     metadata: &Metadata,
     transport: &Transport,
@@ -64,21 +64,21 @@ pub(super) async fn start(
     let progress = Arc::new(Progress::default());
     let network = transport.network();
     let path = data_dir.path().join(LOG_DIR);
-    let is_there = log_disk::is_there(&RealDisk, &path);
+    let is_there = log_disk::is_there(&*medium.disk(), &path);
     let is_there = is_there.map_err(|source| NodeError::Storage(StorageError::io("read", &path)(source)))?;
     if metadata.cluster_id().is_some() && !is_there {
         return Err(NodeError::LogMissing { path, node_id: metadata.node_id() });
     }
     let options = StorageOptions {
-        cache_bytes: config.storage_options.cache_bytes,
+        cache_bytes: medium.cache_bytes(config.storage_options.cache_bytes),
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
     let reserve = config.storage_options.disk_reserve_bytes;
-    let space = Space::watch(free_space::probe(data_dir.path()), reserve, progress.clone());
+    let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
     let unknown = StorageError::io("ask for the room in", data_dir.path());
     let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
-    let log = DiskLog::open(&path, progress.clone())?;
-    let state = state_disk::open(data_dir.path(), options, progress.clone())
+    let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?;
+    let state = state_disk::open_on(medium.disk(), data_dir.path(), options, progress.clone())
         .map_err(|source| NodeError::state(data_dir.path(), source))?;
     if let Some(Gap { applied, purged }) = Gap::between(&log, &state) {
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });

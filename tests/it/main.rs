@@ -34,6 +34,7 @@ mod large;
 mod life;
 mod load;
 mod long_commands;
+mod memory;
 mod recover;
 mod relay;
 mod releases;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::error::ConfigError;
 use super::secret_file::{self, Secret};
-use super::{Config, Loaded};
+use super::{Config, Loaded, Storage};
 
 /// Shortest secret that Hiqlite accepts.
 pub(super) const HIQLITE_SECRET_MIN_BYTES: usize = 16;
@@ -110,6 +110,10 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     if !config.peers.is_empty() {
         let reason = "the control backend hiqlite knows no peers: its nodes are added as learners";
         return Err(loaded.refused("peers", reason.to_owned()));
+    }
+    if config.storage == Storage::Memory && *mode == HiqliteMode::Embedded {
+        let reason = "an embedded Hiqlite node writes its data to disk: leave the setting out";
+        return Err(loaded.refused("storage", reason.to_owned()));
     }
     let (given, fixed) = (config.kv.limits(), RequestLimits::default());
     for (key, given, fixed) in [

@@ -168,6 +168,10 @@ pub struct Flags {
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub learner: Option<String>,
 
+    /// Where data is kept: memory writes no key to disk, and forgets everything when the node exits [default: redb]
+    #[arg(long, value_name = "redb|memory")]
+    pub storage: Option<String>,
+
     /// What replicates the data [default: raft]
     #[arg(long, value_name = "raft|hiqlite")]
     pub control_backend: Option<String>,
@@ -263,6 +267,7 @@ impl Flags {
             ("bootstrap", &self.bootstrap),
             ("join_ticket_file", &self.join_ticket_file),
             ("learner", &self.learner),
+            ("storage", &self.storage),
             ("control_backend", &self.control_backend),
             ("network_profile", &self.network_profile),
             ("log_format", &self.log_format),

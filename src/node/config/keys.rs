@@ -159,6 +159,7 @@ pub(super) const KEYS: &[Key] = &[
         "the path of a file of mode 0600 that holds a ticket of `aspen ticket new`",
     ),
     Key::new("learner", Kind::Flag, Default::No, "true or false"),
+    Key::new("storage", Kind::Text, Default::Text("redb"), "redb or memory"),
     Key::new("control_backend", Kind::Text, Default::Text("raft"), "raft or hiqlite"),
     Key::new("log_format", Kind::Text, Default::Text("auto"), "auto, text or json"),
     Key::new(

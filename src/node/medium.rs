@@ -1,0 +1,213 @@
+//! Where a node keeps its metadata, log and state: in its data directory, or in memory. Both have the same code above
+//! [`Disk`].
+//!
+//! A node in memory still uses its data directory for its lock, its secret key, its ticket and its [`Record`].
+//!
+//! # Invariants
+//! - A node in memory never changes what a node on disk has stored in the same directory.
+//! - No node starts under an id whose log and votes in a cluster with other members it lacks.
+
+mod limit;
+mod record;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use aspen_raft::RaftHandle;
+use aspen_store::disk::{Disk, MemoryDisk, RealDisk};
+use aspen_store::metadata::{METADATA_FILE, Metadata, MetadataError};
+use aspen_store::space::Probe;
+use bytesize::ByteSize;
+use openraft::async_runtime::WatchReceiver;
+use tokio_util::sync::CancellationToken;
+
+use self::record::{RECORD_FILE, Record};
+use super::data_dir::DataDirError;
+use super::free_space;
+use crate::config::{Config, Storage};
+
+/// Pause between two reads of the memory limit. It can be raised while the node runs, and a restart would lose the data.
+const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Part of the capacity in memory, as a divisor, that the page cache may take. Its pages are copies of what is in memory.
+const CACHE_DIVISOR: u64 = 16;
+
+/// Why a node cannot start with its `storage`.
+#[derive(Debug, thiserror::Error)]
+pub enum MediumError {
+    /// The record cannot be read or written.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The metadata of an earlier start on disk cannot be read.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// The node was a member in memory.
+    #[error(
+        "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has forgotten its log and its votes, so it must not start under this id again. Remove it on another member (`aspen member remove {node_id}`), then start it with a join ticket (`aspen ticket new`, `aspen-node --join`) and without node_id. If that cluster is gone, delete {} instead",
+        record.display()
+    )]
+    Forgotten {
+        /// Its id at that time.
+        node_id: NodeId,
+        /// The file that says so.
+        record: PathBuf,
+    },
+    /// The node is a member on disk.
+    #[error(
+        "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would lack them, so it must not start under this id. Start it with storage = \"redb\", or remove it on another member (`aspen member remove {node_id}`) and start it with a join ticket and without node_id. Nothing was changed",
+        dir.display()
+    )]
+    OnDisk {
+        /// The node whose data it is.
+        node_id: NodeId,
+        /// The data directory.
+        dir: PathBuf,
+    },
+}
+
+impl MediumError {
+    /// Whether another start would be refused too, until the operator acts.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Forgotten { .. } | Self::OnDisk { .. })
+    }
+}
+
+/// What holds the files of a node.
+#[derive(Clone, Debug)]
+pub(super) enum Medium {
+    DataDir,
+    Memory(Arc<MemoryDisk>),
+}
+
+impl Medium {
+    /// Makes the medium that the settings name.
+    pub(super) fn new(storage: Storage) -> Self {
+        match storage {
+            Storage::Redb => Self::DataDir,
+            Storage::Memory => Self::Memory(Arc::new(MemoryDisk::new(limit::capacity_bytes(0)))),
+        }
+    }
+
+    /// Refuses an id whose votes this medium lacks, and records the start in the locked data directory. `joins` is whether
+    /// the node has a join ticket, with which it gets a new id. It blocks.
+    pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
+        let before = Record::read(dir)?;
+        let is_in_memory = matches!(self, Self::Memory(_));
+        let needs_stored = is_in_memory || !before.former_ids.is_empty();
+        let stored = if needs_stored { Metadata::read_only(dir)? } else { None };
+        // Without an id or a ticket, a former member would bootstrap a second cluster at its old address.
+        let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
+
+        let has_its_votes =
+            !is_in_memory && stored.as_ref().is_some_and(|stored| stored.cluster_id().is_some());
+        if let Some(node_id) = before.former_ids.iter().copied().rfind(is_reused).filter(|_| !has_its_votes) {
+            return Err(MediumError::Forgotten { node_id, record: dir.join(RECORD_FILE) });
+        }
+        if let Some(stored) = stored.filter(|stored| is_in_memory && stored.is_named()) {
+            let node_id = stored.node_id();
+            if !stored.peers().is_empty() && is_reused(&node_id) {
+                return Err(MediumError::OnDisk { node_id, dir: dir.to_owned() });
+            }
+            tracing::warn!(
+                "{} holds data that node {node_id} stored on disk. A node in memory neither serves nor changes it; storage = \"redb\" serves it again",
+                dir.display()
+            );
+        }
+        let record = Record { is_in_memory, ..before.clone() };
+        if record != before {
+            record.write(dir)?;
+        }
+        if let Self::Memory(disk) = self {
+            tracing::warn!(
+                "storage is \"memory\": this node forgets all data and its votes when it exits. It has {} for its log, state and snapshots",
+                ByteSize(disk.room().total_bytes)
+            );
+        }
+        Ok(())
+    }
+
+    /// The file system for metadata, log and state.
+    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+        match self {
+            Self::DataDir => Arc::new(RealDisk),
+            Self::Memory(disk) => disk.clone(),
+        }
+    }
+
+    /// Whether a file or a directory is on it.
+    pub(super) fn holds(&self, path: &Path) -> bool {
+        self.disk().exists(path).unwrap_or(false)
+    }
+
+    /// Asks for its free space.
+    pub(super) fn probe(&self, dir: &Path) -> Probe {
+        match self.clone() {
+            Self::DataDir => free_space::probe(dir),
+            Self::Memory(disk) => Box::new(move || Ok(disk.room())),
+        }
+    }
+
+    /// The size of the state's page cache, if `configured` is asked for.
+    pub(super) fn cache_bytes(&self, configured: u64) -> u64 {
+        match self {
+            Self::DataDir => configured,
+            Self::Memory(disk) => configured.min(disk.room().total_bytes / CACHE_DIVISOR),
+        }
+    }
+}
+
+/// Runs beside a node in memory until `stop`. It adjusts the capacity to the memory limit, and records the node's id once
+/// the cluster has other members. It fails if that record cannot be written.
+pub(super) async fn watch(
+    disk: Arc<MemoryDisk>,
+    raft: RaftHandle,
+    node_id: NodeId,
+    dir: PathBuf,
+    stop: CancellationToken,
+) -> Result<(), anyhow::Error> {
+    let both = async { tokio::try_join!(follow_limit(disk), record_membership(raft, node_id, dir)) };
+    stop.run_until_cancelled(both).await.transpose().map(drop)
+}
+
+async fn follow_limit(disk: Arc<MemoryDisk>) -> Result<(), anyhow::Error> {
+    loop {
+        tokio::time::sleep(Duration::from_millis(LIMIT_CHECK_INTERVAL_MS)).await;
+        let held_bytes = disk.held_bytes();
+        disk.set_capacity(tokio::task::spawn_blocking(move || limit::capacity_bytes(held_bytes)).await?);
+    }
+}
+
+/// A node that is killed before the record is durable is still refused by the other members, as one that lost its disk is.
+async fn record_membership(raft: RaftHandle, node_id: NodeId, dir: PathBuf) -> Result<(), anyhow::Error> {
+    let mut metrics = raft.server_metrics();
+    while !metrics.borrow_watched().membership_config.nodes().any(|(member, _)| *member != node_id) {
+        if metrics.changed().await.is_err() {
+            // Raft has stopped. `RaftActor` reports that failure.
+            return Ok(());
+        }
+    }
+    let add = move || {
+        let mut record = Record::read(&dir)?;
+        record.former_ids.insert(node_id);
+        record.write(&dir)
+    };
+    Ok(tokio::task::spawn_blocking(add).await??)
+}
+
+/// Replaces the result of locking a directory for `verify`, `repair` or `recover` by the truth about a node in memory: it has
+/// nothing on disk, and must not be stopped for a check. The directory is the working directory, and is called `name`.
+pub(super) fn refuse_offline_tools<T>(
+    locked: Result<T, DataDirError>,
+    name: &Path,
+) -> Result<T, DataDirError> {
+    let has_nothing_to_check = match &locked {
+        Ok(_) => !Path::new(METADATA_FILE).exists(),
+        Err(error) => matches!(error, DataDirError::InUse { .. }),
+    };
+    if has_nothing_to_check && Record::read(Path::new(".")).is_ok_and(|record| record.is_in_memory) {
+        return Err(DataDirError::InMemory { path: name.to_owned() });
+    }
+    locked
+}

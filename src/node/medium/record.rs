@@ -1,0 +1,83 @@
+//! The one thing that a node in memory keeps on disk about its past: the file `in-memory` in its data directory.
+//!
+//! ```json
+//! {"format":1,"is_in_memory":true,"former_ids":[2,4]}
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use aspen_model::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::DataDirError;
+
+/// The file's name. It must stay stable.
+pub(super) const RECORD_FILE: &str = "in-memory";
+
+/// The format of the file. A newer one is refused.
+const FORMAT: u32 = 1;
+
+/// The content of the file. It must stay stable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) format: u32,
+    /// Whether the last start was in memory.
+    pub(super) is_in_memory: bool,
+    /// The ids under which the node ran in memory in a cluster with other members.
+    pub(super) former_ids: BTreeSet<NodeId>,
+}
+
+impl Record {
+    /// Reads the record. A directory in which no node has run in memory has an empty one.
+    pub(super) fn read(dir: &Path) -> Result<Self, DataDirError> {
+        let path = dir.join(RECORD_FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self { format: FORMAT, is_in_memory: false, former_ids: BTreeSet::new() });
+            }
+            read => read.map_err(|source| DataDirError::of(&path, source))?,
+        };
+        let record = serde_json::from_slice::<Self>(&bytes).ok().filter(|record| record.format == FORMAT);
+        record.ok_or_else(|| {
+            let reason = "it is corrupt, or a newer Aspen wrote it. Delete it, and do not start the node under an id that it had in a cluster with other members";
+            DataDirError::of(&path, io::Error::other(reason))
+        })
+    }
+
+    /// Replaces the record atomically and durably.
+    pub(super) fn write(&self, dir: &Path) -> Result<(), DataDirError> {
+        let path = dir.join(RECORD_FILE);
+        let unfinished = path.with_extension("new");
+        let write = || {
+            let mut file = File::create(&unfinished)?;
+            file.write_all(&serde_json::to_vec(self)?)?;
+            file.sync_all()?;
+            fs::rename(&unfinished, &path)?;
+            File::open(dir)?.sync_all()
+        };
+        write().map_err(|source| DataDirError::of(&path, source))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable_and_a_newer_or_corrupt_file_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            fs::write(dir.path().join(RECORD_FILE), text).unwrap();
+            Record::read(dir.path())
+        };
+        let text = r#"{"format":1,"is_in_memory":true,"former_ids":[2,4]}"#;
+        let record = Record { format: 1, is_in_memory: true, former_ids: [2, 4].map(NodeId).into() };
+        assert_eq!(read(text).unwrap(), record);
+        for text in [&text.replace('1', "2"), &text[..20], ""] {
+            assert!(read(text).unwrap_err().to_string().contains("in-memory: it is corrupt"), "{text}");
+        }
+    }
+}
