@@ -58,12 +58,13 @@ impl Ground {
             let (dir, backend) = (data_dir.path().to_owned(), "hiqlite");
             return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
         }
+        // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
+        let medium = Medium::new(config.storage);
         let identity = Identity::resolve(
             data_dir.path(),
             config.secret_key_file.as_deref(),
             config.credentials_dir.as_deref(),
         )?;
-        let medium = Medium::new(config.storage);
         let come_in = match read_join_ticket(&config) {
             // The ticket is a secret, which is deleted once it was used.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {

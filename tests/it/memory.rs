@@ -208,15 +208,17 @@ fn a_kept_ticket_gives_a_new_id_and_the_first_node_bootstraps_no_second_cluster(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_node_refuses_writes_until_keys_are_deleted() {
     const MIB: u64 = 1024 * 1024;
-    const LIMIT: u64 = 512 * MIB;
+    const LIMIT: u64 = 256 * MIB;
+    const CAPACITY: u64 = 64 * MIB;
     let base = tempfile::tempdir().unwrap();
-    // The large reserve keeps the test short.
+    // The large reserve keeps the test short. The stacks of threads count towards the limit.
     let mut node = in_memory(Node::new(1, base.path(), &[]))
         .with_launcher(&["prlimit", &format!("--data={LIMIT}:")])
-        .with_env("ASPEN_STORAGE_OPTIONS__DISK_RESERVE_BYTES", &(192 * MIB).to_string());
+        .with_env("TOKIO_WORKER_THREADS", "2")
+        .with_env("ASPEN_STORAGE_OPTIONS__DISK_RESERVE_BYTES", &(32 * MIB).to_string());
     node.start_serving();
     let free_bytes = |node: &Node| cluster(node)["disk"]["free_bytes"].as_u64().unwrap();
-    assert!((LIMIT / 2 - 16 * MIB..LIMIT / 2).contains(&free_bytes(&node)), "{}", cluster(&node));
+    assert!((CAPACITY - 16 * MIB..CAPACITY).contains(&free_bytes(&node)), "{}", cluster(&node));
 
     let (client, value) = (node.client(), "v".repeat(500_000));
     let mut written = 0;
@@ -225,7 +227,7 @@ async fn a_full_node_refuses_writes_until_keys_are_deleted() {
             Ok(_) => written += 1,
             Err(error) => break error,
         }
-        assert!(written * 500_000 < LIMIT / 2, "it holds more than its capacity");
+        assert!(written * 500_000 < CAPACITY, "it holds more than its capacity");
     };
     assert_eq!(refused.code(), "disk_full", "{refused}");
     assert!(node.value("key/0") == Some(value));
@@ -238,5 +240,5 @@ async fn a_full_node_refuses_writes_until_keys_are_deleted() {
     let mut raise = Command::new("prlimit");
     raise.args([format!("--pid={}", node.pid()), format!("--data={}:", 2 * LIMIT)]);
     assert!(raise.status().unwrap().success());
-    wait_until("there is more space", || free_bytes(&node) > LIMIT / 2);
+    wait_until("there is more space", || free_bytes(&node) > CAPACITY);
 }

@@ -1,7 +1,7 @@
 //! How much memory a node in memory may fill with its files.
 //!
-//! The files get half of the lowest limit on the process: the machine's memory, its control groups, and its resource limits.
-//! The other half is for requests, replies and caches.
+//! The lowest limit on the process counts: the machine's memory, its control groups, and its resource limits. The files get
+//! half of what the process itself leaves of that. The other half is for requests, replies and caches.
 
 use std::fs;
 use std::path::Path;
@@ -10,6 +10,12 @@ use rustix::process::{Resource, getrlimit};
 
 /// Part of the memory, as a divisor, that the files may take.
 const FILES_DIVISOR: u64 = 2;
+
+/// Memory that a busy node takes however little it stores: its code, threads, the tail of its log and unsaved changes.
+const PROCESS_BYTES: u64 = 128 * 1024 * 1024;
+
+/// Smallest capacity. An empty node needs a few megabytes to start.
+const CAPACITY_MIN_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The capacity for files that have taken `held_bytes` so far. It blocks for a moment.
 pub(super) fn capacity_bytes(held_bytes: u64) -> u64 {
@@ -23,7 +29,8 @@ pub(super) fn capacity_bytes(held_bytes: u64) -> u64 {
     let limit = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     // Other programs take memory too. A unit with `ProcSubset=pid` cannot see how much.
     let available = available_bytes(&read("/proc/meminfo")).unwrap_or(u64::MAX);
-    (limit / FILES_DIVISOR).min(held_bytes.saturating_add(available / FILES_DIVISOR))
+    let of_limit = limit.saturating_sub(PROCESS_BYTES) / FILES_DIVISOR;
+    of_limit.min(held_bytes.saturating_add(available / FILES_DIVISOR)).max(CAPACITY_MIN_BYTES)
 }
 
 fn physical_bytes() -> Option<u64> {
