@@ -152,7 +152,7 @@ impl ComeIn {
             let key = identity.secret_key().clone();
             match join::redeem(key, reach, &self.ticket, &request).await {
                 Ok(welcomed) => return Ok(welcomed),
-                Err(source @ JoinError::Refused { .. }) => {
+                Err(source @ (JoinError::Refused { .. } | JoinError::Legacy(_))) => {
                     return Err(ComeInError::Refused { cluster_id, source });
                 }
                 Err(source) if Instant::now() >= until => {

@@ -27,6 +27,7 @@ mod hello;
 pub mod join;
 pub mod join_ticket;
 mod left_on_relay;
+mod legacy;
 mod link;
 mod mdns;
 pub mod network;
@@ -237,14 +238,14 @@ impl Transport {
         let endpoint = reach
             .builder(settings.secret_key)
             .map_err(refused)?
-            .alpns(protocol::ALPNS.iter().map(|alpn| alpn.to_vec()).collect())
+            .alpns(protocol::accepted_alpns())
             .address_lookup(lookup)
             .hooks(HandshakeCheck::new(allowed_keys.clone(), stranger_log.clone(), metadata.clone()))
             .transport_config(quic(&settings.timeouts))
             .bind()
             .await
             .map_err(|error| refused(format!("{error:#}")))?;
-        let alpns = protocol::ALPNS.iter().map(|alpn| alpn.to_vec()).collect();
+        let alpns = protocol::accepted_alpns();
         let unknown = endpoint.create_server_config_builder(alpns);
         let unknown = unknown.set_transport_config(quic_of_unknown(&settings.timeouts)).build();
         let mdns = settings.mdns.then(|| mdns::start(&endpoint, book.clone()));

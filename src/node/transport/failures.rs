@@ -46,6 +46,9 @@ pub(super) enum LinkError {
     /// is too old.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
+    /// It runs a release whose messages this build does not speak.
+    #[error("{0}")]
+    Legacy(String),
     #[error("it closed the connections of this node's former process, or to where it was, first")]
     Restarted,
 }
@@ -92,7 +95,7 @@ impl LinkError {
 
     /// Whether the node was found and would not talk.
     pub(super) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. })
+        matches!(self, Self::Refused(_) | Self::TurnedAway { .. } | Self::Unfit { .. } | Self::Legacy(_))
     }
 
     /// Whether the node does not know this one, which is normal for a moment after a join.
@@ -107,7 +110,7 @@ impl LinkError {
         match self {
             Self::Unknown | Self::Connect(_) | Self::ConnectTimeout(_) | Self::Restarted => Way::NotFound,
             Self::OtherKey(_) => Way::OtherKey,
-            Self::Refused(_) | Self::Unfit { .. } => Way::Refused,
+            Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => Way::Refused,
             Self::TurnedAway { .. } => Way::TurnedAway,
         }
     }

@@ -42,6 +42,8 @@ pub(super) enum StreamError {
     Read(#[from] std::io::Error),
     #[error("a message that cannot be decoded: {0}")]
     Malformed(#[from] postcard::Error),
+    #[error("the caller runs release 9a7cb37")]
+    Legacy,
     #[error("answers were not taken within {0} ms")]
     NotTaken(u64),
     #[error("sending the answer failed: {0}")]
@@ -57,16 +59,6 @@ pub(super) async fn read_request<S: RemoteService>(
     Ok(request.with_remote_channels(recv, send))
 }
 
-/// The same, of at most so many bytes.
-pub(super) async fn read_request_within<S: RemoteService>(
-    send: SendStream,
-    mut recv: RecvStream,
-    max_bytes: u64,
-) -> Result<S::Message, StreamError> {
-    let request: S = read_first_within(&mut recv, max_bytes).await?;
-    Ok(request.with_remote_channels(recv, send))
-}
-
 /// Reads the first message of a stream, which is due as soon as the stream is open.
 pub(super) async fn read_first<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
@@ -79,10 +71,18 @@ pub(super) async fn read_first_within<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     max_bytes: u64,
 ) -> Result<T, StreamError> {
+    Ok(postcard::from_bytes(&read_first_bytes(recv, max_bytes).await?)?)
+}
+
+/// The same, without decoding it.
+pub(super) async fn read_first_bytes(
+    recv: &mut (impl AsyncRead + Unpin),
+    max_bytes: u64,
+) -> Result<Vec<u8>, StreamError> {
     let read = async {
         let len = recv.read_varint_u64().await?.ok_or(StreamError::Truncated)?;
         check(len, max_bytes)?;
-        decode(recv, len).await
+        read_bytes(recv, len).await
     };
     in_time(read).await
 }
@@ -109,7 +109,7 @@ pub(super) async fn read_rest<T: DeserializeOwned>(
     recv: &mut (impl AsyncRead + Unpin),
     len: u64,
 ) -> Result<T, StreamError> {
-    in_time(decode(recv, len)).await
+    Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
 }
 
 /// Writes a message behind its length.
@@ -136,15 +136,12 @@ fn check(len: u64, max_bytes: u64) -> Result<(), StreamError> {
     if len > max_bytes { Err(StreamError::TooLarge(len)) } else { Ok(()) }
 }
 
-async fn decode<T: DeserializeOwned>(
-    recv: &mut (impl AsyncRead + Unpin),
-    len: u64,
-) -> Result<T, StreamError> {
+async fn read_bytes(recv: &mut (impl AsyncRead + Unpin), len: u64) -> Result<Vec<u8>, StreamError> {
     let mut bytes =
         Vec::with_capacity(usize::try_from(len).unwrap_or(usize::MAX).min(FIRST_BUFFER_MAX_BYTES) + 1);
     recv.take(len).read_to_end(&mut bytes).await?;
     if bytes.len() as u64 != len {
         return Err(StreamError::Truncated);
     }
-    Ok(postcard::from_bytes(&bytes)?)
+    Ok(bytes)
 }

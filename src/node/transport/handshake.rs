@@ -10,7 +10,7 @@ use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
 
 use super::peers::PeerBook;
-use super::protocol::{ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN};
+use super::protocol::{ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, protocol_of};
 use super::ticket::public_key;
 use crate::access::Access;
 use crate::strangers::STRANGER_LOG_INTERVAL_MS;
@@ -128,7 +128,7 @@ impl EndpointHooks for HandshakeCheck {
             return AfterHandshakeOutcome::Accept;
         }
         // Strangers may use these protocols alone, which ask them for a ticket.
-        if [ALPN_JOIN, ALPN_CLIENT].contains(&connection.alpn()) {
+        if [ALPN_JOIN, ALPN_CLIENT].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
         let key = public_key(&connection.remote_id());

@@ -7,9 +7,11 @@ use aspen_model::{ClusterId, ClusterVersion, NodeId, Peer, PublicKey};
 use aspen_store::rollback::Process;
 use iroh::TransportAddr;
 use iroh::endpoint::Connection;
+use irpc::rpc::RemoteService;
 
 use super::Transport;
-use super::protocol::{Hello, Refusal, Welcome};
+use super::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
+use super::protocol::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
 use super::ticket::public_key;
 
 impl Transport {
@@ -24,6 +26,13 @@ impl Transport {
             process: self.process(),
             boots: self.0.metadata.boots(),
         }
+    }
+
+    /// Reads the hello of a node that has connected.
+    pub(super) async fn read_hello(&self, connection: &Connection) -> Result<HelloMessage, StreamError> {
+        let (send, mut recv) = connection.accept_bi().await.map_err(std::io::Error::from)?;
+        let hello: HelloProtocol = self.read_opening(connection, &mut recv, WIRE_MESSAGE_MAX_BYTES).await?;
+        Ok(hello.with_remote_channels(recv, send))
     }
 
     /// Decides on a hello that came in.

@@ -17,14 +17,16 @@ use iroh::endpoint::{Connection, VarInt};
 use iroh::{Endpoint, SecretKey};
 use irpc::WithChannels;
 use irpc::channel::oneshot;
+use irpc::rpc::RemoteService;
 use irpc::rpc_requests;
 use irpc_iroh::IrohRemoteConnection;
 use serde::{Deserialize, Serialize};
 
-use super::frame::{StreamError, read_request_within};
+use super::frame::StreamError;
 use super::join_ticket::{JoinSecret, JoinTicket};
+use super::legacy;
 use super::peers::PEER_ADDRESSES_MAX_COUNT;
-use super::protocol::ALPN_JOIN;
+use super::protocol::{self, ALPN_JOIN};
 use super::relay::Reach;
 use super::server::Handlers;
 use super::ticket::{endpoint_addr, public_key};
@@ -87,6 +89,22 @@ pub enum JoinError {
     /// No member has let it in so far.
     #[error("{0}")]
     NotYet(String),
+    /// The cluster runs a release that this build cannot join.
+    #[error("{0}")]
+    Legacy(String),
+}
+
+/// Why a member gave no answer.
+enum NoAnswer {
+    /// It runs release 9a7cb37.
+    Legacy,
+    Failed(String),
+}
+
+impl From<String> for NoAnswer {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
 }
 
 impl Transport {
@@ -117,9 +135,9 @@ impl Transport {
         let limit = Duration::from_millis(WIRE_REQUEST_READ_TIMEOUT_MS);
         let accepted = tokio::time::timeout(limit, connection.accept_bi()).await;
         let accepted = accepted.map_err(|_| StreamError::TooSlow(WIRE_REQUEST_READ_TIMEOUT_MS))?;
-        let (send, recv) = accepted.map_err(std::io::Error::from)?;
-        let JoinMessage::Join(WithChannels { inner, tx, .. }) =
-            read_request_within::<JoinProtocol>(send, recv, JOIN_REQUEST_MAX_BYTES).await?;
+        let (send, mut recv) = accepted.map_err(std::io::Error::from)?;
+        let request: JoinProtocol = self.read_opening(connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
+        let JoinMessage::Join(WithChannels { inner, tx, .. }) = request.with_remote_channels(recv, send);
         let key = public_key(&connection.remote_id());
         let answer = self.join(key, inner, handlers).await;
         match &answer {
@@ -206,7 +224,15 @@ async fn ask_in_turn(
             Ok(Ok(welcomed)) => return Ok(welcomed),
             Ok(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
             Ok(Err(error)) => failure = JoinError::NotYet(format!("node {node_id} answers: {error}")),
-            Err(reason) => failure = JoinError::NotYet(format!("node {node_id} gives no answer: {reason}")),
+            Err(NoAnswer::Legacy) => {
+                return Err(JoinError::Legacy(legacy::cannot_mix(
+                    &format!("node {node_id}"),
+                    "the new node",
+                )));
+            }
+            Err(NoAnswer::Failed(reason)) => {
+                failure = JoinError::NotYet(format!("node {node_id} gives no answer: {reason}"))
+            }
         }
     }
     Err(failure)
@@ -217,9 +243,9 @@ async fn ask(
     member: &NodeInfo,
     request: JoinRequest,
     connect_within: Duration,
-) -> Result<Result<Welcomed, ClusterError>, String> {
+) -> Result<Result<Welcomed, ClusterError>, NoAnswer> {
     let addr = endpoint_addr(member).ok_or_else(|| "its key is not valid".to_owned())?;
-    let connected = tokio::time::timeout(connect_within, endpoint.connect(addr, ALPN_JOIN)).await;
+    let connected = tokio::time::timeout(connect_within, protocol::connect(endpoint, addr, ALPN_JOIN)).await;
     let connected =
         connected.map_err(|_| format!("no connection within {} ms", connect_within.as_millis()))?;
     let connection = connected.map_err(|error| format!("no connection: {error:#}"))?;
@@ -227,10 +253,12 @@ async fn ask(
     let limit = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
     let answer = match tokio::time::timeout(limit, client.rpc(request)).await {
         Ok(Ok(answer)) => Ok(answer),
+        // Release 9a7cb37 cannot decode the request, and closes the connection.
+        Ok(Err(_)) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
         Ok(Err(error)) => {
-            Err(connection.close_reason().map_or_else(|| format!("{error:#}"), |why| why.to_string()))
+            Err(connection.close_reason().map_or_else(|| format!("{error:#}"), |why| why.to_string()).into())
         }
-        Err(_) => Err(format!("nothing within {} ms", limit.as_millis())),
+        Err(_) => Err(format!("nothing within {} ms", limit.as_millis()).into()),
     };
     connection.close(VarInt::from_u32(0), b"answered");
     answer

@@ -19,7 +19,8 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use super::failures::Failures;
 pub(super) use super::failures::LinkError;
 use super::handshake::{REFUSED, STRANGER};
-use super::protocol::{ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, HelloProtocol, Refusal};
+use super::legacy;
+use super::protocol::{self, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, HelloProtocol, Refusal};
 use super::ticket::{endpoint_addr, public_key};
 use super::{Transport, WIRE_CONNECT_TIMEOUT_MS};
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
@@ -89,6 +90,8 @@ pub(super) struct Links {
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// What others know of this node by its own word.
     told: Mutex<HashMap<PublicKey, NodeInfo>>,
+    /// Nodes that were found to run release 7a7473f. A node cannot go back from that to 9a7cb37.
+    compatible: Mutex<BTreeSet<PublicKey>>,
 }
 
 impl Links {
@@ -269,6 +272,7 @@ impl Transport {
         connection: &Connection,
         target: NodeId,
     ) -> Result<NodeInfo, LinkError> {
+        self.ensure_compatible(connection, target).await?;
         let client = irpc::Client::<HelloProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
         let hello = self.hello(target);
         let own = hello.info.clone();
@@ -305,6 +309,23 @@ impl Transport {
         Ok(own)
     }
 
+    /// Keeps the hello from a node of 9a7cb37. That release would misread it: it would note a wrong incarnation for this
+    /// node, or advise its operator to remove this node and empty its directory.
+    async fn ensure_compatible(&self, connection: &Connection, target: NodeId) -> Result<(), LinkError> {
+        let key = public_key(&connection.remote_id());
+        if !protocol::uses_alias(connection) || lock(&self.0.links.compatible).contains(&key) {
+            return Ok(());
+        }
+        let is_legacy = legacy::probe(&self.0.endpoint, connection).await;
+        if is_legacy.map_err(|error| LinkError::of(target, &error))? {
+            let reason = legacy::cannot_mix(&format!("node {target}"), &format!("node {}", self.node_id()));
+            connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
+            return Err(LinkError::Legacy(reason));
+        }
+        lock(&self.0.links.compatible).insert(key);
+        Ok(())
+    }
+
     /// What it means that a node refused; one that does not know its fellow member has begun anew.
     fn refused(&self, target: NodeId, reason: String, is_estranged: bool) -> LinkError {
         let is_member = self.0.book.members().contains(&target);
@@ -327,7 +348,7 @@ impl Transport {
             let addr = endpoint_addr(&peer.info).ok_or(LinkError::Unknown)?;
             places += 1;
             tokio::select! {
-                connected = self.0.endpoint.connect(addr, lane.alpn()) => {
+                connected = protocol::connect(&self.0.endpoint, addr, lane.alpn()) => {
                     return connected.map_err(|error| LinkError::of(target, &error));
                 }
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}

@@ -6,6 +6,8 @@ use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::rollback::{Process, Reached};
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use bytes::Bytes;
+use iroh::endpoint::{ConnectError, ConnectOptions, Connection};
+use iroh::{Endpoint, EndpointAddr};
 use irpc::channel::{mpsc, oneshot};
 use irpc::rpc_requests;
 use openraft::raft::{
@@ -19,17 +21,53 @@ use super::numbered::Numbered;
 use super::vouching::Members;
 
 /// Raft's messages and forwarded requests.
-pub(super) const ALPN_RAFT: &[u8] = b"aspen/raft/1";
+pub(super) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
 /// Snapshots, on connections of their own.
-pub(super) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/1";
+pub(super) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
 /// Requests of clients, which are no nodes.
-pub(super) const ALPN_CLIENT: &[u8] = b"aspen/client/1";
+pub(super) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 /// Strangers that come with a ticket.
-pub(super) const ALPN_JOIN: &[u8] = b"aspen/join/1";
+pub(super) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 /// Calls to the agents of members.
 pub(super) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
 pub(super) const ALPNS: [&[u8]; 5] = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_AGENT];
+
+/// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
+/// for other messages, which `legacy.rs` recognizes.
+const ALIASES: [(&[u8], &[u8]); 4] = [
+    (ALPN_RAFT, b"aspen/raft/1"),
+    (ALPN_SNAPSHOT, b"aspen/snapshot/1"),
+    (ALPN_CLIENT, b"aspen/client/1"),
+    (ALPN_JOIN, b"aspen/join/1"),
+];
+
+/// The names that a node accepts. The handshake picks the first one that the caller offers too.
+pub(super) fn accepted_alpns() -> Vec<Vec<u8>> {
+    ALPNS.into_iter().chain(ALIASES.map(|(_, alias)| alias)).map(<[u8]>::to_vec).collect()
+}
+
+/// The protocol of a connection, as one of [`ALPNS`].
+pub(super) fn protocol_of(connection: &Connection) -> &[u8] {
+    let alpn = connection.alpn();
+    ALIASES.into_iter().find(|(_, alias)| *alias == alpn).map_or(alpn, |(protocol, _)| protocol)
+}
+
+/// Whether the other side knows the protocol only under the number 1.
+pub(super) fn uses_alias(connection: &Connection) -> bool {
+    protocol_of(connection) != connection.alpn()
+}
+
+/// Connects for a protocol, and offers its alias too.
+pub(super) async fn connect(
+    endpoint: &Endpoint,
+    addr: EndpointAddr,
+    alpn: &[u8],
+) -> Result<Connection, ConnectError> {
+    let aliases = ALIASES.iter().filter(|(protocol, _)| *protocol == alpn).map(|(_, alias)| alias.to_vec());
+    let options = ConnectOptions::new().with_additional_alpns(aliases.collect());
+    Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
+}
 
 /// The first request on every connection.
 #[rpc_requests(message = HelloMessage)]

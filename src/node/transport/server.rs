@@ -31,8 +31,8 @@ use super::frame::{StreamError, read_first, read_request};
 use super::gate::{Entry, Source};
 use super::handshake::REFUSED;
 use super::protocol::{
-    ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_SNAPSHOT, AppendStream, HelloMessage, HelloProtocol,
-    RaftRpcMessage, RaftRpcProtocol, Refusal, SnapshotRpcMessage, SnapshotRpcProtocol,
+    ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_SNAPSHOT, AppendStream, HelloMessage, RaftRpcMessage,
+    RaftRpcProtocol, Refusal, SnapshotRpcMessage, SnapshotRpcProtocol, protocol_of,
 };
 use super::ticket::public_key;
 use super::tunnel::Tunnels;
@@ -93,7 +93,7 @@ impl Transport {
             let (transport, handlers) = (self.clone(), handlers.clone());
             connections.spawn(async move {
                 let Some(connection) = transport.shake_hands(incoming, source).await else { return };
-                if connection.alpn() == ALPN_JOIN {
+                if protocol_of(&connection) == ALPN_JOIN {
                     drop(held);
                     if !transport.serve_join(&connection, &handlers).await {
                         metrics::counter!("aspen_joins_refused_total").increment(1);
@@ -101,7 +101,7 @@ impl Transport {
                     }
                     return;
                 }
-                if connection.alpn() == ALPN_CLIENT {
+                if protocol_of(&connection) == ALPN_CLIENT {
                     return transport.serve_client(&connection, source, held, handlers.tunnels).await;
                 }
                 let Some(connection) = transport.welcome(connection).await else { return };
@@ -231,9 +231,7 @@ impl Transport {
     }
 
     async fn answer_hello(&self, connection: &Connection) -> Result<bool, StreamError> {
-        let (send, recv) = connection.accept_bi().await.map_err(std::io::Error::from)?;
-        let HelloMessage::Hello(WithChannels { inner, tx, .. }) =
-            read_request::<HelloProtocol>(send, recv).await?;
+        let HelloMessage::Hello(WithChannels { inner, tx, .. }) = self.read_hello(connection).await?;
         let (claimed, answer) = (inner.node_id, self.receive_hello(connection, inner).await);
         if let Err(refusal) = &answer
             && *refusal != Refusal::Restarted
@@ -268,7 +266,7 @@ impl Transport {
                 };
                     let (transport, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
                     let peer = connection.remote_id().fmt_short().to_string();
-                    let is_snapshot = connection.alpn() == ALPN_SNAPSHOT;
+                    let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
                     streams.spawn(async move {
                         let served = if is_snapshot {
                             serve_snapshot_stream(send, recv, handlers).await

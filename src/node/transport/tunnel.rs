@@ -1,9 +1,11 @@
-//! The client port over iroh, as `aspen connect` uses it (`aspen/client/1`).
+//! The client port over iroh, as `aspen connect` uses it (`aspen/client/2`).
 //!
 //! The client sends a `Hello` on the first stream, and the node answers there with a `Report` twice a second. Each further
 //! stream carries the bytes of one TCP connection. A node refuses a client by closing the connection with a code and a
 //! sentence.
 
+mod direct;
+mod endpoint;
 mod failover;
 mod member;
 mod serve;
@@ -14,7 +16,9 @@ use std::net::SocketAddr;
 use aspen_model::{ClusterId, Peer};
 use serde::{Deserialize, Serialize};
 
-pub use self::failover::{Tunnel, TunnelError, TunnelEvent};
+pub use self::direct::{DirectConnection, DirectEndpoint, PostError};
+pub use self::endpoint::TunnelError;
+pub use self::failover::{Tunnel, TunnelEvent};
 pub use self::serve::Tunnels;
 pub use self::ticket::{ClientTicket, ParseClientTicketError};
 use super::join_ticket::JoinSecret;

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Transport;
 use super::link::Lane;
-use super::protocol::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo};
+use super::protocol::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo, connect};
 use super::ticket::{endpoint_addr, public_key};
 
 /// Who belongs to the cluster, as of an entry of the log.
@@ -125,7 +125,7 @@ impl Transport {
         let limit = self.0.timeouts.connect;
         let told = tokio::time::timeout(limit, async {
             let addr = endpoint_addr(&newcomer.info)?;
-            let connection = self.0.endpoint.connect(addr, ALPN_RAFT).await.ok()?;
+            let connection = connect(&self.0.endpoint, addr, ALPN_RAFT).await.ok()?;
             self.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
             let client =
                 irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));

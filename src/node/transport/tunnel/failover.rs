@@ -12,20 +12,19 @@ use aspen_model::NodeId;
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
-use iroh::endpoint::{Connection, PortmapperConfig, VarInt, presets};
-use iroh::{Endpoint, RelayMap, RelayMode, SecretKey};
+use iroh::endpoint::Connection;
+use iroh::{Endpoint, SecretKey};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::endpoint::{TunnelError, bind};
 use super::member::{Member, Trouble};
 use super::{ClientTicket, Hello};
 use crate::ACCEPT_RETRY_MS;
-use crate::transport::relay::{self, RelayPass};
-use crate::transport::ticket::public_key;
-use crate::transport::{LinkTimeouts, WIRE_STREAMS_MAX_COUNT, close_endpoint, quic_builder, tls};
+use crate::transport::{WIRE_STREAMS_MAX_COUNT, close_endpoint};
 
 /// Pause between two looks at the member in use.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -70,20 +69,6 @@ pub enum TunnelEvent {
     Members(ClientTicket),
 }
 
-/// Why a tunnel ends.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum TunnelError {
-    /// The system gives no socket.
-    #[error("no UDP socket can be opened: {0}")]
-    Socket(String),
-    /// The cluster does not admit the key.
-    #[error("the cluster refuses this client: {0}")]
-    Refused(String),
-    /// No member answered at the start.
-    #[error("no member of the cluster can be reached ({0})")]
-    Unreachable(String),
-}
-
 /// The client's end.
 pub struct Tunnel {
     endpoint: Endpoint,
@@ -106,25 +91,8 @@ impl Tunnel {
         ticket: ClientTicket,
         listener: TcpListener,
     ) -> Result<Self, TunnelError> {
-        tls::choose_provider();
         let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
-        let pass = ticket
-            .secret
-            .as_ref()
-            .map(|secret| RelayPass::new(&secret.hash(), &public_key(&secret_key.public())));
-        let urls = ticket.members.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok());
-        let relays: RelayMap = urls.map(|url| relay::config(url, pass.as_ref())).collect();
-        // Each stream has a window of its own. A common one would let programs that do not read block all others.
-        let quic = quic_builder(&LinkTimeouts::wan())
-            .receive_window(VarInt::MAX)
-            .max_concurrent_bidi_streams(VarInt::from_u32(0));
-        let endpoint = Endpoint::builder(presets::Minimal)
-            .secret_key(secret_key)
-            .relay_mode(if relays.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(relays) })
-            .portmapper_config(PortmapperConfig::Disabled)
-            .transport_config(quic.build());
-        let endpoint =
-            Box::pin(endpoint.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
+        let endpoint = bind(secret_key, &ticket).await?;
         let (current, used) = watch::channel(None);
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
         let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));

@@ -12,7 +12,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Hello, REPORT_INTERVAL_MS, Report};
 use crate::transport::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
 use crate::transport::handshake::REFUSED;
-use crate::transport::protocol::ALPN_CLIENT;
+use crate::transport::legacy;
+use crate::transport::protocol::{self, ALPN_CLIENT};
 use crate::transport::ticket::endpoint_addr;
 
 /// Time to connect and to be admitted, also over a relay.
@@ -74,15 +75,21 @@ impl Member {
         let dialed = async {
             let addr = endpoint_addr(&peer.info)
                 .ok_or_else(|| Trouble::Closed("its key is not valid".to_owned()))?;
-            let connection = endpoint.connect(addr, ALPN_CLIENT).await;
+            let connection = protocol::connect(endpoint, addr, ALPN_CLIENT).await;
             let connection = connection.map_err(|error| Trouble::Closed(format!("{error:#}")))?;
             let broken = |error: StreamError| {
                 connection.close_reason().map_or(Trouble::Closed(error.to_string()), Trouble::from)
             };
             let (mut send, mut reports) = connection.open_bi().await?;
             write_message(&mut send, hello).await.map_err(broken)?;
-            let Report { has_leader, cluster } =
-                read_first_within(&mut reports, REPORT_MAX_BYTES).await.map_err(broken)?;
+            let Report { has_leader, cluster } = match read_first_within(&mut reports, REPORT_MAX_BYTES).await
+            {
+                Ok(report) => report,
+                Err(_) if legacy::explains_failure(endpoint, &connection).await => {
+                    return Err(Trouble::Refused(legacy::node_too_old(peer.node_id)));
+                }
+                Err(error) => return Err(broken(error)),
+            };
             let (told, heard) = watch::channel(Heard {
                 at: Instant::now(),
                 leader_at: has_leader.then(Instant::now),

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
 use crate::api::Tunneled;
-use crate::transport::frame::{read_first_within, write_message};
+use crate::transport::frame::write_message;
 use crate::transport::handshake::REFUSED;
 use crate::transport::join_ticket::JoinSecret;
 use crate::transport::ticket::public_key;
@@ -103,7 +103,7 @@ impl Transport {
     async fn read_client_hello(&self, connection: &Connection, tunnels: &Tunnels) -> Result<Admitted, End> {
         let (reports, mut recv) =
             connection.accept_bi().await.map_err(|error| End::NotNow(error.to_string()))?;
-        let hello = read_first_within(&mut recv, HELLO_MAX_BYTES).await;
+        let hello = self.read_opening(connection, &mut recv, HELLO_MAX_BYTES).await;
         let Hello { cluster_id, secret, listen } = hello.map_err(|error| End::NotNow(error.to_string()))?;
         if cluster_id.is_some_and(|asked| Some(asked) != self.0.metadata.cluster_id()) {
             return Err(End::NotNow("it is not a member of the ticket's cluster".to_owned()));

@@ -104,7 +104,7 @@ pub(crate) fn wire_hello(input: &[u8]) -> bool {
     }
 }
 
-/// A stream of `aspen/raft/1`, or an answer on one.
+/// A stream of `aspen/raft/2`, or an answer on one.
 pub(crate) fn wire_raft(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -161,7 +161,7 @@ fn forwarded(request: &ForwardRequest) {
     }
 }
 
-/// The hello of `aspen/client/1`, which anybody may send, a report on its stream, or a request, which is answered.
+/// The hello of `aspen/client/2`, which anybody may send, a report on its stream, or a request, which is answered.
 pub(crate) fn wire_client(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -191,7 +191,7 @@ pub(crate) fn wire_agent(input: &[u8]) -> bool {
     }
 }
 
-/// The stream of `aspen/join/1`, which is open to anybody, or the answer on it.
+/// The stream of `aspen/join/2`, which is open to anybody, or the answer on it.
 pub(crate) fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
@@ -211,7 +211,7 @@ pub(crate) fn wire_join(input: &[u8]) -> bool {
     }
 }
 
-/// The stream of `aspen/snapshot/1` with the snapshot that arrives on it, or the answer.
+/// The stream of `aspen/snapshot/2` with the snapshot that arrives on it, or the answer.
 ///
 /// What arrives is as long as was announced, and is a snapshot or is refused.
 pub(crate) fn wire_snapshot(input: &[u8]) -> bool {
