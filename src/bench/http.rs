@@ -128,7 +128,8 @@ impl Session for HttpSession {
     }
 }
 
-fn request_of(operation: &Operation) -> (&'static str, Bytes) {
+/// The path and the JSON body of the `POST` that runs an operation.
+pub fn request_of(operation: &Operation) -> (&'static str, Bytes) {
     let Operation { kind, key, value } = operation;
     let (path, body) = match kind {
         Kind::Put => ("/write", json!({"put": {"key": key, "value": value}})),

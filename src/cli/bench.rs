@@ -1,5 +1,7 @@
 //! `aspen bench`: puts a cluster under load and says what it did.
 
+mod iroh;
+
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Write};
 use std::sync::Arc;
@@ -8,10 +10,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aspen_bench::http::{HttpNodes, HttpTarget};
 use aspen_bench::load::{self, Done};
 use aspen_bench::report::{Report, write_histograms};
-use aspen_bench::{Kind, Plan, cpu};
+use aspen_bench::{Kind, Plan, Target, cpu};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::iroh::IrohTarget;
 use super::args::BenchArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
@@ -20,7 +23,7 @@ use super::output::Terminal;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Puts nodes under load over their HTTP API.
-pub(super) async fn run(
+pub(super) async fn over_http(
     nodes: HttpNodes,
     terminal: &mut Terminal<'_>,
     json: bool,
@@ -28,6 +31,32 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let plan = plan(&args);
     let target = HttpTarget::new(nodes.clone(), plan.connections);
+    run(target, plan, Some(&nodes), terminal, json, args).await
+}
+
+/// Puts the nodes of `--iroh` under load. `measured` are the nodes whose CPU time is reported.
+pub(super) async fn over_iroh(
+    measured: Option<HttpNodes>,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: BenchArgs,
+) -> Result<Exit, CliError> {
+    let key_file = args.key_file.as_deref().expect("clap requires --key-file with --iroh");
+    let target = IrohTarget::open(key_file, &args.iroh).await?;
+    let plan = Plan { connections: args.iroh.len().min(args.clients), ..plan(&args) };
+    let ended = run(target.clone(), plan, measured.as_ref(), terminal, json, args).await;
+    target.close().await;
+    ended
+}
+
+async fn run(
+    target: impl Target,
+    plan: Plan,
+    measured: Option<&HttpNodes>,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: BenchArgs,
+) -> Result<Exit, CliError> {
     let histogram = args.histogram.as_ref().map(|path| File::create(path).map(BufWriter::new));
     let histogram = histogram.transpose().map_err(|source| CliError::OutputFile {
         path: args.histogram.clone().unwrap_or_default(),
@@ -52,8 +81,8 @@ pub(super) async fn run(
         target,
         &plan,
         done,
-        async || cpu_from = cpu::used_s(&nodes).await.ok(),
-        async || cpu_to = cpu::used_s(&nodes).await.ok(),
+        async || cpu_from = used_s(measured).await,
+        async || cpu_to = used_s(measured).await,
     );
     let outcome = outcome.await.map_err(CliError::Bench)?;
     drop(bar);
@@ -70,6 +99,10 @@ pub(super) async fn run(
         print(terminal, &report)?;
     }
     Ok(if report.errors > 0 { Exit::Unavailable } else { Exit::Done })
+}
+
+async fn used_s(nodes: Option<&HttpNodes>) -> Option<f64> {
+    cpu::used_s(nodes?).await.ok()
 }
 
 fn plan(args: &BenchArgs) -> Plan {

@@ -148,7 +148,12 @@ async fn dispatch(
                 token,
                 cluster_id: client.cluster_id(),
             };
-            bench::run(nodes, terminal, json, args).await
+            if args.iroh.is_empty() {
+                return bench::over_http(nodes, terminal, json, args).await;
+            }
+            // The default address need not be that of a node under load.
+            let measured = (!globals.addr.is_empty()).then_some(nodes);
+            Box::pin(bench::over_iroh(measured, terminal, json, args)).await
         }
     }
 }

@@ -7,6 +7,7 @@ use aspen_bench::Mix;
 use aspen_bench::load::CLIENTS_MAX_COUNT;
 use aspen_bench::plan::KEY_NUMBER_BYTES;
 use aspen_model::limits;
+use aspen_node::transport::ticket::NodeTicket;
 use clap::Args;
 
 use super::parse_seconds;
@@ -17,9 +18,15 @@ pub struct BenchArgs {
     /// Clients, each with one request under way
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clients)]
     pub clients: usize,
-    /// Connections that the clients share [default: one each]
+    /// Connections that the clients share [default: one each; with --iroh always one to each node]
     #[arg(long, value_name = "COUNT", value_parser = clients)]
     pub connections: Option<usize>,
+    /// Comma-separated tickets of the nodes to put under load over iroh instead of HTTP
+    #[arg(long, value_name = "TICKET,...", value_delimiter = ',', requires = "key_file")]
+    pub iroh: Vec<NodeTicket>,
+    /// File of mode 0600 with a secret key that the nodes admit (--client-key)
+    #[arg(long, value_name = "FILE", requires = "iroh")]
+    pub key_file: Option<PathBuf>,
     /// Shares of put, get, stale-get, range and txn
     #[arg(long, value_name = "KIND=SHARE,...", default_value = "put=100")]
     pub mix: Mix,

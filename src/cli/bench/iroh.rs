@@ -1,0 +1,72 @@
+//! The load of `aspen bench --iroh`: requests of the HTTP API, through one tunnel to each node.
+
+use std::path::Path;
+
+use aspen_bench::http::request_of;
+use aspen_bench::{Operation, OperationError, Session, Target};
+use aspen_model::Peer;
+use aspen_node::identity::Identity;
+use aspen_node::transport::ticket::NodeTicket;
+use aspen_node::transport::tunnel::{DirectConnection, DirectEndpoint};
+
+use crate::connect::ConnectError;
+
+/// The nodes under load. The clients are distributed over them.
+#[derive(Clone)]
+pub(super) struct IrohTarget {
+    endpoint: DirectEndpoint,
+    nodes: Vec<Peer>,
+}
+
+/// One client of one node.
+pub(super) struct IrohSession {
+    endpoint: DirectEndpoint,
+    node: Peer,
+    connection: DirectConnection,
+}
+
+impl IrohTarget {
+    pub(super) async fn open(key_file: &Path, tickets: &[NodeTicket]) -> Result<Self, ConnectError> {
+        // With a key file, the directory is not used.
+        let identity = Identity::resolve(Path::new(""), Some(key_file), None)?;
+        let nodes: Vec<Peer> = tickets.iter().cloned().map(Peer::from).collect();
+        let endpoint = DirectEndpoint::open(identity.secret_key().clone(), nodes.clone()).await;
+        let endpoint =
+            endpoint.map_err(|source| ConnectError::Tunnel { source, key: identity.public_key() })?;
+        Ok(Self { endpoint, nodes })
+    }
+
+    /// Closes the connections, so that they do not delay the next process with this key.
+    pub(super) async fn close(self) {
+        self.endpoint.close().await;
+    }
+}
+
+impl Target for IrohTarget {
+    type Session = IrohSession;
+
+    async fn connect(&self, client: usize) -> Result<IrohSession, OperationError> {
+        let node = self.nodes[client % self.nodes.len()].clone();
+        let connection = self.endpoint.connect(&node).await.map_err(|error| failed(&node, error))?;
+        Ok(IrohSession { endpoint: self.endpoint.clone(), node, connection })
+    }
+}
+
+impl Session for IrohSession {
+    async fn run(&mut self, operation: &Operation) -> Result<(), OperationError> {
+        let node = &self.node;
+        if !self.connection.is_open() {
+            self.connection = self.endpoint.connect(node).await.map_err(|error| failed(node, error))?;
+        }
+        let (path, json) = request_of(operation);
+        let (status, body) = self.connection.post(path, json).await.map_err(|error| failed(node, error))?;
+        if status.is_success() {
+            return Ok(());
+        }
+        Err(failed(node, format!("{status}: {}", String::from_utf8_lossy(&body).trim())))
+    }
+}
+
+fn failed(node: &Peer, error: impl std::fmt::Display) -> OperationError {
+    OperationError(format!("node {}: {error}", node.node_id))
+}
