@@ -31,6 +31,8 @@ mod hosts;
 mod http_docs;
 mod import;
 mod large;
+mod legacy_library;
+mod legacy_protocols;
 mod life;
 mod load;
 mod long_commands;

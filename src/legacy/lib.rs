@@ -1,0 +1,39 @@
+//! The client API of Aspen's release 9a7cb37, for programs that were written against it.
+//!
+//! New programs should use the crate `aspen-client`, which has watches, leases, locks and TLS too. This crate converts
+//! the old types to those of `aspen-model` and back, and re-exports the types that are still the same. It must never
+//! grow a feature, and no other part of Aspen may use it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`kv::client`] | the client over HTTP |
+//! | [`kv::types`] | keys, values, requests, replies and errors |
+//! | [`transport::client`] | the client over iroh |
+
+pub mod kv;
+pub mod transport;
+
+/// Reading a client's key.
+pub mod config {
+    pub use aspen_node::config::secret_file;
+}
+
+/// The limits that concern clients. None is lower than in 9a7cb37.
+pub mod limits {
+    pub use aspen_model::limits::*;
+
+    /// Largest write.
+    pub const COMMAND_MAX_BYTES: usize = REQUEST_MAX_BYTES;
+
+    /// Most keys that one delete removes.
+    pub const DELETE_PREFIX_MAX_KEYS: usize = DELETE_CEILING_KEYS;
+
+    /// Default time for a read or a write, retries included.
+    pub const CLIENT_TIMEOUT_MS: u64 = 20_000;
+
+    /// Default time for an operation that waits for other nodes.
+    pub const CLIENT_SLOW_TIMEOUT_MS: u64 = 45_000;
+
+    /// Most writes that one client has in flight.
+    pub const CLIENT_LANES_MAX_COUNT: usize = 256;
+}
