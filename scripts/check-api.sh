@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that programs written against the crates aspen-client and aspen-model of a release still compile. It compares
-# rustdoc's JSON of that release with that of the working tree. scripts/api/accepted.txt lists the breaks that cannot be
-# avoided, each with its reason.
+# rustdoc's JSON of that release with that of the working tree. scripts/api/accepted.txt lists the accepted
+# breaks, each with its reason.
 #
 #   scripts/check-api.sh           against 7a7473f, which it takes from git's history
 #   scripts/check-api.sh COMMIT    against another commit or tag
