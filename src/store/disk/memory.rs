@@ -7,6 +7,7 @@
 //! - A freed block is kept for the next file. The allocator has several heaps and cannot move free memory between them, so
 //!   returning blocks to it would let the process grow beyond the capacity.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -217,19 +218,20 @@ impl fmt::Debug for MemoryFile {
 
 impl Content {
     fn block_to_write(&mut self, number: u64) -> io::Result<&mut Block> {
-        if !self.blocks.contains_key(&number) {
-            let mut pool = lock(&self.pool);
-            if pool.used_bytes + BLOCK_BYTES as u64 > pool.ceiling_bytes {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            pool.used_bytes += BLOCK_BYTES as u64;
-            let freed = pool.freed.pop();
-            drop(pool);
-            let mut block = freed.unwrap_or_else(|| vec![0; BLOCK_BYTES].into());
-            block.fill(0);
-            self.blocks.insert(number, block);
+        let missing = match self.blocks.entry(number) {
+            Entry::Occupied(block) => return Ok(block.into_mut()),
+            Entry::Vacant(missing) => missing,
+        };
+        let mut pool = lock(&self.pool);
+        if pool.used_bytes + BLOCK_BYTES as u64 > pool.ceiling_bytes {
+            return Err(io::ErrorKind::StorageFull.into());
         }
-        Ok(self.blocks.get_mut(&number).expect("it was there or was inserted"))
+        pool.used_bytes += BLOCK_BYTES as u64;
+        let freed = pool.freed.pop();
+        drop(pool);
+        let mut block = freed.unwrap_or_else(|| vec![0; BLOCK_BYTES].into());
+        block.fill(0);
+        Ok(missing.insert(block))
     }
 
     fn set_length(&mut self, length: u64) {

@@ -142,7 +142,7 @@ mod tests {
         let backup = b"ASPENBAK\x02\0\0\0\x02\x02\x02\x02\x02\x02\x02\x02\x02";
         for size in 1..=backup.len() {
             let pieces = backup.chunks(size).map(Bytes::copy_from_slice);
-            let sent: Vec<u8> = pieces.map(to_format_1()).flatten().collect();
+            let sent: Vec<u8> = pieces.flat_map(to_format_1()).collect();
             assert_eq!(sent, [b"ASPENBAK\x01", &backup[9..]].concat(), "pieces of {size}");
         }
     }
