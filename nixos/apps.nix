@@ -5,13 +5,20 @@
   own,
 }:
 let
+  scripts = lib.fileset.toSource {
+    root = ../scripts;
+    fileset = lib.fileset.unions [
+      ../scripts/cluster.sh
+      ../scripts/local-cluster.sh
+    ];
+  };
   localCluster = pkgs.writeShellApplication {
     name = "aspen-cluster";
     runtimeInputs = [
       own.aspen-node
       pkgs.coreutils
     ];
-    text = builtins.readFile ../scripts/local-cluster.sh;
+    text = ''exec ${pkgs.runtimeShell} ${scripts}/local-cluster.sh "$@"'';
   };
   app = program: description: {
     type = "app";

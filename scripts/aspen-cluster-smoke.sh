@@ -11,6 +11,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
+source scripts/cluster.sh
 
 nodes=
 keep=no
@@ -43,19 +44,14 @@ if [ "$backend" = hiqlite ]; then
 fi
 
 profile=${SMOKE_PROFILE:-release}
-target=${CARGO_TARGET_DIR:-target}
-bin=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")
 work=$(mktemp -d "${TMPDIR:-/tmp}/aspen-smoke.XXXXXX")
 # Below the range that the kernel hands out to clients, and different for runs side by side.
 base=$((20000 + $$ % 1000 * 10))
 
-declare -A pid=()
 phase="start"
 began=$(date +%s%N)
 phase_began=$began
 
-addr() { echo "127.0.0.1:$((base + $1))"; }
-all_addrs() { local i list=; for i in $(seq "$nodes"); do list+=${list:+,}$(addr "$i"); done; echo "$list"; }
 seconds_since() { local ms=$((($(date +%s%N) - $1) / 1000000)); printf '%d.%02d' $((ms / 1000)) $((ms % 1000 / 10)); }
 
 begin() {
@@ -77,9 +73,8 @@ fail() {
 }
 
 stop_all() {
-  local status=$? i
-  for i in "${!pid[@]}"; do kill -KILL "${pid[$i]}" 2>/dev/null || true; done
-  wait 2>/dev/null || true
+  local status=$?
+  stop_nodes KILL
   if [ "$keep" = yes ]; then echo "data and logs are kept in $work"; else rm -rf "$work"; fi
   exit "$status"
 }
@@ -90,75 +85,42 @@ trap 'fail "a command failed on line $LINENO: $BASH_COMMAND"' ERR
 export XDG_STATE_HOME=$work/state
 aspen() { "$bin/aspen" --timeout 15 "$@"; }
 
-# wait_for SECONDS WHAT COMMAND…: until the command succeeds, asked twenty times a second.
-wait_for() {
-  local limit=$1 what=$2 until
-  shift 2
-  until=$(($(date +%s%N) + limit * 1000000000))
-  until "$@" >/dev/null 2>&1; do
-    [ "$(date +%s%N)" -lt "$until" ] || fail "$what did not happen within $limit s"
-    sleep 0.05
-  done
-}
-
-# hiqlite_environment NODE: what a node on that backend is told, as assignments.
-hiqlite_environment() {
-  echo "ASPEN_CONTROL_BACKEND=hiqlite"
+start() {
+  local launcher=()
   if [ -n "$cluster" ]; then
-    cat "$cluster/client.env"
-    return
+    mapfile -t launcher <"$cluster/client.env"
+    launcher=(env "${launcher[@]}")
+    start_node "$1" --bootstrap manual --log-format text "${node_flags[@]}"
+  else
+    "start_${backend}_node" "$1" --log-format text "${node_flags[@]}"
   fi
-  echo "ASPEN_HIQLITE__RAFT_ADDR=127.0.0.1:$((base + 3 + $1))"
-  echo "ASPEN_HIQLITE__API_ADDR=127.0.0.1:$((base + 6 + $1))"
-  echo "ASPEN_HIQLITE__SECRET_RAFT_FILE=$work/secret-raft"
-  echo "ASPEN_HIQLITE__SECRET_API_FILE=$work/secret-api"
-}
-
-start_node() {
-  local i=$1 peers=() environment=()
-  if [ "$backend" = hiqlite ]; then
-    mapfile -t environment < <(hiqlite_environment "$i")
-  elif [ "$i" -gt 1 ]; then peers=(--peer "$(cat "$work/n1/endpoint")"); fi
-  env "${environment[@]}" "$bin/aspen-node" --node-id "$i" --data-dir "$work/n$i" --bootstrap manual \
-    --http-addr "$(addr "$i")" --iroh-addr "127.0.0.1:$((base + 5000 + i))" --log-format text \
-    "${peers[@]}" "${node_flags[@]}" >>"$work/n$i.log" 2>&1 &
-  pid[$i]=$!
   disown
 }
 
-serves() { curl -sf "http://$(addr "$1")/readyz"; }
-is_up() { [ -s "$work/n$1/endpoint" ] && aspen --addr "$(addr "$1")" ticket; }
 alive() { kill -0 "${pid[$1]}" 2>/dev/null; }
-leader() { aspen --json --addr "${1:-$(all_addrs)}" member list | tr -d ' \n' | tr '{' '\n' | sed -n '/"role":"leader"/s/.*"node_id":\([0-9]*\).*/\1/p'; }
+leader() { aspen --json --addr "${1:-$(http_addrs $(seq "$nodes"))}" member list | tr -d ' \n' | tr '{' '\n' | sed -n '/"role":"leader"/s/.*"node_id":\([0-9]*\).*/\1/p'; }
 has_leader_other_than() { local now; now=$(leader "$2") && [ -n "$now" ] && [ "$now" != "$1" ]; }
 # has_caught_up NODE KEY: its own state has the key, without asking the leader.
-has_caught_up() { aspen --addr "$(addr "$1")" get --stale "$2"; }
+has_caught_up() { ask "$1" get --stale "$2"; }
 
 # expect_first_values NODE: it answers with what was written through each node.
 expect_first_values() {
   local k got
   for k in $(seq "$nodes"); do
-    got=$(aspen --addr "$(addr "$1")" get "smoke/by-node-$k")
+    got=$(ask "$1" get "smoke/by-node-$k")
     [ "$got" = "value $k" ] || fail "node $1 answered '$got' for smoke/by-node-$k, which is 'value $k'"
   done
 }
 
-if [ ! -x "$bin/aspen-node" ] || [ ! -x "$bin/aspen" ] || [ "${SMOKE_BUILD:-yes}" = yes ]; then
-  begin "build ($profile)"
-  cargo build --quiet --profile "$profile" "${features[@]}" --bins
-  done_phase
-fi
+begin "build ($profile)"
+find_programs "$profile" "${SMOKE_BUILD:-yes}" "${features[@]}"
+done_phase
 measured=$(date +%s%N)
-if [ "$backend" = hiqlite ]; then
-  for name in raft api; do
-    (umask 077 && head -c 32 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$work/secret-$name")
-  done
-fi
 
 begin "start $nodes nodes"
-start_node 1
+start 1
 wait_for 10 "node 1's HTTP API" is_up 1
-for i in $(seq 2 "$nodes"); do start_node "$i"; done
+for i in $(seq 2 "$nodes"); do start "$i"; done
 for i in $(seq 2 "$nodes"); do wait_for 10 "node $i's HTTP API" is_up "$i"; done
 done_phase
 
@@ -168,17 +130,15 @@ if [ -n "$cluster" ]; then
   done_phase
 else
   begin "initialise node 1"
-  aspen --addr "$(addr 1)" init >/dev/null
+  ask 1 init >/dev/null
   done_phase
 
   begin "add $((nodes - 1)) learners"
-  for i in $(seq 2 "$nodes"); do
-    aspen --addr "$(addr 1)" member add-learner "$(cat "$work/n$i/endpoint")" >/dev/null
-  done
+  add_learners $(seq 2 "$nodes")
   done_phase
 
   begin "promote them to voters"
-  aspen --addr "$(addr 1)" member promote $(seq 2 "$nodes") >/dev/null
+  promote $(seq 2 "$nodes")
   done_phase
   if [ "$backend" = hiqlite ]; then
     for i in $(seq "$nodes"); do wait_for 20 "node $i's start" serves "$i"; done
@@ -186,7 +146,7 @@ else
 fi
 
 begin "write through every node"
-for i in $(seq "$nodes"); do aspen --addr "$(addr "$i")" put "smoke/by-node-$i" "value $i" >/dev/null; done
+for i in $(seq "$nodes"); do ask "$i" put "smoke/by-node-$i" "value $i" >/dev/null; done
 done_phase "$nodes keys"
 
 begin "read through every node"
@@ -203,7 +163,7 @@ else
 fi
 killed=$(date +%s%N)
 survivors=
-for i in $(seq "$nodes"); do [ -z "$cluster" ] && [ "$i" = "$old" ] || survivors+=${survivors:+,}$(addr "$i"); done
+for i in $(seq "$nodes"); do [ -z "$cluster" ] && [ "$i" = "$old" ] || survivors+=${survivors:+,}$(http_addr "$i"); done
 done_phase "node $old"
 
 begin "write on"
@@ -217,7 +177,7 @@ begin "restart node $old"
 if [ -n "$cluster" ]; then
   scripts/run-hiqlite-cluster.sh start >/dev/null
 else
-  start_node "$old"
+  start "$old"
 fi
 wait_for 20 "node $old's catching up" has_caught_up "$old" smoke/later-20
 done_phase "it has what it missed"
@@ -225,9 +185,9 @@ done_phase "it has what it missed"
 begin "every write is there"
 for i in $(seq "$nodes"); do
   expect_first_values "$i"
-  got=$(aspen --addr "$(addr "$i")" get smoke/after-the-kill)
+  got=$(ask "$i" get smoke/after-the-kill)
   [ "$got" = "still here" ] || fail "node $i answered '$got' for smoke/after-the-kill"
-  got=$(aspen --addr "$(addr "$i")" range --prefix smoke/later- --keys-only | grep -c 'smoke/later-')
+  got=$(ask "$i" range --prefix smoke/later- --keys-only | grep -c 'smoke/later-')
   [ "$got" = 20 ] || fail "node $i has $got of the 20 keys under smoke/later-"
 done
 done_phase

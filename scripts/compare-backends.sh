@@ -25,82 +25,46 @@ MEASURED_S=5
 CELL_LIMIT_S=120
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
-bin=$target/release
+source scripts/cluster.sh
 source scripts/debian.sh
 install_missing curl:curl python3:python3
-if [ ! -x "$bin/aspen-node" ] || [ "${COMPARE_BUILD:-yes}" = yes ]; then
-  cargo build --quiet --locked --release --features hiqlite --bins
-fi
+find_programs release "${COMPARE_BUILD:-yes}" --features hiqlite
+mkdir -p "$target"
 work=$(mktemp -d "$target/compare-backends.XXXXXX")
 # Below the range that the kernel hands out to clients, and different for runs side by side.
 base=$((12000 + $$ % 100 * 20))
 
-pids=()
-# The shell would tell of each that was killed.
-stop_nodes() {
-  [ ${#pids[@]} = 0 ] || kill -KILL "${pids[@]}" || true
-  wait || true
-  pids=()
-} 2>/dev/null
 finish() {
   local status=$?
-  stop_nodes
-  if [ "$status" != 0 ]; then tail -n 5 "$work"/*/n*.log >&2 2>/dev/null || true; fi
+  stop_nodes KILL
+  if [ "$status" != 0 ]; then tail -n 5 "$work"/n*.log >&2 2>/dev/null || true; fi
   rm -rf "$work"
   exit "$status"
 }
 trap finish EXIT
 
-http() { echo "127.0.0.1:$((base + $1))"; }
-addrs="$(http 1),$(http 2),$(http 3)"
+addrs=$(http_addrs 1 2 3)
 # Ports are used again, by other clusters: nothing is to be remembered of them.
 unset HOME XDG_STATE_HOME
 aspen() { timeout "$CELL_LIMIT_S" "$bin/aspen" --addr "$1" "${@:2}"; }
 
-# wait_for SECONDS WHAT COMMAND…: until the command succeeds, asked ten times a second.
-wait_for() {
-  local limit=$1 what=$2 until
-  shift 2
-  until=$((SECONDS + limit))
-  until "$@" >/dev/null 2>&1; do
-    [ "$SECONDS" -lt "$until" ] || { echo "$what did not happen within $limit s" >&2; exit 1; }
-    sleep 0.1
-  done
-}
-serves() { curl -sf "http://$(http "$1")/readyz"; }
-
-# start BACKEND DIR: a cluster of three voters.
+# start BACKEND: a cluster of three voters.
 start() {
-  local i environment
-  mkdir -p "$2"
-  for i in raft api; do
-    (umask 077 && head -c 32 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$2/secret-$i")
-  done
+  local i
   for i in 1 2 3; do
-    environment=("ASPEN_CONTROL_BACKEND=$1")
-    if [ "$1" = hiqlite ]; then
-      environment+=(
-        "ASPEN_HIQLITE__RAFT_ADDR=127.0.0.1:$((base + 3 + i))" "ASPEN_HIQLITE__API_ADDR=127.0.0.1:$((base + 6 + i))"
-        "ASPEN_HIQLITE__SECRET_RAFT_FILE=$2/secret-raft" "ASPEN_HIQLITE__SECRET_API_FILE=$2/secret-api"
-      )
-    elif [ "$i" != 1 ]; then
-      environment+=("ASPEN_PEERS=$(cat "$2/n1/endpoint")")
-    fi
-    env "${environment[@]}" "$bin/aspen-node" --node-id "$i" --data-dir "$2/n$i" --bootstrap manual \
-      --http-addr "$(http "$i")" --iroh-addr "127.0.0.1:$((base + 9 + i))" >"$2/n$i.log" 2>&1 &
-    pids+=($!)
-    wait_for 20 "the start of node $i" aspen "$(http "$i")" ticket
+    "start_$1_node" "$i"
+    wait_for 20 "the start of node $i" is_up "$i"
   done
-  aspen "$(http 1)" init >/dev/null
-  for i in 2 3; do aspen "$(http 1)" member add-learner "$(cat "$2/n$i/endpoint")" >/dev/null; done
-  aspen "$(http 1)" member promote 2 3 >/dev/null
+  ask 1 init >/dev/null
+  add_learners 2 3
+  promote 2 3
   for i in 1 2 3; do wait_for 30 "the readiness of node $i" serves "$i"; done
 }
 
 echo "backend kind clients ops p50 p99 cpu errors" >"$work/cells"
 for round in $(seq "$rounds"); do
   for backend in raft hiqlite; do
-    start "$backend" "$work/$backend"
+    start "$backend"
     for kind in put get; do
       # All keys are set before the gets, by many clients, as one would take long.
       flags=()
@@ -119,8 +83,8 @@ print(*sys.argv[2:], kind["ops_per_s"], kind["p50_ms"], kind["p99_ms"], report.g
 PYTHON
       done
     done
-    stop_nodes
-    rm -rf "${work:?}/$backend"
+    stop_nodes KILL
+    rm -rf "${work:?}"/n[123]{,.log}
   done
 done
 

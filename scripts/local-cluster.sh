@@ -7,6 +7,13 @@
 # HTTP is on 127.0.0.1, ports 4600, 4610 and 4620; the nodes meet on UDP ports 4601, 4611 and 4621.
 set -euo pipefail
 
+# shellcheck source=scripts/cluster.sh
+source "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
+bin=
+node_dir() { echo "$dir/node-$1"; }
+http_addr() { echo "127.0.0.1:46$(($1 - 1))0"; }
+iroh_addr() { echo "127.0.0.1:46$(($1 - 1))1"; }
+
 if (($# > 0)); then
   dir=$1
   mkdir -p "$dir"
@@ -22,21 +29,16 @@ if [[ ! -e $dir/peers.toml ]]; then
   for node in 1 2 3; do
     rm -f "$dir/key-$node"
     key=$(aspen-node keygen --out "$dir/key-$node")
-    printf '[[peers]]\nnode_id = %d\npublic_key = "%s"\naddresses = ["127.0.0.1:46%d1"]\n' \
-      "$node" "$key" $((node - 1))
+    printf '[[peers]]\nnode_id = %d\npublic_key = "%s"\naddresses = ["%s"]\n' "$node" "$key" "$(iroh_addr "$node")"
   done >"$dir/peers.new"
   mv "$dir/peers.new" "$dir/peers.toml"
 fi
 
-nodes=()
 for node in 1 2 3; do
-  port=46$((node - 1))
-  aspen-node --config "$dir/peers.toml" --node-id "$node" --bootstrap static --data-dir "$dir/node-$node" \
-    --secret-key-file "$dir/key-$node" --http-addr "127.0.0.1:${port}0" --iroh-addr "127.0.0.1:${port}1" \
-    >"$dir/node-$node.log" 2>&1 &
-  nodes+=($!)
+  : >"$(node_dir "$node").log"
+  start_node "$node" --config "$dir/peers.toml" --bootstrap static --secret-key-file "$dir/key-$node"
 done
-trap 'kill -TERM "${nodes[@]}" 2>/dev/null || true' INT TERM
+trap 'kill -TERM "${pid[@]}" 2>/dev/null || true' INT TERM
 
 printf 'Three nodes start; logs and data are in %s. Try, in another terminal:\n' "$dir"
 printf '  export ASPEN_ADDR=http://127.0.0.1:4600,http://127.0.0.1:4610,http://127.0.0.1:4620\n'
@@ -44,9 +46,8 @@ printf '  aspen status\n  aspen put greeting hello\n  aspen get greeting\nInterr
 
 # The first that ends by itself, as its port is taken, takes the others with it.
 code=0
-wait -n "${nodes[@]}" || code=$?
-kill -TERM "${nodes[@]}" 2>/dev/null || true
-wait || true
+wait -n "${pid[@]}" || code=$?
+stop_nodes TERM
 if ((code != 0 && code < 128)); then
   tail -n 5 "$dir"/node-*.log >&2
   exit "$code"

@@ -12,20 +12,19 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-profile=${SMOKE_PROFILE:-release}
+source scripts/cluster.sh
 target=${CARGO_TARGET_DIR:-$PWD/target}
-bin=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")
 dir=${HIQLITE_DIR:-$target/hiqlite-cluster}
 base=${HIQLITE_PORT:-4700}
 nodes="1 2 3"
 mkdir -p "$dir"
 dir=$(cd "$dir" && pwd)
+work=$dir
+launcher=(nohup)
 
-http_addr() { echo "127.0.0.1:$((base + $1))"; }
 raft_addr() { echo "127.0.0.1:$((base + 10 + $1))"; }
 api_addr() { echo "127.0.0.1:$((base + 20 + $1))"; }
-aspen() { "$bin/aspen" --timeout 15 --addr "$(http_addr "$1")" "${@:2}"; }
-die() { echo "run-hiqlite-cluster: $1" >&2; exit 1; }
+fail() { echo "run-hiqlite-cluster: $1; see $dir/n*.log" >&2; exit 1; }
 
 # runs NODE: its process is there, and is the one that was started. A process id may be another's by now.
 runs() {
@@ -34,23 +33,8 @@ runs() {
     tr '\0' ' ' 2>/dev/null <"/proc/$pid/cmdline" | grep -qF -- "$dir/n$1.toml"
 }
 
-# wait_for SECONDS WHAT COMMAND…: until the command succeeds, asked ten times a second.
-wait_for() {
-  local limit=$1 what=$2 until
-  shift 2
-  until=$((SECONDS + limit))
-  until "$@" >/dev/null 2>&1; do
-    [ "$SECONDS" -lt "$until" ] || die "$what did not happen within $limit s; see $dir/n*.log"
-    sleep 0.1
-  done
-}
-
-# secret FILE: draws it once. Nobody else can read it at any time.
-secret() { [ -s "$1" ] || (umask 077 && head -c 32 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$1"); }
-
 provision() {
-  secret "$dir/secret-raft"
-  secret "$dir/secret-api"
+  write_hiqlite_secrets
   local i list=
   for i in $nodes; do
     list+=${list:+,}$(api_addr "$i")
@@ -78,32 +62,29 @@ ASPEN_HIQLITE__SECRET_API_FILE=$dir/secret-api
 EOF
 }
 
-is_up() { curl -s -o /dev/null "http://$(http_addr "$1")/livez"; }
-serves() { curl -sf -o /dev/null "http://$(http_addr "$1")/readyz"; }
+answers() { curl -s -o /dev/null "http://$(http_addr "$1")/livez"; }
 is_new() { curl -s "http://$(http_addr "$1")/readyz" | grep -q waiting_for_init; }
 
 start() {
-  if [ ! -x "$bin/aspen-node" ] || [ "${SMOKE_BUILD:-yes}" = yes ]; then
-    cargo build --quiet --locked --profile "$profile" --features hiqlite --bins
-  fi
+  find_programs "${SMOKE_PROFILE:-release}" "${SMOKE_BUILD:-yes}" --features hiqlite
   provision
   local i
   for i in $nodes; do
     runs "$i" && continue
-    nohup "$bin/aspen-node" --config "$dir/n$i.toml" >>"$dir/n$i.log" 2>&1 </dev/null &
-    echo $! >"$dir/n$i.pid"
+    spawn_node "$i" --config "$dir/n$i.toml"
+    echo "${pid[$i]}" >"$dir/n$i.pid"
   done
-  for i in $nodes; do wait_for 20 "node $i's HTTP API" is_up "$i"; done
-  if is_new 1; then aspen 1 init >/dev/null; fi
+  for i in $nodes; do wait_for 20 "node $i's HTTP API" answers "$i"; done
+  if is_new 1; then ask 1 init >/dev/null; fi
   wait_for 20 "node 1's start" serves 1
   local added=
   for i in 2 3; do
     is_new "$i" || continue
-    aspen 1 member add-learner "$(cat "$dir/n$i/endpoint")" >/dev/null
+    add_learners "$i"
     added+=" $i"
   done
   # shellcheck disable=SC2086  # Each id is a word of its own.
-  [ -z "$added" ] || aspen 1 member promote $added >/dev/null
+  [ -z "$added" ] || promote $added
   for i in $nodes; do wait_for 30 "node $i's start" serves "$i"; done
   status
 }

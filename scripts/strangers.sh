@@ -20,51 +20,32 @@ while [ $# -gt 0 ]; do
   esac
 done
 
+source scripts/cluster.sh
 source scripts/debian.sh
 install_missing jq:jq chrt:util-linux
-profile=${STRANGERS_PROFILE:-release}
-bin=${CARGO_TARGET_DIR:-target}/$([ "$profile" = dev ] && echo debug || echo "$profile")
-cargo build --quiet --locked --profile "$profile" --bins --example strangers
+find_programs "${STRANGERS_PROFILE:-release}" yes --example strangers
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/aspen-strangers.XXXXXX")
-pids=()
 stop() {
-  kill "${pids[@]}" 2>/dev/null || true
-  wait 2>/dev/null || true
+  stop_nodes TERM
   rm -rf "$work"
 }
 trap stop EXIT
 
-# await WHAT COMMAND…: until the command succeeds, for half a minute.
-await() {
-  local what=$1 tries=600
-  shift
-  until "$@" >/dev/null 2>&1; do
-    tries=$((tries - 1))
-    [ "$tries" -gt 0 ] || { echo "$what did not happen within 30 s" >&2; exit 1; }
-    sleep 0.05
-  done
-}
 # Ports are used again, by other clusters.
 export XDG_STATE_HOME=$work/state
 aspen() { "$bin/aspen" --addr "$addrs" "$@"; }
 
 base=$((21000 + $$ % 1000 * 8))
-addrs=
+addrs=$(http_addrs 1 2 3)
 for i in 1 2 3; do
   join=()
-  if [ "$i" -gt 1 ]; then
-    aspen ticket new >"$work/ticket"
-    join=(--join "$(cat "$work/ticket")")
-  fi
-  "$bin/aspen-node" --data-dir "$work/n$i" --http-addr "127.0.0.1:$((base + i))" \
-    --iroh-addr "127.0.0.1:$((base + 4 + i))" --log-format text "${join[@]}" >>"$work/n$i.log" 2>&1 &
-  pids+=($!)
-  addrs+=${addrs:+,}http://127.0.0.1:$((base + i))
-  await "node $i" "$bin/aspen" --addr "http://127.0.0.1:$((base + i))" status
+  [ "$i" = 1 ] || join=(--join "$(ask 1 ticket new)")
+  start_node "$i" --log-format text "${join[@]}"
+  wait_for 30 "node $i" ask "$i" status
 done
 all_vote() { [ "$(aspen --json member list | jq '[.[] | select(.role != "learner")] | length')" = 3 ]; }
-await "three votes" all_vote
+wait_for 30 "three votes" all_vote
 leader=$(aspen --json member list | jq '.[] | select(.role == "leader") | .node_id')
 
 # load NAME: one line for the round.
@@ -76,7 +57,7 @@ load() {
 
 # call: a run with strangers. They come before the load begins, and end after it.
 call() {
-  chrt --idle 0 "$bin/examples/strangers" "$(cat "$work/n$leader/endpoint")" "$rate" $((seconds + 4)) >"$work/strangers" &
+  chrt --idle 0 "$bin/examples/strangers" "$(endpoint "$leader")" "$rate" $((seconds + 4)) >"$work/strangers" &
   local calling=$!
   until grep -q ready "$work/strangers" 2>/dev/null; do sleep 0.1; done
   load strangers
