@@ -2,6 +2,7 @@
 # Checks the alerts and the dashboard of nixos/monitoring: with promtool, and with a Prometheus that scrapes three nodes.
 #
 # ASPEN_BINARIES names a directory with aspen-node and aspen; without it they are built.
+# With --prepare it only installs what it needs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -12,8 +13,9 @@ if ! command -v prometheus >/dev/null && command -v apt-get >/dev/null && [[ $(i
   (install_quietly --no-install-recommends prometheus >/dev/null)
 fi
 install_missing prometheus:prometheus promtool:prometheus openssl:openssl python3:python3
+[[ $* != --prepare ]] || exit 0
 find_binaries
 
 promtool check rules --lint-fatal nixos/monitoring/alerts.yml
 promtool test rules nixos/monitoring/alerts.test.yml
-python3 -B tests/monitoring/check.py "$ASPEN_BINARIES"
+PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/support/python" python3 -B tests/monitoring/check.py

@@ -4,6 +4,7 @@
 #   scripts/etcd-clients.sh             all suites at once, in about two minutes
 #   scripts/etcd-clients.sh SUITE...    only these: etcd-client (Rust, gRPC), aetcd (Python, gRPC), etcd3gw and tooz
 #                                       (Python, JSON)
+#   scripts/etcd-clients.sh --prepare   only installs and builds the suites
 #
 # The authors of the clients wrote the suites. They come from crates.io and PyPI, in fixed versions, and the first run
 # takes some minutes longer to download and build them. tests/clients/run.py lists the cases that fail on Aspen, with
@@ -25,8 +26,7 @@ install_missing cc:gcc patch:patch python3:python3 etcdctl:etcd-client protoc:pr
   /usr/include/google/protobuf/struct.proto:libprotobuf-dev
 # Python makes environments with this module, which Debian has in a package of its own.
 python3 -c 'import ensurepip' 2>/dev/null || install_missing ensurepip:python3-venv
-find_binaries
-binaries="$(cd "$ASPEN_BINARIES" && pwd)"
+[[ $* == --prepare ]] || find_binaries
 
 mkdir -p "${CARGO_TARGET_DIR:-target}/etcd-clients"
 suites="$(cd "${CARGO_TARGET_DIR:-target}/etcd-clients" && pwd)"
@@ -70,5 +70,7 @@ fi
 
 export CARGO_TARGET_DIR="$suites/target" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
 cargo test --quiet --locked --no-run --manifest-path "$suites/etcd-client/Cargo.toml" --test client --test namespace
+[[ $* != --prepare ]] || exit 0
 
-exec "$python" tests/clients/run.py --binaries "$binaries" --suites "$suites" "$@"
+PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/support/python" \
+  exec "$python" -B tests/clients/run.py --suites "$suites" "$@"

@@ -25,4 +25,4 @@ source scripts/tested-build.sh
 find_binaries
 # An empty environment keeps the user's proxies and settings away from the programs.
 env -i "PATH=$(realpath "$ASPEN_BINARIES"):$PATH" "HOME=$scratch" "TMPDIR=$scratch" LANG=C.UTF-8 \
-  /usr/bin/python3 -Bu tests/console/run.py "${CARGO_TARGET_DIR:-target}/console-screenshots"
+  "PYTHONPATH=$PWD/tests/support/python" /usr/bin/python3 -Bu tests/console/run.py "${CARGO_TARGET_DIR:-target}/console-screenshots"

@@ -18,11 +18,12 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from stores import start_joined
+
 # More than twice what these take on two busy cores.
 CLUSTER_TIMEOUT_S = 30
 CASE_TIMEOUT_S = 90
 SUITE_TIMEOUT_S = 300
-POLL_S = 0.1
 
 PYTEST = f"{shlex.quote(sys.executable)} -m pytest -p no:cacheprovider --verbose --tb=native --timeout={CASE_TIMEOUT_S}"
 
@@ -134,35 +135,12 @@ async def output_of(*command):
     return output.decode()
 
 
-@contextlib.asynccontextmanager
-async def cluster(binaries, directory):
-    """Three voters on free ports: their processes, and the addresses of their APIs."""
-    processes, addresses = [], []
-
-    async def aspen(*arguments):
-        return await output_of(binaries / "aspen", "--addr", addresses[0], *arguments)
-
-    async with contextlib.AsyncExitStack() as stack:
-        async with at_most(CLUSTER_TIMEOUT_S, "the start of a cluster"):
-            for name in ("node-1", "node-2", "node-3"):
-                log = directory / f"{name}.log"
-                join = ["--join", (await aspen("ticket", "new")).strip()] if addresses else []
-                flags = ["--http-addr", "127.0.0.1:0", "--iroh-addr", "127.0.0.1:0", "--log-format", "text", *join]
-                node = running(log, binaries / "aspen-node", "--data-dir", directory / name, *flags)
-                processes.append(await stack.enter_async_context(node))
-                # The node prints its address when it serves.
-                while not (printed := re.search(r"HTTP API +http://(\S+)\n", log.read_text())):
-                    await asyncio.sleep(POLL_S)
-                addresses.append(printed[1])
-            while (await aspen("--json", "member", "list")).count('"follower"') < 2:
-                await asyncio.sleep(POLL_S)
-        yield processes, addresses
-
-
-async def run(suite, log, suites, binaries):
+async def run(suite, log, suites):
     """Runs a suite on a cluster of its own, whose files are beside the suite's log."""
-    async with cluster(binaries, log.parent) as (processes, addresses):
-        address = addresses[suite.node - 1]
+    with contextlib.ExitStack() as stack:
+        async with at_most(CLUSTER_TIMEOUT_S, "the start of a cluster"):
+            processes = await asyncio.to_thread(start_joined, stack, log.parent, [["--log-format", "text"]] * 3)
+        address = processes[suite.node - 1].address
         host, port = address.split(":")
         others = " ".join(str(process.pid) for process in processes if process is not processes[suite.node - 1])
         named = {name: value.format(host=host, port=port, others=others) for name, value in suite.environment.items()}
@@ -182,15 +160,15 @@ def differences(suite, passed, failed):
         yield f"{len(passed)} cases passed instead of {suite.passing}"
 
 
-async def check(name, suites, binaries, work):
+async def check(name, suites, work):
     """Runs a suite and prints its line of the table. Returns its name, what it printed, and what is wrong."""
     suite, log, began = SUITES[name], work / name / "suite.log", time.monotonic()
     log.parent.mkdir()
     log.touch()
     wrong = []
     try:
-        await run(suite, log, suites, binaries)
-    except (Failure, OSError) as error:
+        await run(suite, log, suites)
+    except (AssertionError, Failure, OSError) as error:
         wrong.append(str(error))
     output = log.read_text(errors="replace")
     passed, failed = ({"".join(names) for names in outcome.findall(output)} for outcome in (PASSED, FAILED))
@@ -203,7 +181,6 @@ async def check(name, suites, binaries, work):
 
 async def main():
     parser = argparse.ArgumentParser()
-    parser.add_argument("--binaries", type=Path, required=True)
     parser.add_argument("--suites", type=Path, required=True)
     parser.add_argument("names", nargs="*", metavar="SUITE", help=", ".join(SUITES))
     arguments = parser.parse_args()
@@ -214,12 +191,10 @@ async def main():
     # Cancelled tasks stop their processes.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     work = Path(tempfile.mkdtemp(prefix="aspen-clients-"))
-    # `aspen` remembers clusters by their addresses, which are used again.
-    os.environ["XDG_STATE_HOME"] = str(work / "state")
     failures = []
     try:
         print("suite        cases  passed  seconds", flush=True)
-        checks = [check(name, arguments.suites, arguments.binaries, work) for name in names]
+        checks = [check(name, arguments.suites, work) for name in names]
         failures = [(name, output, wrong) for name, output, wrong in await asyncio.gather(*checks) if wrong]
     finally:
         if not failures:

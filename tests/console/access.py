@@ -88,7 +88,7 @@ def tunnel_needs_no_token(person, node, *_):
 
 
 def user_signs_in_once_authentication_is_on(person, *_):
-    with Node("single", "--iroh-addr", "127.0.0.1:0") as node:
+    with Node("single") as node:
         node.wait_until_ready()
         node.put("app/colour", "green")
         person.open(node.url)

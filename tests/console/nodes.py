@@ -9,6 +9,7 @@ from base64 import b64decode, b64encode
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+import stores
 from waiting import TIMEOUT_S, until
 
 TOKEN = secrets.token_hex(32)
@@ -43,14 +44,19 @@ class Program:
         return until(f"{pattern} in {self.log.name}", lambda: re.search(pattern, self.log.read_text()))[1]
 
 
-class Node(Program):
+class Node(stores.Node):
     def __init__(self, name, *flags):
-        super().__init__(name, "aspen-node", "--data-dir", name, "--http-addr", "127.0.0.1:0", *flags)
+        super().__init__(Path.home() / name, *flags)
         self.token = TOKEN if "--http-token-file" in flags else None
 
-    @property
-    def url(self):
-        return self.printed(r"  console +(http://\S+)/\n")
+    def __exit__(self, failure, *_):
+        self.kill()
+        if failure:
+            print(f"--- {self.log.name}", *self.log.read_text().splitlines()[-10:], sep="\n")
+
+    def kill(self):
+        super().kill()
+        self.wait(TIMEOUT_S)
 
     def wait_until_ready(self):
         until("the node to serve", lambda: self.call("/readyz"), ignoring=OSError)
@@ -83,12 +89,6 @@ def start_cluster(stack):
     with socket.create_server(("127.0.0.1", 0)) as free:
         relay = f"127.0.0.1:{free.getsockname()[1]}"
     # The long timeouts of this profile keep the leader in place on a busy machine.
-    flags = ["--http-token-file", "token", "--iroh-relay", f"http://{relay}", "--network-profile", "wan"]
-    direct = ["--iroh-addr", "127.0.0.1:0"]
-    nodes = [stack.enter_context(Node("node1", *flags, *direct, "--serve-relay", relay))]
-    nodes[0].wait_until_ready()
-    ticket = nodes[0].call("/tickets", {"uses": 2})["ticket"]
-    for name, paths in [("node2", direct), ("node3", ["--iroh-paths", "relay"])]:
-        nodes.append(stack.enter_context(Node(name, *flags, *paths, "--join", ticket)))
-        until(f"{name} to vote", lambda: nodes[0].call("/health")["voters"] == len(nodes), ignoring=OSError)
-    return nodes
+    flags = ["--http-token-file", token, "--iroh-relay", f"http://{relay}", "--network-profile", "wan"]
+    node_flags = [[*flags, "--serve-relay", relay], flags, [*flags, "--iroh-paths", "relay"]]
+    return stores.start_joined(stack, Path.home(), node_flags, ["--token-file", token], Node)

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import sys
 import tempfile
 from pathlib import Path
 
@@ -112,7 +111,7 @@ def main():
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         try:
-            cluster = Cluster(stack, home, Path(sys.argv[1]).resolve())
+            cluster = Cluster(stack, home)
             check(cluster, Prometheus(stack, home, cluster, MONITORING / "alerts.yml"))
         except Exception:
             for log in home.glob("*.log"):

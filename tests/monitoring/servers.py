@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import secrets
 import socket
 import ssl
@@ -11,6 +10,8 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+
+from stores import start_joined
 
 TIMEOUT_S = 60
 
@@ -44,10 +45,9 @@ def start(stack, log, *command):
 
 
 class Cluster:
-    def __init__(self, stack, home, binaries):
-        self.stack, self.home, self.binaries = stack, home, binaries
+    def __init__(self, stack, home):
+        self.home = home
         self.cert, self.key, self.token = home / "cert.pem", home / "key.pem", home / "token"
-        self.nodes = {}
         self.token.touch(mode=0o600)
         self.token.write_text(secrets.token_hex(32))
         (home / "node.toml").write_text("storage_options.scrub_interval_s = 1\n")
@@ -57,30 +57,15 @@ class Cluster:
             *("-keyout", self.key, "-out", self.cert),
             stderr=subprocess.STDOUT,
         )
-        self.start_node("first")
-        for name in "second", "third":
-            ticket = home / f"{name}.ticket"
-            ticket.touch(mode=0o600)
-            ticket.write_text(self.aspen("ticket", "new"))
-            self.start_node(name, "--join-ticket-file", ticket)
-
-    def start_node(self, name, *flags):
-        log = self.home / f"{name}.log"
-        process = start(
-            self.stack,
-            log,
-            *(self.binaries / "aspen-node", "--config", self.home / "node.toml", "--data-dir", self.home / name),
-            *("--http-addr", "127.0.0.1:0", "--iroh-addr", "127.0.0.1:0", "--http-token-file", self.token),
-            *("--tls-cert", self.cert, "--tls-key", self.key, *flags),
-        )
-        banner = re.compile(r"HTTP API +https://(\S+)\n")
-        wait_until_none(f"the {name} node listens", lambda: [] if banner.search(log.read_text()) else ["no banner"])
-        self.nodes[banner.search(log.read_text())[1]] = process
+        flags = ["--config", home / "node.toml", "--http-token-file", self.token]
+        flags += ["--tls-cert", self.cert, "--tls-key", self.key]
+        self.client_flags = ["--ca-cert", self.cert, "--token-file", self.token]
+        self.nodes = {node.address: node for node in start_joined(stack, home, [flags] * 3, self.client_flags)}
 
     def aspen(self, *words):
         addresses = ",".join(f"https://{address}" for address in self.nodes)
-        flags = ("--addr", addresses, "--ca-cert", self.cert, "--token-file", self.token)
-        return run(self.binaries / "aspen", *flags, *words, env={**os.environ, "XDG_STATE_HOME": str(self.home)})
+        flags = ("--addr", addresses, *self.client_flags)
+        return run("aspen", *flags, *words, env={**os.environ, "XDG_STATE_HOME": str(self.home)})
 
     def get(self, address, path):
         headers = {"authorization": f"Bearer {self.token.read_text()}"}

@@ -1,16 +1,14 @@
 """Three voters behind NAT, and a learner on the public host that serves their relay."""
 
 import json
-from pathlib import Path
 
-from host import Host, Program, wait_for
+from host import Host, wait_for
 from network import CLIENT_ROUTER, PUBLIC_HOST, VOTERS, Network
+from stores import founder_command, node_command, write_settings
 
 LEARNER = 9
 RELAY_PORT = 4602
 RELAY = f"{PUBLIC_HOST}:{RELAY_PORT}"
-# The machine that runs the test may have little room left.
-DISK_RESERVE_BYTES = 32 * 1024 * 1024
 
 # A tunnel to the learner would cross only one NAT. These rules leave the client no path to it, neither by UDP nor over the
 # relay. The voters reach it by UDP.
@@ -25,28 +23,16 @@ table ip learner {{
 """
 
 
-def declare_voter(host: Host, node_id: int) -> str:
-    key = host.run(f"aspen-node keygen --out node{node_id}.key")
-    address = f"{VOTERS[node_id]}:4601"
-    return f'{{ node_id = {node_id}, public_key = "{key}", addresses = ["{address}"], relay_url = "http://{RELAY}" }}'
-
-
-def start_node(host: Host, node_id: int, flags: str) -> Program:
-    name = f"node{node_id}"
-    return host.start(name, f"aspen-node --config aspen.toml --node-id {node_id} --data-dir {name} {flags}")
-
-
 class Cluster:
     def __init__(self, network: Network):
         self.living = dict(network.voters)
-        peers = ", ".join(declare_voter(host, node_id) for node_id, host in self.living.items())
-        Path("aspen.toml").write_text(f"peers = [{peers}]\nstorage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n")
+        addresses = {node_id: f"{address}:4601" for node_id, address in VOTERS.items()}
+        write_settings(network.public, addresses, relay_url=f"http://{RELAY}")
         network.public.run("nft --file -", LEARNER_RULES)
-        start_node(network.public, LEARNER, f"--bootstrap manual --serve-relay {RELAY}")
+        network.public.start(f"aspen{LEARNER}", f"{node_command(LEARNER)} --bootstrap manual --serve-relay {RELAY}")
         ticket = wait_for("the learner's ticket", lambda: network.public.attempt("aspen ticket").stdout)
-        flags = f"--bootstrap static --iroh-relay http://{RELAY}"
         self.nodes = {
-            node_id: start_node(host, node_id, f"{flags} --secret-key-file node{node_id}.key")
+            node_id: host.start(f"aspen{node_id}", f"{founder_command(node_id)} --iroh-relay http://{RELAY}")
             for node_id, host in self.living.items()
         }
         wait_for("the voters to serve", lambda: all(host.succeeds("aspen status") for host in self.living.values()))

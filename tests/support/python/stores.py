@@ -1,9 +1,17 @@
-"""Clusters of Aspen or of etcd on loopback, with their data in the working directory."""
+"""Clusters of Aspen or of etcd for tests.
+
+`Aspen` and `Etcd` take fixed ports in a scenario's own network, and keep their data in the working directory.
+A scenario with several hosts uses `write_settings` and the commands. `start_joined` takes free ports on loopback.
+"""
 
 import json
+import os
+import re
 import shutil
+import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Self
@@ -95,6 +103,29 @@ class Store(ABC):
             Path(f"/proc/{self.programs[member].pid}/clear_refs").write_text("5")
 
 
+def write_settings(
+    host: Host, addresses: dict[int, str], settings: str = "", program: str = "aspen-node", relay_url: str = ""
+) -> None:
+    """Writes a new key for each founding member, and aspen.toml, which lists them at these iroh addresses."""
+    settings += f"\nstorage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
+    for member, address in addresses.items():
+        Path(f"aspen{member}.key").unlink(missing_ok=True)
+        key = host.run(f"{program} keygen --out aspen{member}.key")
+        settings += f'[[peers]]\nnode_id = {member}\npublic_key = "{key}"\naddresses = ["{address}"]\n'
+        if relay_url:
+            settings += f'relay_url = "{relay_url}"\n'
+    Path("aspen.toml").write_text(settings)
+
+
+def node_command(member: int, program: str = "aspen-node") -> str:
+    return f"{program} --config aspen.toml --node-id {member} --data-dir aspen{member}"
+
+
+def founder_command(member: int, program: str = "aspen-node") -> str:
+    """The command of a member that `write_settings` has listed."""
+    return f"{node_command(member, program)} --bootstrap static --secret-key-file aspen{member}.key"
+
+
 class Aspen(Store):
     name = "aspen"
 
@@ -102,20 +133,12 @@ class Aspen(Store):
         super().__init__(host, size)
         # The program that each member runs from its next start on.
         self.program_of = dict.fromkeys(self.members, program)
-        settings += f"\nstorage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
-        for member in self.members:
-            Path(f"aspen{member}.key").unlink(missing_ok=True)
-            key = host.run(f"{program} keygen --out aspen{member}.key")
-            settings += f'[[peers]]\nnode_id = {member}\npublic_key = "{key}"\naddresses = ["{self.address(member)}"]\n'
-        Path("aspen.toml").write_text(settings)
+        write_settings(host, {member: self.address(member) for member in self.members}, settings, program)
         self.start(self.members)
 
     def command(self, member: int) -> str:
-        name, address = f"aspen{member}", self.address(member)
-        return (
-            f"{self.program_of[member]} --config aspen.toml --bootstrap static --node-id {member} --data-dir {name}"
-            f" --secret-key-file {name}.key --http-addr {address} --iroh-addr {address}"
-        )
+        address = self.address(member)
+        return f"{founder_command(member, self.program_of[member])} --http-addr {address} --iroh-addr {address}"
 
 
 class Etcd(Store):
@@ -135,3 +158,67 @@ class Etcd(Store):
             f" --listen-peer-urls {peers[member]} --initial-advertise-peer-urls {peers[member]}"
             f" --initial-cluster {cluster} --quota-backend-bytes {ETCD_QUOTA_BYTES} {self.flags}"
         )
+
+
+class Node(Program):
+    """An aspen-node on free loopback ports. It is killed at the end of its `with` block, or with this process."""
+
+    def __init__(self, data_dir: Path, *flags: str | Path):
+        # A node that is limited to relays binds no UDP port.
+        iroh = () if "--iroh-paths" in flags else ("--iroh-addr", "127.0.0.1:0")
+        command = ("aspen-node", "--data-dir", data_dir, "--http-addr", "127.0.0.1:0", *iroh, *flags)
+        super().__init__(str(data_dir), ["setpriv", "--pdeathsig", "KILL", *map(str, command)])
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        self.wait(PATIENCE_S)
+
+    @property
+    def url(self) -> str:
+        """Waits until the node has printed where its API is."""
+
+        def printed() -> re.Match[str] | None:
+            return re.search(r"HTTP API +(https?://\S+)\n", self.out.read_text()) or self.assert_running()
+
+        return wait_for(f"{self.name} to listen", printed)[1]
+
+    @property
+    def address(self) -> str:
+        return self.url.partition("://")[2]
+
+
+def start_joined(
+    stack: ExitStack,
+    directory: Path,
+    node_flags: Sequence[Sequence[str | Path]],
+    client_flags: Sequence[str | Path] = (),
+    node_type: type[Node] = Node,
+) -> list[Node]:
+    """Starts a node for each list of flags, and returns when all vote. The first leads; the others join by tickets.
+
+    `client_flags` are those with which `aspen` administers the nodes. The nodes end with the stack.
+    """
+    nodes = [stack.enter_context(node_type(directory / "node1", *node_flags[0]))]
+    command = ["aspen", "--addr", nodes[0].url, *client_flags]
+    # `aspen` remembers clusters by their addresses, which are used again.
+    environment = os.environ | {"XDG_STATE_HOME": str(directory)}
+
+    def aspen(*words: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([*command, *words], env=environment, capture_output=True, text=True, timeout=PATIENCE_S)
+
+    def all_vote() -> bool:
+        for node in nodes:
+            node.assert_running()
+        roles = [member["role"] for member in json.loads(aspen("--json", "member", "list").stdout or "[]")]
+        return sorted(roles) == ["follower"] * (len(nodes) - 1) + ["leader"]
+
+    wait_for("the first node to lead", all_vote)
+    for number, flags in enumerate(node_flags[1:], 2):
+        created = aspen("ticket", "new")
+        assert created.returncode == 0, f"`aspen ticket new` failed: {created.stderr}"
+        ticket = directory / f"node{number}.ticket"
+        ticket.touch(mode=0o600)
+        ticket.write_text(created.stdout)
+        nodes.append(stack.enter_context(node_type(directory / f"node{number}", *flags, "--join-ticket-file", ticket)))
+        wait_for(f"node {number} to vote", all_vote)
+    return nodes
