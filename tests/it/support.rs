@@ -10,6 +10,7 @@ pub mod hiqlite;
 pub mod hosts;
 pub mod http;
 pub mod node;
+mod ports;
 pub mod tunnel;
 pub mod writers;
 

@@ -92,7 +92,8 @@ impl FreezableDisk {
     /// disk before it waits for their end.
     pub fn freeze(&self) -> Frozen {
         // It waits for the end of its input, which comes with the end of this process at the latest.
-        let script = "fsfreeze -f \"$0\" && echo frozen && read; fsfreeze -u \"$0\"";
+        // The trap also thaws the disk when nextest ends a hanging test, by a signal to its whole process group.
+        let script = r#"trap 'fsfreeze -u "$0"' EXIT; fsfreeze -f "$0" && echo frozen && read"#;
         let mut command = Command::new("bash");
         command.args(["-c", script]).arg(&self.path).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut keeper = command.spawn().expect("bash runs");

@@ -4,11 +4,9 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::ops::Range;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use aspen_model::Peer;
@@ -16,6 +14,7 @@ use aspen_node::transport::ticket::NodeTicket;
 
 use super::PATIENCE;
 use super::hosts::Door;
+pub use super::ports::{free_tcp_port, free_udp_port};
 
 /// One node: its data directory, and its process while it runs.
 pub struct Node {
@@ -41,34 +40,6 @@ pub struct Node {
     log_start: usize,
     /// Leads to its HTTP API where it is on a host of its own.
     door: Option<Door>,
-}
-
-/// Ports that the system gives to nobody who asks for any. So a node that is away for a moment finds its own free.
-const KEPT_PORTS: Range<u32> = 10_000..32_000;
-
-/// A port on loopback that no other test is told, and that is free.
-fn free_port(is_free: impl Fn(SocketAddr) -> bool) -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Tests of other processes begin elsewhere.
-    let first = std::process::id().wrapping_mul(100);
-    KEPT_PORTS
-        .map(|_| {
-            let number = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-            let port = KEPT_PORTS.start + number % (KEPT_PORTS.end - KEPT_PORTS.start);
-            SocketAddr::from(([127, 0, 0, 1], u16::try_from(port).expect("the range has ports")))
-        })
-        .find(|address| is_free(*address))
-        .expect("a port on loopback is free")
-}
-
-/// A UDP port for a node whose address is told before it starts.
-pub fn free_udp_port() -> SocketAddr {
-    free_port(|address| UdpSocket::bind(address).is_ok())
-}
-
-/// A TCP port for an HTTP API that is asked before its node has written a ticket.
-pub fn free_tcp_port() -> SocketAddr {
-    free_port(|address| TcpListener::bind(address).is_ok())
 }
 
 /// Where a process whose coverage is measured writes its counts, as it ends; for a process that is started without

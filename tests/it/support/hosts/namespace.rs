@@ -4,8 +4,8 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, Once};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -23,15 +23,16 @@ impl Namespace {
     pub fn make(name: &str) -> Result<Self, String> {
         static SWEEP: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        // The first one also makes the directory, which two at a time get wrong.
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         if !rustix::process::geteuid().is_root() {
             return Err("this is not root".to_owned());
         }
         SWEEP.call_once(remove_leftovers);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("{PREFIX}{}-{number}-{name}", std::process::id());
-        let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        // The first `ip netns add` also mounts the directory, which two at a time get wrong. The lock is on the test
+        // program's file, so that it holds between processes as well as between threads.
+        let program = std::env::current_exe().and_then(File::open).expect("the test program can be read");
+        program.lock().expect("the test program can be locked");
         ip(&["netns", "add", &name])?;
         Ok(Self { name })
     }

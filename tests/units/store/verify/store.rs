@@ -65,6 +65,9 @@ pub(crate) struct Content {
     pub(crate) snapshot: Option<(SnapshotMeta, Rows)>,
 }
 
+/// A file's path and its bytes.
+type StoredFile = (PathBuf, Vec<u8>);
+
 type Rows = Vec<(Table, Vec<u8>, Vec<u8>)>;
 
 impl std::fmt::Debug for Content {
@@ -211,12 +214,16 @@ impl Open {
 }
 
 impl Store {
-    /// A store with everything in it. It is written once, and copied.
+    /// A store with everything in it. Each process writes it once, and then copies it.
     pub(crate) fn written(closed: Closed) -> Self {
-        static TEMPLATES: [std::sync::OnceLock<Store>; 2] = [const { std::sync::OnceLock::new() }; 2];
-        let template =
-            TEMPLATES[closed as usize].get_or_init(|| Self::write(closed, async |open| open.fill().await));
-        template.copy()
+        // Templates stay in memory. A static is never dropped, so each test process would leave a directory behind.
+        static TEMPLATES: [std::sync::OnceLock<(PathBuf, Vec<StoredFile>)>; 2] =
+            [const { std::sync::OnceLock::new() }; 2];
+        let (original, files) = TEMPLATES[closed as usize].get_or_init(|| {
+            let store = Self::write(closed, async |open| open.fill().await);
+            (store.dir().to_owned(), super::files(store.dir()))
+        });
+        Self::from_files(original, files)
     }
 
     /// A whole store with many keys.
@@ -260,10 +267,14 @@ impl Store {
     }
 
     pub(crate) fn copy_of(original: &Path) -> Self {
+        Self::from_files(original, &super::files(original))
+    }
+
+    fn from_files(original: &Path, files: &[StoredFile]) -> Self {
         let dir = scratch();
         fs::create_dir(dir.path().join("snapshots")).unwrap();
         fs::create_dir(dir.path().join(LOG_DIR)).unwrap();
-        for (path, bytes) in super::files(original) {
+        for (path, bytes) in files {
             let relative = path.strip_prefix(original).unwrap();
             // Most of a database file is zeros: they are left out, which is a hundred times faster.
             let copy = fs::File::create(dir.path().join(relative)).unwrap();
