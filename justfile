@@ -8,7 +8,7 @@ verify:
     cargo fmt --check
     cargo clippy --workspace --features hiqlite --all-targets --locked -- -D warnings
     cargo deny check licenses bans sources
-    cargo test --workspace --features hiqlite --locked
+    ./scripts/test.sh test
     cargo fmt --check --manifest-path tests/sim/Cargo.toml
 
 # Formats, and takes clippy's suggestions.

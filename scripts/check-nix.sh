@@ -2,6 +2,7 @@
 # Checks what can be checked of the flake, the module, the units and the scenarios without building anything.
 #
 #   scripts/check-nix.sh
+#   scripts/check-nix.sh --prepare    only installs the tools
 #
 # One line a check. A tool that is missing is installed where it can be, and its check is left out, by name,
 # where it cannot. Exits with 0 if nothing failed. CARGO_TARGET_DIR is honoured; ./target is the default.
@@ -10,8 +11,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 DEADNIX_VERSION=1.3.1
 NIXFMT_VERSION=0.5.3
-# A slow registry must not take the time of the tests.
-TOOL_BUILD_TIMEOUT_S=900
 # In tenths, as systemd-analyze takes it.
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have no Kubernetes.
@@ -19,7 +18,7 @@ NIXOS_ONLY='^(k3s|kubernetes)$'
 # Directives that systemd has known since 254. Older ones pass them over, with a warning.
 SINCE_254='^Restart(Steps|MaxDelaySec)='
 
-TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
+source scripts/rust-tool.sh
 WORK="$(mktemp -d)"
 trap 'rm -rf "$WORK"' EXIT
 failed=()
@@ -49,17 +48,16 @@ find_program() {
   command -v "$1" >/dev/null
 }
 
-# find_crate PROGRAM CRATE VERSION: finds a program in the build cache, or builds it there once, and prints
-# its path. One on the PATH may be another version, which formats in another way.
-find_crate() {
-  local root="$TARGET/tools"
-  if [[ ! -x $root/bin/$1 ]]; then
-    CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$root/build" timeout "$TOOL_BUILD_TIMEOUT_S" \
-      cargo install "$2@$3" --debug --locked --root "$root" >/dev/null 2>&1 || return 1
-    rm -rf "$root/build"
-  fi
-  echo "$root/bin/$1"
-}
+# A program on the PATH may be another version, which formats in another way.
+find_nixfmt() { find_tool nixfmt nixfmt_rs "$NIXFMT_VERSION"; }
+find_deadnix() { find_tool deadnix deadnix "$DEADNIX_VERSION" deadnix; }
+
+if [[ $* == --prepare ]]; then
+  find_program nix-instantiate nix-bin || true
+  find_program pyflakes3 pyflakes3 || true
+  find_deadnix && find_nixfmt
+  exit
+fi
 
 parse() {
   local file code=0
@@ -172,12 +170,12 @@ if find_program nix-instantiate nix-bin; then
 else
   skip "nix files parse" "nix-instantiate cannot be installed (Debian: nix-bin)"
 fi
-if nixfmt=$(find_crate nixfmt nixfmt_rs "$NIXFMT_VERSION"); then
+if nixfmt=$(find_nixfmt); then
   check "nix files are formatted" "$nixfmt" --check "${nix_files[@]}"
 else
   skip "nix files are formatted" "nixfmt cannot be installed (cargo install nixfmt_rs)"
 fi
-if deadnix=$(find_crate deadnix deadnix "$DEADNIX_VERSION"); then
+if deadnix=$(find_deadnix); then
   check "nix files have no dead code" "$deadnix" --fail "${nix_files[@]}"
 else
   skip "nix files have no dead code" "deadnix cannot be installed (cargo install deadnix)"

@@ -2,8 +2,9 @@
 # Runs a Kubernetes API server and a controller manager on three nodes of Aspen, and uses them with kubectl while nodes
 # are killed. Then it runs the small form of scripts/kubernetes-at-size.sh, with this API server and with an old one.
 #
-#   scripts/test-kubernetes.sh            runs the test
-#   scripts/test-kubernetes.sh --check    only finds out whether it can run here
+#   scripts/test-kubernetes.sh              runs the test
+#   scripts/test-kubernetes.sh --check      only finds out whether it can run here
+#   scripts/test-kubernetes.sh --prepare    only installs what it needs
 #
 # Needs root or user namespaces. Kubernetes is taken from the PATH, or is installed by micromamba in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
@@ -13,11 +14,16 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 source scripts/isolated.sh
 
-[[ $* == "" || $* == --check ]] || { echo "usage: scripts/test-kubernetes.sh [--check]" >&2; exit 2; }
+[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: scripts/test-kubernetes.sh [--check | --prepare]" >&2; exit 2; }
 said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
 said="$(isolated true 2>&1)" || cannot "$said"
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
 [[ $* != --check ]] || exit 0
+if [[ $* == --prepare ]]; then
+  prepare_grpc_scenario
+  find_api_server "$KUBERNETES_OLD_VERSION"
+  exit
+fi
 
 find_binaries
 run_scenario tests/kubernetes/run.py

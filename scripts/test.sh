@@ -8,14 +8,18 @@
 # Needs Rust (rust-version of Cargo.toml) with rustfmt and clippy, a C compiler, git, curl and protoc; on Debian, as
 # root, it installs what else is missing. Two lines a step, the output of a step that fails, and PASS or FAIL at the end
 # with the exit code. The times that it names are those of a new machine with two cores, builds included.
+# Tests run under cargo-nextest where it is installed. With --all, builds and downloads run side by side, and the tests
+# start when they are done.
 # CARGO_TARGET_DIR is honoured; ./target is the default.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-CARGO_DENY_VERSION=0.20.2
-# Without it the step is left out: a slow registry must not take the time of the tests.
-CARGO_DENY_BUILD_TIMEOUT_S=900
+# conda-forge has this version.
+CARGO_DENY_VERSION=0.19.0
+# nextest runs two tests for each core, up to this many. More would queue for the disk.
+TEST_THREADS_MAX=16
 
+source scripts/rust-tool.sh
 source scripts/tested-build.sh
 QUICK=(format clippy units aspen-cluster-smoke)
 
@@ -24,7 +28,8 @@ declare -A ABOUT=(
   [lint-scripts]='shellcheck, ruff and mypy on shell and Python files'
   [clippy]='lints of all crates, 6 min'
   [units]='unit tests, and Raft over a network in memory, 11 min'
-  [test]='all tests, those with whole clusters and an upgrade included, 21 min'
+  [build]='the programs and their tests, 8 min'
+  [test]='all tests, those with whole clusters and an upgrade included, 10 min after the builds'
   [benchmarks-clippy]='lints of the comparison with etcd, 3 min'
   [nix]='flake, module and units, 2 min'
   [simulation-clippy]='lints of the simulation, 4 min'
@@ -33,7 +38,7 @@ declare -A ABOUT=(
   [simulate-planted]='looks for bugs that are put in on purpose'
   [aspen-cluster-smoke]='five nodes that lose their leader'
   [aspen-hiqlite-smoke]='three nodes on the backend Hiqlite'
-  [without-hiqlite]='a build without the feature hiqlite, 3 min unless the tests have made it'
+  [without-hiqlite]='a build without the feature hiqlite, 3 min'
   [documents]='commands of the guides'
   [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
   [console]='every page of the web console in Chromium'
@@ -49,7 +54,16 @@ export CARGO_TERM_COLOR=never
 # What would make the next build quicker takes gigabytes, and a checkout is often built once.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 LOGS="$(mktemp -d)"
-trap 'rm -rf "$LOGS"' EXIT
+# The process groups that run in the background.
+lanes=()
+finish() {
+  local lane
+  for lane in "${lanes[@]}"; do kill -TERM -- "-$lane" 2>/dev/null || true; done
+  rm -rf "$LOGS"
+}
+trap finish EXIT
+# Failed steps are listed in a file, because some run in other processes.
+touch "$LOGS/failed" "$LOGS/failed-tests"
 
 selected=("$@")
 if [[ $# == 0 ]]; then
@@ -59,7 +73,6 @@ if [[ $# == 0 ]]; then
 fi
 [[ ${1:-} != --all ]] || selected=()
 known=()
-failed=()
 skipped=()
 
 is_selected() {
@@ -78,7 +91,7 @@ wanted() {
 
 # step NAME COMMAND...: runs the command, says so before and after, and prints its output if it failed.
 step() {
-  local name=$1 log="$LOGS/log" began=$SECONDS
+  local name=$1 log="$LOGS/$1.log" began=$SECONDS
   wanted "$name" || return 0
   shift
   printf 'run           %s%s\n' "$name" "${ABOUT[$name]:+: ${ABOUT[$name]}}"
@@ -89,17 +102,31 @@ step() {
     sed -n "s/^skip  */skip          $name: /p" "$log"
   else
     local code=$?
-    failed+=("$name")
+    echo "$name" >>"$LOGS/failed"
     tell_failure "$log"
-    sed -n "s/^---- \(.*\) stdout ----$/FAIL          $name: \1/p" "$log" >>"$LOGS/failed-tests"
+    failed_tests "$log" | sed "s/^/FAIL          $name: /" >>"$LOGS/failed-tests"
     printf 'FAIL  %4d s  %s (exit %d: %s)\n' $((SECONDS - began)) "$name" "$code" "$*"
+  fi
+}
+
+# after_summary LOG: prints nextest's summary and what follows it, which is the output of the tests that failed.
+after_summary() { sed -n '/^ *Summary \[.*\(failed\|timed out\)/,$p' "$1"; }
+
+# failed_tests LOG: prints the names of the tests that failed, crashed or timed out.
+failed_tests() {
+  if after_summary "$1" | grep -a . >/dev/null; then
+    after_summary "$1" | sed -nE 's/^ *(FAIL|FAIL \+ LEAK|TIMEOUT|SIG[A-Z]+) \[[^]]*\] (\([^)]*\) )?(.*)/\3 (\1)/p' | sort -u
+  else
+    sed -n 's/^---- \(.*\) stdout ----$/\1/p' "$1"
   fi
 }
 
 # tell_failure LOG: prints the output of the tests that failed, or else the end of the log. The end alone would show
 # the test binaries that ran later and passed.
 tell_failure() {
-  if sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep -a .; then
+  if after_summary "$1" | grep -a .; then
+    return
+  elif sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep -a .; then
     # A binary that died by a signal has only cargo's error.
     grep -a '^error' "$1" || true
   else
@@ -133,6 +160,26 @@ step_if_possible() {
   fi
 }
 
+# in_background COMMAND...: with --all, starts the command in a process group of its own. Otherwise it just runs it.
+in_background() {
+  if ((${#selected[@]} > 0)); then
+    "$@"
+    return
+  fi
+  set -m
+  "$@" </dev/null &
+  lanes+=($!)
+  set +m
+}
+
+await_background() {
+  local lane
+  for lane in "${lanes[@]}"; do
+    wait "$lane" || stop "the steps in the background ended with exit code $?"
+  done
+  lanes=()
+}
+
 stop() {
   printf 'FAIL  %s\n' "$1" >&2
   exit 1
@@ -155,17 +202,38 @@ in_simulation() {
     cargo "$1" --locked --manifest-path "$SIMULATION" "${@:2}"
 }
 
+build_tests() { cargo test --locked --no-run "${TESTED_BUILD[@]}"; }
+
+has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+
+# run_tests TARGET...: runs the tests of these targets, each of them once.
+# shellcheck disable=SC2120 # The step `units` passes targets.
+run_tests() {
+  if ! has_nextest; then
+    cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}" "$@"
+    return
+  fi
+  local threads=$((2 * $(nproc)))
+  # A test that skips itself passes, and says so only in its output.
+  NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((threads < TEST_THREADS_MAX ? threads : TEST_THREADS_MAX))}" \
+    cargo nextest run --locked --retries 0 --success-output immediate --failure-output final "${TESTED_BUILD[@]}" "$@"
+}
+
 # The tested programs are built behind that of the next version, whose place they take.
 all_tests() {
-  build_next_version && cargo test --locked --no-run "${TESTED_BUILD[@]}" || return
+  build_next_version && build_tests || return
   # The first nodes' syncs would otherwise wait behind the gigabytes that the build has written.
   sync --file-system "$CARGO_TARGET_DIR"
-  cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}"
+  local code=0
+  run_tests || code=$?
+  # nextest runs no doctests.
+  ! has_nextest || cargo test --locked --no-fail-fast --doc "${TESTED_BUILD[@]}" || code=$?
+  return "$code"
 }
 
 # A build without the feature has no warnings, and says what it lacks. Cargo repeats the warnings of what it has built.
 refuses_hiqlite() {
-  local said log="$LOGS/without-hiqlite"
+  local said log="$LOGS/next-version"
   build_next_version >"$log" 2>&1 || { cat "$log"; return 1; }
   ! grep -A 20 '^warning' "$log" || return 1
   if said="$("$ASPEN_NEXT_VERSION" --control-backend hiqlite --check-config 2>&1)"; then
@@ -178,22 +246,41 @@ refuses_hiqlite() {
 # in_tested_build SCRIPT: a smoke test on the programs that are tested.
 in_tested_build() { build_tested && SMOKE_BUILD=no SMOKE_PROFILE=dev "$1"; }
 
-# Finds cargo-deny on the PATH, or in the build cache from an earlier run, or builds it there once
-# where the registry can be reached.
-CARGO_DENY=""
+# find_cargo_deny: sets CARGO_DENY to the program on the PATH, or else to the pinned version.
 find_cargo_deny() {
-  local root="$CARGO_TARGET_DIR/tools"
-  if command -v cargo-deny >/dev/null; then
-    CARGO_DENY=cargo-deny
-  elif [[ -x $root/bin/cargo-deny ]]; then
-    CARGO_DENY="$root/bin/cargo-deny"
-  elif CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$root/build" timeout "$CARGO_DENY_BUILD_TIMEOUT_S" \
-    cargo install "cargo-deny@$CARGO_DENY_VERSION" --debug --locked --root "$root" >"$LOGS/deny" 2>&1; then
-    CARGO_DENY="$root/bin/cargo-deny"
-    rm -rf "$root/build"
-  else
-    return 1
-  fi
+  CARGO_DENY="$(command -v cargo-deny || find_tool cargo-deny cargo-deny "$CARGO_DENY_VERSION" cargo-deny)"
+}
+
+# Links that lead nowhere, and what else rustdoc finds wrong, for users of the crate and for those who change it.
+in_rustdoc() {
+  RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked "${TESTED_BUILD[@]}" --no-deps "$@"
+}
+
+# The simulation has a target directory of its own and virtual time, so it can run beside the other builds.
+simulation_steps() {
+  # The other builds take longer, and go first.
+  ((BASHPID == $$)) || renice -n 5 -p "$BASHPID" >/dev/null 2>&1 || true
+  step simulation-format cargo fmt --check --manifest-path "$SIMULATION"
+  step simulation-clippy in_simulation clippy --all-targets -- -D warnings
+  step simulation-test in_simulation test --lib
+  step simulate scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
+  step simulate-planted scripts/simulate.sh --planted
+}
+
+# All steps that install packages before the tests start are here, because apt allows one installation at a time.
+installing_steps() {
+  step lint-scripts scripts/lint-scripts.sh
+  ((${#selected[@]} == 0)) || return 0
+  # A step repeats a preparation that has failed here, and then reports why.
+  {
+    ! find_cargo_deny || cargo fetch --locked || true
+    scripts/test-console.sh --check || true
+    scripts/test-nat.sh --check || true
+    scripts/test-hosts.sh --root || true
+    for script in check-monitoring test-kubernetes check-nix etcd-clients; do
+      "scripts/$script.sh" --prepare || true
+    done
+  } >/dev/null 2>&1
 }
 
 source scripts/debian.sh
@@ -208,8 +295,20 @@ fi
 require_rust
 
 step format cargo fmt --check
-step lint-scripts scripts/lint-scripts.sh
+# A build alone leaves a core idle while it waits for one large crate, and a download leaves both idle.
+in_background installing_steps
+in_background simulation_steps
 step clippy cargo clippy --locked "${TESTED_BUILD[@]}" --all-targets -- -D warnings
+step rustdoc in_rustdoc
+step rustdoc-private in_rustdoc --document-private-items
+BENCHMARKS=benches/compare-etcd/Cargo.toml
+step benchmarks-format cargo fmt --check --manifest-path "$BENCHMARKS"
+step benchmarks-clippy cargo clippy --locked --manifest-path "$BENCHMARKS" --all-targets -- -D warnings
+step without-hiqlite refuses_hiqlite
+step build build_tests
+# The steps below depend on real time, so no compiler runs beside them.
+await_background
+
 if ! is_selected deny; then
   known+=(deny)
 elif find_cargo_deny; then
@@ -228,18 +327,10 @@ fi
 if ((${#selected[@]} == 0)); then
   known+=(units)
 else
-  step units cargo test --locked "${TESTED_BUILD[@]}" --lib --test router
+  step units run_tests --lib --test router
 fi
 step test all_tests
-BENCHMARKS=benches/compare-etcd/Cargo.toml
-step benchmarks-format cargo fmt --check --manifest-path "$BENCHMARKS"
-step benchmarks-clippy cargo clippy --locked --manifest-path "$BENCHMARKS" --all-targets -- -D warnings
 step nix scripts/check-nix.sh
-step simulation-format cargo fmt --check --manifest-path "$SIMULATION"
-step simulation-clippy in_simulation clippy --all-targets -- -D warnings
-step simulation-test in_simulation test --lib
-step simulate scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
-step simulate-planted scripts/simulate.sh --planted
 for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
   step "$name" in_tested_build "scripts/$name.sh"
 done
@@ -270,17 +361,10 @@ for scenario in $hosts_scenarios; do
   fi
 done
 
-# Links that lead nowhere, and what else rustdoc finds wrong, for users of the crate and for those who change it.
-in_rustdoc() {
-  RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked "${TESTED_BUILD[@]}" --no-deps "$@"
-}
-step rustdoc in_rustdoc
-step rustdoc-private in_rustdoc --document-private-items
-step without-hiqlite refuses_hiqlite
-
 for name in ${selected[@]+"${selected[@]}"}; do
   [[ " ${known[*]} " == *" $name "* ]] || stop "no step is called '$name'. Steps: ${known[*]}"
 done
+mapfile -t failed <"$LOGS/failed"
 if ((${#failed[@]} > 0)); then
   cat "$LOGS/failed-tests"
   printf 'FAIL  after %d s: %s\n' "$SECONDS" "${failed[*]}"
