@@ -3,8 +3,8 @@
     compare.py RELEASE_DIRECTORY CURRENT_DIRECTORY ACCEPTED_FILE
 
 A break is a public path or a trait implementation that is gone, a changed signature or type, or a new member of a type
-whose members a program may list in full: the fields of a struct literal, the variants of a `match`, the required items of
-a trait. Types are compared by their last name, so an item may move between private modules.
+whose members a program may list in full: the fields of a struct literal, the variants of a `match`, the required items
+of a trait. Types are compared by their last name, so an item may move between private modules.
 """
 
 import json
@@ -77,7 +77,8 @@ class Crate:
             details = [inner["generics"], inner["bounds"], inner["is_dyn_compatible"]]
             self.add_members(path, inner["items"])
             members = map(self.item, inner["items"])
-            self.api.closed[path] = {it["name"] for it in members if not it["inner"].get("function", {}).get("has_body")}
+            required = (it for it in members if not it["inner"].get("function", {}).get("has_body"))
+            self.api.closed[path] = {it["name"] for it in required}
         elif kind == "function":
             details = [inner["sig"], inner["generics"], {**inner["header"], "is_const": None}]
             if inner["header"]["is_const"]:
