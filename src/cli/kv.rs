@@ -8,10 +8,11 @@ use aspen_client::{ClientError, Deleted, KvClient};
 use aspen_model::json::{Encoding, TxnForm, WriteReplyForm};
 use aspen_model::response_op::Response;
 use aspen_model::{
-    KeyRange, KeyValue, PutRequest, RangeRequest, Reply, Revision, TxnRequest, key_count, limits, next_key,
-    signed,
+    KeyRange, KeyValue, PutRequest, RangeRequest, ReadReply, Reply, Revision, TxnRequest, key_count, limits,
+    next_key, signed,
 };
 use bytes::Bytes;
+use serde::Serialize;
 
 use super::advice::quoted;
 use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
@@ -28,12 +29,8 @@ pub(super) async fn get(
     args: GetArgs,
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
-    let request = RangeRequest {
-        revision: args.rev.map_or(0, signed),
-        serializable: args.stale,
-        ..RangeRequest::get(key.clone())
-    };
-    let reply = client.read(request).await?;
+    let request = RangeRequest { serializable: args.stale, ..RangeRequest::get(key.clone()) };
+    let reply = read(client, request, args.rev.map(Revision)).await?;
     let Some(kv) = reply.range.kvs.into_iter().next() else {
         return Err(CliError::NoSuchKey { key: readable(&key), revision: args.rev });
     };
@@ -43,6 +40,18 @@ pub(super) async fn get(
         terminal.bare(&kv.value)?;
     }
     Ok(Exit::Done)
+}
+
+/// Reads as of a revision, or else the newest keys.
+async fn read(
+    client: &KvClient,
+    request: RangeRequest,
+    at: Option<Revision>,
+) -> Result<ReadReply, ClientError> {
+    match at {
+        Some(revision) => client.read_at(request, revision).await,
+        None => client.read(request).await,
+    }
 }
 
 pub(super) async fn put(
@@ -100,29 +109,24 @@ pub(super) async fn range(
     args: RangeArgs,
 ) -> Result<Exit, CliError> {
     let mut listing = Listing { json, keys_only: args.keys_only, printed: 0 };
-    let mut left = args.limit;
+    let (mut left, mut at) = (args.limit, args.rev.map(Revision));
     let mut request = RangeRequest {
         serializable: args.stale,
         keys_only: args.keys_only,
-        revision: args.rev.map_or(0, signed),
         ..key_range(args.prefix, args.from, args.to).into()
     };
     loop {
         request.limit = signed(left.unwrap_or(PAGE_KEYS).min(PAGE_KEYS));
-        let reply = client.read(request.clone()).await?;
+        let reply = read(client, request.clone(), at).await?;
+        let revision = *at.get_or_insert(reply.revision);
         let kvs = reply.range.kvs;
         listing.page(terminal, &kvs)?;
         left = left.map(|left| left.saturating_sub(kvs.len() as u64));
         let next = kvs.last().map(|kv| next_key(&kv.key));
         match next {
-            Some(start) if reply.range.more && left != Some(0) => {
-                if request.revision == 0 {
-                    request.revision = reply.revision.into();
-                }
-                request.key = start;
-            }
+            Some(start) if reply.range.more && left != Some(0) => request.key = start,
             Some(start) if reply.range.more => {
-                let revision = if request.revision == 0 { reply.revision.into() } else { request.revision };
+                let revision = revision.into();
                 let next = RangeRequest { key: start, limit: 1, keys_only: true, revision, ..request };
                 listing.end(terminal)?;
                 return tell_of_more(client, terminal, next).await;
@@ -241,14 +245,23 @@ pub(super) async fn compact(
     json: bool,
     revision: u64,
 ) -> Result<Exit, CliError> {
-    match client.compact(Revision::from(signed(revision))).await {
-        // As by the same command before.
-        Err(ClientError::Refused { error, .. })
-            if error.code == "compacted" && error.number("compacted") == Some(revision) => {}
-        done => drop(done?),
+    #[derive(Serialize)]
+    struct Compacted {
+        #[serde(flatten)]
+        reply: WriteReplyForm,
+        compacted_revision: u64,
     }
+
+    let reply = match client.compact(Revision::from(signed(revision))).await {
+        // A node of release 7a7473f refuses a compaction that has nothing left to do.
+        Err(ClientError::Refused { error, .. }) if error.code == "compacted" => {
+            Reply { revision: signed(client.health().await?.revision), ..Reply::default() }
+        }
+        reply => reply?,
+    };
     if json {
-        terminal.json(&serde_json::json!({ "compacted_revision": revision }))?;
+        let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
+        terminal.json(&Compacted { reply, compacted_revision: revision })?;
     } else {
         terminal.line(&format!("history before revision {revision} is forgotten"))?;
     }

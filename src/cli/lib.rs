@@ -35,6 +35,7 @@ pub use error::Exit;
 pub use output::Terminal;
 pub use shell::Shell;
 
+use std::io::{self, IsTerminal};
 use std::pin::Pin;
 
 use self::advice::Reach;
@@ -89,7 +90,8 @@ fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient
     // A timeout that the user gives is kept to, also where nobody listens.
     builder = match globals.timeout {
         Some(timeout) => builder.timeout(timeout),
-        None => builder.impatient(),
+        None if io::stderr().is_terminal() => builder.impatient(),
+        None => builder.impatient_without_quorum(),
     };
     Ok(builder.build()?)
 }

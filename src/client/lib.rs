@@ -110,7 +110,7 @@ pub struct KvClientBuilder {
     token: Option<HttpToken>,
     tls: TlsFiles,
     timeout: Option<Duration>,
-    is_impatient: bool,
+    patience: Option<Patience>,
 }
 
 /// The outcome of deleting a range.
@@ -170,7 +170,13 @@ impl KvClientBuilder {
     /// Gives up soon where waiting seldom helps, for a person who would rather learn what is wrong: if nobody
     /// listens at any address, or no node that answers finds a quorum.
     pub fn impatient(mut self) -> Self {
-        self.is_impatient = true;
+        self.patience = Some(Patience::OF_PEOPLE);
+        self
+    }
+
+    /// Like [`KvClientBuilder::impatient`] if there is no quorum, but waits five seconds for a node that is starting.
+    pub fn impatient_without_quorum(mut self) -> Self {
+        self.patience = Some(Patience::OF_SCRIPTS);
         self
     }
 
@@ -182,7 +188,7 @@ impl KvClientBuilder {
         let cluster = HeldCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
         let connector = Connector::new(&self.tls, &self.addresses)?;
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
-        let patience = if self.is_impatient { Patience::OF_PEOPLE } else { Patience::OF_PROGRAMS };
+        let patience = self.patience.unwrap_or(Patience::OF_PROGRAMS);
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));
         let inner = Inner {
             timeout: timeout(TIMEOUT_MS),
@@ -231,10 +237,24 @@ impl KvClient {
         self.read_until(request, Deadline::after(self.inner.timeout)).await
     }
 
+    /// Runs a read as of `revision`, in place of the request's own. Revision 0 is the state before the first write here;
+    /// in a request it means the newest.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn read_at(&self, request: RangeRequest, revision: Revision) -> Result<ReadReply, ClientError> {
+        request.validate()?;
+        let form = ReadForm { revision: Some(revision.0), ..ReadForm::from_request(&request, ENCODING)? };
+        self.send_read(&form, Deadline::after(self.inner.timeout)).await
+    }
+
     async fn read_until(&self, request: RangeRequest, deadline: Deadline) -> Result<ReadReply, ClientError> {
         request.validate()?;
-        let form = ReadForm::from_request(&request, ENCODING)?;
-        let call = Call::new(Method::POST, "/read", to_json(&form), Repeat::Freely, deadline);
+        self.send_read(&ReadForm::from_request(&request, ENCODING)?, deadline).await
+    }
+
+    async fn send_read(&self, form: &ReadForm, deadline: Deadline) -> Result<ReadReply, ClientError> {
+        let call = Call::new(Method::POST, "/read", to_json(form), Repeat::Freely, deadline);
         let Decoded(reply): Decoded<ReadReply> = self.inner.http.call(&call).await?;
         self.saw(reply.revision);
         Ok(reply)
@@ -345,7 +365,7 @@ impl KvClient {
         self.write(Request::new(txn), Deadline::after(self.inner.timeout)).await
     }
 
-    /// Makes a revision the oldest that can be read.
+    /// Makes a revision the oldest that can be read, unless a newer one is already.
     ///
     /// # Errors
     /// See [`ClientError`].

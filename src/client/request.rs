@@ -129,6 +129,9 @@ impl Patience {
         absent: Duration::from_millis(ABSENT_SHORT_TIMEOUT_MS),
         without_quorum: Duration::from_millis(QUORUM_SHORT_TIMEOUT_MS),
     };
+
+    /// For scripts, which may have started the node a moment ago.
+    pub(super) const OF_SCRIPTS: Self = Self { absent: Self::OF_PROGRAMS.absent, ..Self::OF_PEOPLE };
 }
 
 /// When a call began, and when it ends.

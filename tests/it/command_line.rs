@@ -167,7 +167,7 @@ async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
         for (node, words, within_s, advice) in [
             (survivor, &["member", "remove", &dead.id.to_string()][..], 12, "`aspen-node recover`"),
             (survivor, &["get", "key"], 12, "`aspen-node recover`"),
-            (dead, &["get", "key"], 4, "refused"),
+            (dead, &["get", "key"], 12, "refused"),
         ] {
             let began = Instant::now();
             let failed = aspen(node, words);

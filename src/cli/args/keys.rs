@@ -11,7 +11,7 @@ pub struct GetArgs {
     /// The key
     pub key: OsString,
     /// Read as of this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
     /// Take what the asked node has, without waiting for a quorum: it may be out of date
     #[arg(long)]
@@ -64,7 +64,7 @@ pub struct RangeArgs {
     #[arg(long)]
     pub keys_only: bool,
     /// Read as of this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
     /// Take what the asked node has, without waiting for a quorum: it may be out of date
     #[arg(long)]

@@ -1,6 +1,7 @@
 //! The answer of `POST /write`: what the operations did.
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Encoding, FormError, KeyValueForm};
 use crate::reply::Outcome;
@@ -29,6 +30,7 @@ pub enum OpResultForm {
     /// The key was set.
     Put {},
     /// Keys were deleted.
+    #[serde(serialize_with = "serialize_delete")]
     Delete {
         /// How many.
         deleted: u64,
@@ -40,6 +42,14 @@ pub enum OpResultForm {
         /// Whether the range holds more.
         more: bool,
     },
+}
+
+/// A delete is never partial. Clients of release 9a7cb37 require the field `more` that says so.
+fn serialize_delete<S: Serializer>(deleted: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = serializer.serialize_struct("Delete", 2)?;
+    fields.serialize_field("deleted", deleted)?;
+    fields.serialize_field("more", &false)?;
+    fields.end()
 }
 
 impl WriteReplyForm {

@@ -243,13 +243,24 @@ async fn every_key_is_deleted_only_where_that_is_said() {
 
 #[tokio::test]
 async fn compaction_that_was_made_before_is_done() {
-    let answer = |_: &str, _: &Json| {
+    let answer = |path: &str, _: &Json| {
+        if path == "/health" {
+            let health = json!({
+                "healthy": true, "state": "serving", "detail": "", "node_id": 1, "role": "leader", "leader": 1,
+                "term": 1, "revision": 9, "voters": 1, "learners": 0, "disk": "well",
+            });
+            return (200, health);
+        }
         let (requested, compacted) = (Revision(3), Revision(3));
         (410, json!({ "error": ErrorBody::from(&KvError::Compacted { requested, compacted }) }))
     };
     let run = run_on(answer, &["compact", "3"], b"").await;
     assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, "history before revision 3 is forgotten\n"));
-    assert_eq!(run_on(answer, &["compact", "2"], b"").await.exit, Exit::Refused);
+    let older = run_on(answer, &["--json", "compact", "2"], b"").await;
+    assert_eq!(
+        serde_json::from_str::<Json>(&older.stdout).unwrap(),
+        json!({"revision": 9, "succeeded": true, "results": [], "replayed": false, "compacted_revision": 2})
+    );
 }
 
 #[tokio::test]
