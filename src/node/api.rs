@@ -77,7 +77,7 @@ use caller::Credentials;
 use connection::Connection;
 use error::ApiError;
 use etcd::Etcd;
-use figures::RequestFigures;
+use figures::{RequestFigures, TunnelMetrics};
 pub use metrics_port::serve_metrics;
 use own_cluster::OwnCluster;
 pub use peers::{PeerError, PeerExchange};
@@ -198,6 +198,7 @@ struct Shared {
     bodies: BodyMemory,
     methods: etcd::Methods,
     figures: RequestFigures,
+    tunnel_metrics: TunnelMetrics,
     own_cluster: OwnCluster,
     /// Held by the one request whose sender is being looked up.
     caller_lookups: Mutex<()>,
@@ -244,6 +245,7 @@ impl Api {
             bodies: BodyMemory::new(bounds.bodies_max_bytes),
             methods: etcd::methods(),
             figures: RequestFigures::default(),
+            tunnel_metrics: TunnelMetrics::register(),
             own_cluster: OwnCluster::default(),
             caller_lookups: Mutex::default(),
             check_reads: Semaphore::new(checks::READS_MAX_COUNT),

@@ -49,6 +49,11 @@ enum Kind {
 const FIGURES: &[(&str, Kind, &str)] = &[
     ("aspen_http_requests_total", Kind::Counters, "HTTP requests answered, by route and status"),
     ("aspen_http_request_seconds", Kind::Histogram, "Time to answer an HTTP request, by route and status"),
+    (
+        "aspen_client_requests_total",
+        Kind::Counters,
+        "Reads and writes of clients over iroh, by kind and result",
+    ),
     ("aspen_puts_total", Kind::Counter, "Writes of clients at this node, including failed ones"),
     ("aspen_puts_failed_total", Kind::Counter, "Writes that the cluster could not serve, or not in time"),
     ("aspen_puts_pending", Kind::Gauge, "Writes that wait for their answer"),
@@ -149,6 +154,11 @@ pub fn install() -> Result<Metrics, MetricsError> {
     let registry = builder()?.install_recorder()?;
     describe();
     Ok(Metrics::new(registry))
+}
+
+/// The names of all metrics that a node registers, including those that have no series until an event occurs.
+pub fn registered_names() -> impl Iterator<Item = &'static str> {
+    FIGURES.iter().map(|&(name, ..)| name)
 }
 
 fn builder() -> Result<PrometheusBuilder, BuildError> {

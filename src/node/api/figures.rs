@@ -11,6 +11,7 @@ use metrics::{Counter, Histogram};
 
 const REQUESTS_TOTAL: &str = "aspen_http_requests_total";
 const REQUEST_SECONDS: &str = "aspen_http_request_seconds";
+const CLIENT_REQUESTS_TOTAL: &str = "aspen_client_requests_total";
 
 /// What is counted where a request has no route.
 const NO_ROUTE: &str = "other";
@@ -48,5 +49,40 @@ impl RequestFigures {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         known.entry(status).or_default().insert(route.to_owned(), series.clone());
         series
+    }
+}
+
+/// Counts the reads and writes of keys that clients send over iroh.
+pub(super) struct TunnelMetrics {
+    reads: Results,
+    writes: Results,
+}
+
+struct Results {
+    ok: Counter,
+    failed: Counter,
+}
+
+impl TunnelMetrics {
+    pub(super) fn register() -> Self {
+        let counter = |kind: &'static str, result: &'static str| metrics::counter!(CLIENT_REQUESTS_TOTAL, "kind" => kind, "result" => result);
+        let results =
+            |kind: &'static str| Results { ok: counter(kind, "ok"), failed: counter(kind, "failed") };
+        Self { reads: results("read"), writes: results("write") }
+    }
+
+    /// Counts an answer, unless its route neither reads nor writes keys.
+    pub(super) fn count(&self, route: &str, status: u16) {
+        let method = ["/etcdserverpb.KV/", "/v3/kv/", "/v3beta/kv/", "/"]
+            .iter()
+            .find_map(|path| route.strip_prefix(path));
+        let results = match method {
+            Some("read" | "range" | "Range" | "RangeStream") => &self.reads,
+            Some("write" | "put" | "deleterange" | "txn" | "compaction") => &self.writes,
+            Some("Put" | "DeleteRange" | "Txn" | "Compact") => &self.writes,
+            _ => return,
+        };
+        let counter = if status < 400 { &results.ok } else { &results.failed };
+        counter.increment(1);
     }
 }

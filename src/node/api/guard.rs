@@ -92,6 +92,9 @@ pub(super) async fn enter<F: Future<Output = Response>>(
         }
         Err(refused) => refused.into_response_as(is_grpc),
     };
+    if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {
+        shared.tunnel_metrics.count(route, etcd::counted_status(&response).as_u16());
+    }
     note(shared, route, sent_id, start, &mut response);
     response
 }
