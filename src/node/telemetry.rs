@@ -5,6 +5,7 @@
 
 mod journal;
 pub mod recent;
+mod renamed;
 mod writer;
 
 use std::fs::File;
@@ -138,12 +139,12 @@ impl LogControl {
     }
 }
 
-/// Reads a filter, such as `info,crate::transport=debug`.
+/// Reads a filter, such as `info,aspen_node::transport=debug`. It may use the targets of earlier releases.
 ///
 /// # Errors
 /// [`ParseError`], which says what makes no sense.
 pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::builder().parse(filter)
+    EnvFilter::builder().parse(renamed::translate(filter))
 }
 
 fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {

@@ -192,7 +192,7 @@ pub struct Flags {
     #[arg(long, value_name = "auto|text|json")]
     pub log_format: Option<String>,
 
-    /// Which logs, as in info,crate::transport=debug [default: info, libraries at warn]
+    /// Which logs, as in info,aspen_node::transport=debug [default: info, libraries at warn]
     #[arg(long, value_name = "FILTER")]
     pub log_filter: Option<String>,
 

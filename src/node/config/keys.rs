@@ -167,7 +167,7 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Text,
         Default::Text(telemetry::DEFAULT_FILTER),
         "a level (error, warn, info, debug, trace), and target=level pairs after commas, such as \
-         info,crate::transport=debug",
+         info,aspen_node::transport=debug",
     ),
     Key::new("network_profile", Kind::Text, Default::Text("lan"), "lan or wan"),
     Key::new("raft.heartbeat_interval_ms", Kind::Number, Default::Profile, "10 or more milliseconds"),
