@@ -24,7 +24,17 @@ let
       cfg.settings.hiqlite.api_addr
     ]
   );
-  settings = lib.filterAttrsRecursive (_: value: value != null) cfg.settings;
+  # These stay out of the file, where they would override the unit's environment variables.
+  daemonDefaults = {
+    bootstrap = "auto";
+    client_keys = [ ];
+    iroh_mdns = false;
+    learner = false;
+    network_profile = "lan";
+  };
+  settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
+    lib.filterAttrsRecursive (_: value: value != null) cfg.settings
+  );
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
   # the 16 characters or more that Hiqlite wants.
@@ -64,15 +74,13 @@ let
   # Refuses most mistakes in a schedule during evaluation. systemd would only ignore the timer's line.
   schedule =
     let
-      names = "(minute|hour|dai|week|month|quarter|semi-?annual|year|annual)ly";
+      names = "(minute|hour|dai|week|month|quarter|(semi|bi)-?annual|year|ann?ual)ly";
       days = "((mon|tue|wed|thu|fri|sat|sun)[a-z]*([,-]|\\.\\.)?)+";
-      numbers = "[0-9*][0-9*/.,~:-]*( [0-9*][0-9*/.,:]*)?";
-      timeZone = "( [a-z][a-z0-9/_+-]*)?";
+      numbers = "(@ *[+]?[0-9]+|[0-9*][0-9*/.,~:-]*( +[0-9*][0-9*/.,:]*)?)";
+      timeZone = "( +[a-z][a-z0-9/_+-]*)?";
+      pattern = " *(${names}|${days}( +${numbers})?|${numbers})${timeZone} *";
     in
-    types.addCheck types.str (
-      value:
-      builtins.match "(${names}|${days}( ${numbers})?|${numbers})${timeZone}" (lib.toLower value) != null
-    )
+    types.addCheck types.str (value: builtins.match pattern (lib.toLower value) != null)
     // {
       description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
     };
@@ -254,8 +262,7 @@ in
       description = ''
         Content of {file}`/etc/aspen/aspen.toml`: any key of
         [aspen.example.toml](../aspen.example.toml). The options of {option}`services.aspen` set
-        `node_id`, `peers`, `client_keys`, `iroh_relay` and `bootstrap`; secrets and TLS have options of their own. Those that are
-        described here mean something to the module as well.
+        `node_id`, `peers`, `client_keys` and `iroh_relay`; secrets and TLS have options of their own.
       '';
       type = types.submodule {
         freeformType = format.type;
@@ -284,6 +291,20 @@ in
             example = "[::]:4601";
             description = "IP address and UDP port for the other nodes.";
           };
+          bootstrap = mkOption {
+            type = types.enum [
+              "auto"
+              "manual"
+              "static"
+            ];
+            default = if cfg.peers != { } && cfg.joinTicketFile == null then "static" else "auto";
+            defaultText = lib.literalMD "`static` with peers and without a join ticket, else `auto`";
+            example = "static";
+            description = ''
+              How a new node gets its cluster: `static` bootstraps one with its peers, `auto` creates one if it
+              has no peers, and `manual` waits for `aspen init` or to be added.
+            '';
+          };
           control_backend = mkOption {
             type = types.enum [
               "raft"
@@ -292,8 +313,56 @@ in
             default = "raft";
             description = "What replicates the data. `hiqlite` needs a package that has it built in, as the default one has.";
           };
+          client_keys = mkOption {
+            type = types.listOf (types.either types.str types.attrs);
+            default = [ ];
+            example = [ "ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c" ];
+            description = ''
+              Public keys of clients that may read and write all keys over iroh. {option}`clients` adds to them,
+              and can limit a client's permissions.
+            '';
+          };
+          learner = mkOption {
+            type = types.bool;
+            default = false;
+            example = true;
+            description = "Whether a node that joins with a ticket stays without a vote.";
+          };
+          network_profile = mkOption {
+            type = types.enum [
+              "lan"
+              "wan"
+            ];
+            default = "lan";
+            example = "wan";
+            description = "Timings of consensus: `lan` for one network, `wan` for several sites or relays.";
+          };
+          iroh_mdns = mkOption {
+            type = types.bool;
+            default = false;
+            example = true;
+            description = ''
+              Whether the node announces its key and addresses on the local network by multicast DNS, and
+              finds known nodes there. It needs UDP port 5353 open.
+            '';
+          };
           serve_relay = setting address.type "192.0.2.1:4602" ''
             IP address and TCP port of a relay that the node serves to its cluster alone.
+          '';
+          log_filter = setting types.str "info,aspen_node::transport=debug" ''
+            Which logs are written: a level, and comma-separated target=level pairs.
+          '';
+          raft.snapshot_every_entries = setting types.ints.positive 10000 ''
+            Applied entries after which a snapshot is made and the log is shortened.
+          '';
+          storage_options.cache_bytes = setting types.ints.positive 268435456 ''
+            Size of the state's page cache.
+          '';
+          storage_options.disk_reserve_bytes = setting types.ints.positive 1073741824 ''
+            Disk space that is reserved for deletes and compaction.
+          '';
+          kv.history_revisions = setting types.ints.positive 100000 ''
+            Revisions of history that can be read and watched from.
           '';
           hiqlite.mode =
             setting
@@ -319,7 +388,9 @@ in
       enable = lib.mkEnableOption "backups of the cluster by this node's machine";
 
       directory = mkOption {
-        type = types.externalPath;
+        type = types.coercedTo types.path toString types.externalPath // {
+          inherit (types.externalPath) description;
+        };
         default = "/var/lib/aspen-backup";
         example = "/mnt/backup/aspen";
         description = "Where backups go. It is made if it is missing, and root alone can read it.";
@@ -355,7 +426,6 @@ in
     services.aspen.settings = {
       node_id = lib.mkIf (cfg.nodeId != null) cfg.nodeId;
       iroh_relay = cfg.relay;
-      bootstrap = lib.mkIf (cfg.peers != { } && cfg.joinTicketFile == null) (lib.mkDefault "static");
       peers = lib.mapAttrsToList (
         _: peer:
         {
