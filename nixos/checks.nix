@@ -55,6 +55,9 @@ in
     withoutHiqlite = own.aspen-node.override { features = [ ]; };
   };
 
+  # Options and values of the releases.
+  releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
+
   monitoring = pkgs.callPackage ./monitoring/check.nix { module = self.nixosModules.aspen; };
 
   # The units, by the systemd of this nixpkgs. systemd-analyze needs a /run, which the sandbox does not have.

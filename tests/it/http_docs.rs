@@ -8,10 +8,10 @@ use crate::support::node::Node;
 const DOCUMENTED: &str = "127.0.0.1:4600";
 
 /// A command of a `console` block with the whole reply that it shall give.
-struct Example {
-    line: usize,
-    command: String,
-    reply: String,
+pub struct Example {
+    pub line: usize,
+    pub command: String,
+    pub reply: String,
 }
 
 /// Takes the examples out of a document: behind `$` a command, to the end of its quotes; then its reply.
@@ -44,7 +44,7 @@ fn is_quote_open(command: &str) -> bool {
 }
 
 /// Whether a text is what was documented, where `…` stands for any text.
-fn matches(documented: &str, text: &str) -> bool {
+pub fn matches(documented: &str, text: &str) -> bool {
     let mut parts = documented.split('…');
     let first = parts.next().expect("a split has one part at least");
     let Some(mut rest) = text.strip_prefix(first) else { return false };
@@ -57,9 +57,8 @@ fn matches(documented: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-#[test]
-fn every_example_of_the_http_documentation_gives_the_reply_that_it_shows() {
-    let document = include_str!("../../docs/http-api.md");
+/// Runs the examples of a document in order on a new node, and returns each with the node's reply.
+pub fn replay(document: &str) -> Vec<(Example, String)> {
     let examples = examples(document);
     assert!(examples.len() >= 30, "only {} examples were found", examples.len());
 
@@ -67,17 +66,24 @@ fn every_example_of_the_http_documentation_gives_the_reply_that_it_shows() {
     let mut node = Node::new(1, dir.path(), &["--bootstrap", "manual"]);
     node.start();
     let addr = node.http().to_string();
-    for example in examples {
+    let run = |example: Example| {
         let command = example.command.replace(DOCUMENTED, &addr);
         let run = Command::new("bash").args(["-c", &command]).output().expect("bash runs");
         let reply = String::from_utf8(run.stdout).expect("a reply is text").replace(&addr, DOCUMENTED);
+        (example, reply.trim_end().to_owned())
+    };
+    examples.into_iter().map(run).collect()
+}
+
+#[test]
+fn every_example_of_the_http_documentation_gives_the_reply_that_it_shows() {
+    for (example, reply) in replay(include_str!("../../docs/http-api.md")) {
         assert!(
-            matches(example.reply.trim_end(), reply.trim_end()),
-            "docs/http-api.md, line {}:\n$ {}\ndocumented: {}\nanswered:   {}",
+            matches(example.reply.trim_end(), &reply),
+            "docs/http-api.md, line {}:\n$ {}\ndocumented: {}\nanswered:   {reply}",
             example.line,
             example.command,
             example.reply.trim_end(),
-            reply.trim_end()
         );
     }
 }

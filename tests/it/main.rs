@@ -12,6 +12,7 @@ mod backup;
 mod bad_input;
 mod clock;
 mod command_line;
+mod compatibility;
 #[cfg(feature = "hiqlite")]
 mod conformance;
 mod connections;

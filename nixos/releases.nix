@@ -1,0 +1,102 @@
+# The options of each release still exist, and take the values that they took then. A failure ends the evaluation.
+{
+  lib,
+  pkgs,
+  runCommand,
+  module,
+}:
+let
+  evaluate =
+    aspen:
+    lib.evalModules {
+      modules = [
+        module
+        {
+          options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
+          config = {
+            _module.check = false;
+            _module.args = { inherit pkgs; };
+            services.aspen = {
+              enable = true;
+              nodeId = 1;
+            }
+            // aspen;
+          };
+        }
+      ];
+    };
+  options = aspen: (evaluate aspen).config.services.aspen;
+  # What the daemon's file holds, but for its clients.
+  written =
+    aspen: builtins.fromJSON (lib.head (evaluate aspen).config.systemd.services.aspen.restartTriggers);
+
+  fixtures = ../tests/fixtures;
+  releases = lib.filter (lib.hasPrefix "release-") (lib.attrNames (builtins.readDir fixtures));
+  optionsOf =
+    release:
+    map (lib.removePrefix "nixos-option ") (
+      lib.filter (lib.hasPrefix "nixos-option ") (
+        lib.splitString "\n" (builtins.readFile (fixtures + "/${release}/interface.txt"))
+      )
+    );
+  released = lib.concatMap optionsOf releases;
+  declared = lib.catAttrs "name" (lib.optionAttrSetToDocList (evaluate { }).options.services.aspen);
+
+  key = digits: lib.concatStrings (lib.replicate 32 digits);
+  peers.berlin = {
+    nodeId = 1;
+    publicKey = key "aa";
+  };
+
+  schedules = [
+    "@1700000000"
+    "@1700000000 UTC"
+    "biannually"
+    "Wed, 17:48"
+    "Mon  *-*-*  03:00 "
+  ];
+
+  expect = expr: expected: { inherit expr expected; };
+  failures = lib.runTests {
+    "test: the releases list options" = expect (lib.elem "services.aspen.enable" released) true;
+    "test: no option is gone" = expect (lib.subtractLists declared released) [ ];
+    "test: a path literal as the backup directory" =
+      expect
+        (evaluate {
+          backup.enable = true;
+          backup.directory = /mnt/backup;
+        }).config.systemd.services.aspen-backup.environment.BACKUP_DIRECTORY
+        "/mnt/backup";
+    "test: schedules" = expect (map (
+      schedule: (options { backup.schedule = schedule; }).backup.schedule
+    ) schedules) schedules;
+    "test: null leaves a setting to the daemon" = expect (written {
+      settings.log_filter = null;
+      settings.kv.history_revisions = null;
+    }) (written { });
+    "test: defaults can be read" = expect (options { }).settings.network_profile "lan";
+    "test: defaults do not override the environment" = expect (written { } ? network_profile) false;
+    "test: other values are written" =
+      expect (written { settings.network_profile = "wan"; }).network_profile
+        "wan";
+    "test: undeclared keys join declared ones" =
+      expect (written { settings.raft.heartbeat_interval_ms = 50; }).raft
+        { heartbeat_interval_ms = 50; };
+    "test: peers bootstrap together" = expect (written { inherit peers; }).bootstrap "static";
+    "test: a module's default for bootstrap wins" =
+      expect
+        (written {
+          inherit peers;
+          settings.bootstrap = lib.mkDefault "manual";
+        }).bootstrap
+        "manual";
+    "test: plain client keys join named clients" = expect (lib.length
+      (options {
+        settings.client_keys = [ (key "bb") ];
+        clients.ci.publicKey = key "cc";
+      }).settings.client_keys
+    ) 2;
+  };
+in
+assert lib.debug.throwTestFailures { inherit failures; } == null;
+runCommand "aspen-releases" { } "touch $out"

@@ -1,0 +1,26 @@
+//! Programs that were written against a release keep working. `releases.rs` has the same promise for stored data.
+
+mod behaviour;
+mod examples;
+mod interface;
+
+use std::fs;
+use std::path::Path;
+
+/// The name of each release, with the text of one of its fixtures.
+fn of_each_release(file: &str) -> Vec<(String, String)> {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let mut releases = Vec::new();
+    for entry in fs::read_dir(fixtures).unwrap().map(Result::unwrap) {
+        if let Some(release) = entry.file_name().to_str().unwrap().strip_prefix("release-") {
+            let text = fs::read_to_string(entry.path().join(file));
+            releases.push((
+                release.to_owned(),
+                text.unwrap_or_else(|error| panic!("{file} of {release}: {error}")),
+            ));
+        }
+    }
+    assert!(releases.len() >= 2, "only {} releases have fixtures", releases.len());
+    releases.sort();
+    releases
+}
