@@ -113,6 +113,16 @@ impl Request {
         }
     }
 
+    /// Checks etcd's rule that a transaction puts no key twice, and puts none that it deletes. Aspen's own API has this
+    /// rule only in cluster version 1.
+    ///
+    /// # Errors
+    /// [`KvError::DuplicateKey`].
+    pub fn ensure_distinct_keys(&self) -> Result<(), KvError> {
+        let Some(Op::Txn(txn)) = &self.op else { return Ok(()) };
+        [&txn.success, &txn.failure].into_iter().try_for_each(|list| Written::by(list).map(drop))
+    }
+
     /// Checks that some cluster can take a request. A node also checks it against its settings, with
     /// [`Self::ensure_within`].
     ///
@@ -135,7 +145,7 @@ impl Request {
             None => Err(bad("it says nothing that this version knows".to_owned())),
             Some(Op::Put(put)) => put.validate(),
             Some(Op::DeleteRange(delete)) => validate_key(&delete.key),
-            Some(Op::Txn(txn)) => txn.validate(),
+            Some(Op::Txn(txn)) => txn.validate_each(1),
             Some(Op::Compaction(_) | Op::HistoryPurge(_) | Op::LeaseRevoke(_) | Op::Noop(_)) => Ok(()),
             Some(Op::LeaseGrant(grant)) => grant.validate(),
             Some(Op::Restore(step)) => step.validate(),
@@ -274,14 +284,6 @@ impl TxnRequest {
         })
     }
 
-    fn validate(&self) -> Result<(), KvError> {
-        self.validate_each(1)?;
-        for list in [&self.success, &self.failure] {
-            Written::by(list)?;
-        }
-        Ok(())
-    }
-
     fn validate_each(&self, depth: usize) -> Result<(), KvError> {
         if depth > limits::TXN_DEPTH_MAX_COUNT {
             return Err(bad(format!(
@@ -411,7 +413,7 @@ mod tests {
 
     #[test]
     fn key_that_is_written_twice_is_refused_unless_only_one_of_the_writes_can_run() {
-        let both = |ops| Request::all(ops).validate();
+        let both = |ops| Request::all(ops).ensure_distinct_keys();
         let twice = |key: &str| Err(KvError::DuplicateKey { key: key.to_owned() });
         assert_eq!(both(vec![put("a"), put("a")]), twice("a"));
         assert_eq!(both(vec![put("ab"), delete(KeyRange::prefix("a"))]), twice("ab"), "in whatever order");
@@ -421,7 +423,9 @@ mod tests {
         assert_eq!(both(vec![nested(vec![put("a")], vec![put("a")])]), Ok(()));
         assert_eq!(both(vec![delete(KeyRange::key("a")), delete(KeyRange::all()), put("b")]), twice("b"));
         let either = TxnRequest { success: vec![put("a")], failure: vec![put("a")], ..TxnRequest::default() };
-        assert_eq!(Request::new(either).validate(), Ok(()));
+        assert_eq!(Request::new(either).ensure_distinct_keys(), Ok(()));
+        let repeated = Request::all(vec![put("a"), put("a")]);
+        assert_eq!((repeated.validate(), repeated.needs()), (Ok(()), crate::ClusterVersion::SECOND));
     }
 
     #[test]

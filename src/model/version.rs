@@ -41,6 +41,7 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
 
     /// The version that takes every request that etcd takes: long keys, large deletes, and large replies to writes.
+    /// Through Aspen's own API, a transaction may write a key twice, and its ranges are cut instead of refused.
     pub const SECOND: Self = Self(2);
 
     /// The newest one that this program supports, and all before it.
@@ -76,6 +77,7 @@ impl Request {
             audit,
             follows_version_2,
             may_defer_keys,
+            cuts_ranges,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -86,7 +88,12 @@ impl Request {
         if *runs_twice {
             return NEXT;
         }
-        if *follows_version_2 || *may_defer_keys || self.ensure_within_first_version().is_err() {
+        if *follows_version_2
+            || *may_defer_keys
+            || *cuts_ranges
+            || self.ensure_within_first_version().is_err()
+            || self.ensure_distinct_keys().is_err()
+        {
             return ClusterVersion::SECOND;
         }
         match op {

@@ -47,6 +47,7 @@ mod small_faults;
 mod strangers;
 mod support;
 mod systemd;
+mod transactions;
 mod transport_figures;
 mod upgrade;
 mod watches;

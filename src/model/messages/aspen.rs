@@ -25,6 +25,10 @@ pub struct Request {
     /// the revision that preceded the write, and the member that accepted the request reads the keys from its own history.
     #[prost(bool, tag = "18")]
     pub may_defer_keys: bool,
+    /// A range that does not fit into the reply is cut and has `more` set, and the write takes effect. Only Aspen's own API
+    /// sets it: a client of etcd does not expect a cut.
+    #[prost(bool, tag = "19")]
+    pub cuts_ranges: bool,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]

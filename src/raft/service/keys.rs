@@ -55,6 +55,7 @@ impl KvService {
     /// If the request is of another kind.
     pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
         self.check(&request)?;
+        request.ensure_distinct_keys()?;
         if let Some(answer) = self.answer_if_read(&request).await? {
             return Ok(answer);
         }
@@ -173,18 +174,25 @@ impl KvService {
     }
 }
 
+fn reply_of_txn(Answer { revision, response, share, .. }: Answer) -> WriteReply {
+    let Response::ResponseTxn(txn) = response else { panic!("a transaction was answered with {response:?}") };
+    let reply = Reply { revision: revision.into(), replayed: false, outcome: Some(Outcome::Txn(txn)) };
+    WriteReply { reply, share }
+}
+
 #[async_trait]
 impl KeyValueStore for KvService {
     async fn write(&self, mut request: Request) -> Result<WriteReply, KvError> {
         self.check(&request)?;
+        request.cuts_ranges = matches!(request.op(), Op::Txn(_))
+            && request.reads()
+            && self.cluster_version()? >= ClusterVersion::SECOND;
         if let Some(answer) = self.answer_if_read(&request).await? {
-            let Answer { revision, response, share, .. } = Box::pin(answer.into_whole()).await?;
-            let Response::ResponseTxn(txn) = response else {
-                panic!("a transaction was answered with {response:?}")
-            };
-            let reply =
-                Reply { revision: revision.into(), replayed: false, outcome: Some(Outcome::Txn(txn)) };
-            return Ok(WriteReply { reply, share });
+            match Box::pin(answer.into_whole()).await {
+                // Through the log its ranges are cut.
+                Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}
+                whole => return whole.map(reply_of_txn),
+            }
         }
         let (_, written) = self.write_logged(&mut request).await?;
         if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {

@@ -56,6 +56,8 @@ pub(crate) struct Budget {
     pub(crate) scanned_bytes: Limit,
     /// Rows that it reads at older revisions.
     pub(crate) old_rows: usize,
+    /// Whether a range that exceeds `returned_bytes` is cut. Otherwise the write is refused.
+    pub(crate) cuts_ranges: bool,
     pub(crate) deleted_keys: Limit,
     pub(crate) deleted_bytes: Limit,
 }
@@ -65,6 +67,7 @@ impl Budget {
         returned_bytes: Limit::new(limits::TXN_READ_MAX_BYTES),
         scanned_bytes: Limit::new(SCAN_MAX_BYTES),
         old_rows: limits::READ_ROWS_MAX_COUNT,
+        cuts_ranges: false,
         deleted_keys: Limit::new(limits::DELETE_MAX_KEYS),
         deleted_bytes: Limit::new(DELETE_MAX_BYTES),
     };
@@ -78,6 +81,7 @@ impl Budget {
 
     pub(super) fn of(request: &Request) -> Self {
         let mut budget = if request.follows_version_2 { Self::SECOND_VERSION } else { Self::FIRST_VERSION };
+        budget.cuts_ranges = request.cuts_ranges;
         if request.may_defer_keys {
             budget.returned_bytes = Limit::new(COPY_CEILING_BYTES);
         }

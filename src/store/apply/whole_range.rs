@@ -13,7 +13,7 @@ use crate::listing::{Order, Pause, Scan, Source, is_within};
 use crate::read::{cost, key_value, value};
 use crate::tables::{StateError, Tables};
 
-/// Reads all that a request asks for, or fails.
+/// Reads all that a request asks for, or fails, or cuts the range if the budget says so.
 pub(super) fn read(
     source: &Source<'_>,
     request: &RangeRequest,
@@ -45,7 +45,14 @@ pub(super) fn read(
     if is_old {
         whole.budget.old_rows = rows_left;
     }
+    let is_cut = whole.budget.cuts_ranges
+        && whole.order.is_none()
+        && matches!(refusal, Some(KvError::ReturnsTooMuch { .. }));
     let response = whole.finish()?;
+    if is_cut {
+        // As in a page of a read, the keys after the cut are not counted.
+        return Ok(RangeResponse { more: true, count: 0, ..response });
+    }
     refusal.map_or(Ok(response), |refusal| Err(refusal.into()))
 }
 

@@ -241,7 +241,10 @@ pub(super) fn txn() -> impl Strategy<Value = TxnRequest> {
             .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
     };
     let nested = prop_oneof![6 => any_op(), 1 => txn(any_op().boxed()).prop_map(RequestOp::from)];
-    txn(nested.boxed()).prop_filter("a member refuses it", |txn| Request::new(txn.clone()).validate().is_ok())
+    txn(nested.boxed()).prop_filter("a member refuses it", |txn| {
+        let request = Request::new(txn.clone());
+        request.validate().is_ok() && request.ensure_distinct_keys().is_ok()
+    })
 }
 
 /// Reads the missing keys of a response in the smallest steps, from tables that may have later writes.
