@@ -5,9 +5,13 @@
 
 use std::fmt::Write;
 use std::fs::File;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use aspen_model::key_count;
+use aspen_store::disk::{Disk, RealDisk};
+use aspen_store::legacy::{self, MigrationError};
 use aspen_store::recover::{self, RecoverError, Recovered, RecoveryPlan};
 use aspen_store::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
@@ -60,6 +64,14 @@ pub enum CareError {
         /// Why.
         source: Box<RepairError>,
     },
+    /// The data of an earlier release was not migrated.
+    #[error("{}: {source}", dir.display())]
+    Migration {
+        /// The directory.
+        dir: PathBuf,
+        /// Why not.
+        source: Box<MigrationError>,
+    },
     /// No cluster was made.
     #[error("{}: {source}", dir.display())]
     Recover {
@@ -74,7 +86,7 @@ impl CareError {
     /// Whether nothing was begun.
     pub fn is_refusal(&self) -> bool {
         match self {
-            Self::Repair { .. } => false,
+            Self::Repair { .. } | Self::Migration { .. } => false,
             Self::Recover { source, .. } => source.is_refusal(),
             _ => true,
         }
@@ -96,7 +108,8 @@ impl From<DataDirError> for CareError {
 /// Where it was not checked. Damage is part of the outcome.
 pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, false)?;
-    let verified = quietly(|| verify::verify(Path::new(HERE)));
+    let verified =
+        quietly(|| legacy::verify(Path::new(HERE)).map_or_else(|| verify::verify(Path::new(HERE)), Ok));
     let verified =
         verified.map_err(|source| CareError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
     let report = Report { data_dir: dir.to_owned(), ..verified };
@@ -115,6 +128,9 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
 /// Where nothing could be said, or the repair failed on its way.
 pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, !is_dry)?;
+    if let Some(report) = quietly(|| legacy::verify(Path::new(HERE))) {
+        return Ok(unmigrated(dir, &report, "there is nothing to repair"));
+    }
     let plan = quietly(|| repair::plan(Path::new(HERE)));
     let plan = plan.map_err(|source| CareError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
     let mut text = describe(dir, &plan.report);
@@ -145,6 +161,15 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
 /// Where nothing can be made of it, or that failed on its way.
 pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, yes)?;
+    if let Some(report) = quietly(|| legacy::verify(Path::new(HERE))) {
+        if !yes || !report.damage.is_empty() {
+            return Ok(unmigrated(dir, &report, RECOVERY_MIGRATES));
+        }
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let migrated =
+            quietly(|| legacy::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
+        migrated.map_err(|source| CareError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
+    }
     let failed = |source| CareError::Recover { dir: dir.to_owned(), source: Box::new(source) };
     let plan = quietly(|| recover::plan(Path::new(HERE))).map_err(failed)?;
     let mut text = survivor(dir, &plan);
@@ -161,6 +186,17 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
         text.push_str(&what_recovery_does(&plan));
     }
     Ok(Outcome { text, is_well: true })
+}
+
+const RECOVERY_MIGRATES: &str = "With --yes the directory is migrated, and its node becomes the only member of a new cluster.\n\
+    Writes that only other members hold are lost, so recover the survivor whose last log entry is the highest:\n\
+    compare the term first, then the index (T1-N1.52 is term 1, index 52). Nothing was changed.";
+
+/// The report on a directory that is not migrated yet, followed by `if_intact` unless something is wrong.
+fn unmigrated(dir: &Path, report: &Report, if_intact: &str) -> Outcome {
+    let is_well = report.damage.is_empty();
+    let end = if is_well { if_intact } else { "nothing was changed" };
+    Outcome { text: format!("{}\n{end}", describe(dir, report)), is_well }
 }
 
 /// Path of the directory that this process has entered.

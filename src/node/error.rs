@@ -8,6 +8,7 @@ use aspen_model::{ClusterError, NodeId};
 use aspen_raft::construct::RaftStartError;
 use aspen_store::StorageError;
 use aspen_store::damage::WHAT_TO_DO;
+use aspen_store::legacy::MigrationError;
 use aspen_store::log_disk::OpenLogError;
 use aspen_store::metadata::MetadataError;
 use aspen_store::tables::StateError;
@@ -33,6 +34,9 @@ pub enum NodeError {
     /// The setting `storage` does not fit what the node was before.
     #[error(transparent)]
     Medium(#[from] MediumError),
+    /// The data of an earlier release.
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
     /// The key.
     #[error(transparent)]
     Identity(#[from] IdentityError),

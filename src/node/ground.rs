@@ -60,6 +60,9 @@ impl Ground {
         }
         // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
         let medium = Medium::new(config.storage);
+        if matches!(medium, Medium::DataDir) {
+            super::migration::run(data_dir.path(), asked_to_stop).await?;
+        }
         let identity = Identity::resolve(
             data_dir.path(),
             config.secret_key_file.as_deref(),

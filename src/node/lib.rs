@@ -26,6 +26,7 @@ pub mod identity;
 pub mod join;
 mod medium;
 pub mod metrics;
+mod migration;
 pub mod open_files;
 mod owner;
 mod parts;

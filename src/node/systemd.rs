@@ -24,6 +24,13 @@ const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
 /// How systemd says where it listens.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
+/// Shows the progress of a long start, and extends the unit's start timeout.
+pub(super) fn still_starting(progress: &str) {
+    /// Half an hour. Verifying a large file is one step, with no report in between.
+    const EXTENSION_US: u32 = 30 * 60 * 1_000_000;
+    notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US), NotifyState::Status(progress)]);
+}
+
 /// The node's ports are open and its parts run.
 pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&sentence(status))]);

@@ -38,8 +38,10 @@ mod whole_range;
 
 pub use budget::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 pub(crate) use comparison::choose_branches;
+pub(crate) use keys::Run;
 pub(crate) use leases::{Lease, keys_of_lease, lease, lease_id, lease_key, sample_lease};
-pub(crate) use sessions::{Answer, SessionRow};
+pub(crate) use restore::with_chunk;
+pub(crate) use sessions::{Answer, Seen, SessionRow};
 
 /// How far a restore raises the revision above the newer one of the store and the backup. The cluster of the
 /// backup went on after the backup was made, and the store goes on until the restore is committed, and no
@@ -55,8 +57,8 @@ const COMPACT_STEP_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Applies one request after the other.
 pub(crate) struct Applier<'t> {
-    tables: &'t mut TableWriter,
-    head: Head,
+    pub(crate) tables: &'t mut TableWriter,
+    pub(crate) head: Head,
     /// What has become of leases, for whoever counts their time.
     leases: Vec<LeaseChange>,
     /// Loaded when they are first asked for.

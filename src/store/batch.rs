@@ -17,6 +17,7 @@ use super::apply::Applier;
 use super::encoding;
 use super::head::{self, AuthMark, Head};
 use super::lease_clock::LeaseChange;
+use super::legacy;
 use super::tables::{StateError, TableWriter, Tables};
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 
@@ -49,7 +50,7 @@ impl BatchEntry {
         match &self.payload {
             BatchPayload::Blank => false,
             BatchPayload::Request(request) => matches!(request.op(), Op::Admission(_) | Op::Auth(_)),
-            BatchPayload::Membership(_) => true,
+            BatchPayload::Legacy(_) | BatchPayload::Membership(_) => true,
         }
     }
 
@@ -63,6 +64,8 @@ impl BatchEntry {
 pub(crate) enum BatchPayload {
     Blank,
     Request(Request),
+    /// A command that release 9a7cb37 logged.
+    Legacy(legacy::Command),
     Membership(StoredMembership),
 }
 
@@ -121,7 +124,10 @@ impl Batch {
             EntryPayload::Blank => BatchPayload::Blank,
             EntryPayload::Normal(proposal) => {
                 self.bytes += proposal.0.len();
-                BatchPayload::Request(encoding::decode_request(&proposal)?)
+                match legacy::Command::decode(&proposal)? {
+                    Some(command) => BatchPayload::Legacy(command),
+                    None => BatchPayload::Request(encoding::decode_request(&proposal)?),
+                }
             }
             EntryPayload::Membership(membership) => {
                 BatchPayload::Membership(StoredMembership::new(Some(log_id), membership))
@@ -161,6 +167,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         let result = match &entry.payload {
             BatchPayload::Blank => Ok(Applied::Nothing),
             BatchPayload::Request(request) => applier.apply(request).map(Applied::Request),
+            BatchPayload::Legacy(command) => legacy::apply(&mut applier, command).map(Applied::Request),
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),
         };
         match result {

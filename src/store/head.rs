@@ -15,10 +15,10 @@ use super::tables::{StateError, Table, TableWriter, Tables};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
 // Names in the table of facts. They are on disk: they must stay stable.
-const HEAD: &[u8] = b"head";
+pub(crate) const HEAD: &[u8] = b"head";
 const APPLIED: &[u8] = b"applied";
-const PURGED: &[u8] = b"purged";
-const RESTORING: &[u8] = b"restoring";
+pub(crate) const PURGED: &[u8] = b"purged";
+pub(crate) const RESTORING: &[u8] = b"restoring";
 const RESTORED: &[u8] = b"restored";
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 const HIGHEST_ID: &[u8] = b"highest_node_id";

@@ -1,3 +1,32 @@
-//! The stored formats of earlier releases.
+//! The stored formats of release 9a7cb37, and their migration.
+//!
+//! That release kept its log in `raft.redb`, its history as an undo log, and its commands in postcard. A node converts
+//! the checkpointed state once, at its start ([`migrate`]), and copies the log entry by entry. Log ids, votes and the
+//! bytes of the commands stay the same, so members whose logs differ reconcile them as after any restart. An old
+//! command is applied by the rules of its release, whenever and wherever that happens.
+//!
+//! # Invariants
+//! - Converting the state at index `n` gives the same rows as converting it earlier and applying the entries up to `n`.
+//! - No file of the old release changes before all new files are durable.
+//! - The structures and limits in this module are those of a release. They must never change.
 
+mod apply;
 pub(crate) mod backup;
+mod command;
+mod directory;
+mod error;
+mod history;
+mod log;
+mod progress;
+mod restore;
+mod sessions;
+mod state;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub(crate) use apply::apply;
+pub(crate) use command::Command;
+pub use directory::migrate;
+pub use error::{IF_CORRUPT, MigrationError};
+pub use verify::verify;

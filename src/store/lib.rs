@@ -31,7 +31,7 @@ pub mod fuzzing;
 pub mod gap;
 mod head;
 pub mod lease_clock;
-mod legacy;
+pub mod legacy;
 pub mod listing;
 pub mod log_disk;
 #[cfg(any(test, feature = "simulated-disk"))]
@@ -119,6 +119,14 @@ pub enum StorageError {
     /// The database as such.
     #[error(transparent)]
     Database(#[from] database::OpenDatabaseError),
+    /// A newer Aspen wrote the state.
+    #[error("{}: {source}", path.display())]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        source: tables::StateError,
+    },
     /// The file is a database, but what it holds is damaged or something else.
     #[error(
         "the database {} does not hold Aspen's state: {source}. {}",

@@ -22,6 +22,7 @@ mod scrub;
 mod segment;
 mod writer;
 
+pub(super) mod import;
 pub(super) mod recover;
 pub(super) mod survey;
 

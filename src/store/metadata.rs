@@ -35,8 +35,11 @@ const BOOTS_MAX_COUNT: usize = 256;
 /// The file in a data directory. Must stay stable.
 pub const METADATA_FILE: &str = "metadata.redb";
 
-/// Version of everything in a data directory.
-const FORMAT: u32 = 1;
+/// The format of a data directory that this program creates or migrates.
+///
+/// Both releases 9a7cb37 and 7a7473f wrote 1. A directory of the first is migrated ([`crate::legacy`]). One of the second
+/// keeps its number, so that an upgrade can be rolled back until the cluster's version rises.
+const FORMAT: u32 = 2;
 
 /// One of the keys below to a sealed value, for good. Must stay stable.
 const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("metadata");
@@ -189,6 +192,7 @@ pub struct Metadata(Arc<Inner>);
 struct Inner {
     path: PathBuf,
     database: Database,
+    format: u32,
     node_id: NodeId,
     public_key: PublicKey,
     incarnation: u64,
@@ -351,6 +355,11 @@ impl Metadata {
         let dir = Path::new("/metadata");
         let disk = super::disk::SimulatedDisk::new(dir, 0);
         Self::open_on(&*disk.mount(), dir, Some(node_id), public_key).expect("the disk is empty and works")
+    }
+
+    /// The format of the directory.
+    pub(super) fn format(&self) -> u32 {
+        self.0.format
     }
 
     /// The node whose directory it is.
@@ -567,6 +576,13 @@ impl Metadata {
     }
 }
 
+/// Durably gives a directory this program's format. Programs that know only an earlier one refuse it from then on.
+pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
+    let path = dir.join(METADATA_FILE);
+    let database = database::open_or_create(disk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
+    Metadata::inspect(&path, database)?.save(FORMAT_KEY, &FORMAT)
+}
+
 fn initialize(
     transaction: &WriteTransaction,
     node_id: NodeId,
@@ -611,7 +627,16 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
     let changing =
         Changing { cluster_id, peers, once_members, recovery, founding, came_in, starts, boots, processes };
     let changing = Mutex::new(changing);
-    Ok(Inner { path, database, node_id, public_key, incarnation, writing: Mutex::default(), changing })
+    Ok(Inner {
+        path,
+        database,
+        format: found,
+        node_id,
+        public_key,
+        incarnation,
+        writing: Mutex::default(),
+        changing,
+    })
 }
 
 /// The values as they stand on disk.

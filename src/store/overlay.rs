@@ -9,9 +9,7 @@
 //! than a thousandth of the file.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +18,7 @@ use redb::{BackendError, Builder, Database, StorageBackend};
 
 use super::damage::{Damage, Place};
 use super::database::guarded;
+use super::disk::{Disk, DiskFile, RealDisk};
 
 const BLOCK_BYTES: u64 = super::checked_file::BLOCK_BYTES as u64;
 
@@ -29,7 +28,7 @@ struct Overlay(Arc<Layers>);
 
 #[derive(Debug)]
 struct Layers {
-    file: File,
+    file: Arc<dyn DiskFile>,
     last_read: AtomicU64,
     above: Mutex<Above>,
 }
@@ -48,9 +47,15 @@ struct Above {
 /// # Errors
 /// What is wrong with it, and where.
 pub(super) fn open(path: &Path) -> Result<Database, Damage> {
+    // Without a cache the last read is the one that met the damage.
+    open_on(&RealDisk, path, 0)
+}
+
+/// The same on any disk, with a page cache.
+pub(super) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, Damage> {
     let unreadable = |error: io::Error| Damage::of_io(path, Place::File, &error);
-    let file = File::open(path).map_err(unreadable)?;
-    let length = file.metadata().map_err(unreadable)?.len();
+    let file = disk.open(path).map_err(unreadable)?;
+    let length = file.len().map_err(unreadable)?;
     if length == 0 {
         return Err(Damage::new(path, Place::File, "the file is empty"));
     }
@@ -58,8 +63,7 @@ pub(super) fn open(path: &Path) -> Result<Database, Damage> {
     let overlay = Overlay(Arc::new(Layers { file, last_read: AtomicU64::new(0), above: Mutex::new(above) }));
     let opened = guarded(path, || {
         let mut builder = Builder::new();
-        // Without a cache the last read is the one that met the damage.
-        builder.set_cache_size(0).set_check_integrity_on_open(true);
+        builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
         Ok(builder.create_with_backend(overlay.clone())?)
     });
     opened.map_err(|error| {
@@ -79,7 +83,7 @@ impl Layers {
         let there = usize::try_from(there).expect("it is at most the length of a slice");
         let (below, beyond) = out.split_at_mut(there);
         beyond.fill(0);
-        self.file.read_exact_at(below, offset)
+        self.file.read_exact_at(offset, below)
     }
 }
 
@@ -204,7 +208,7 @@ mod tests {
             std::fs::write(file.path(), &original).unwrap();
             let above = Above { length: 10_000, visible: 10_000, blocks: BTreeMap::new() };
             let layers = Layers {
-                file: File::open(file.path()).unwrap(),
+                file: RealDisk.open(file.path()).unwrap(),
                 last_read: AtomicU64::new(0),
                 above: Mutex::new(above),
             };

@@ -21,7 +21,7 @@ use aspen_model::ClusterVersion;
 use bytes::Bytes;
 
 use super::checked_file::CheckedFile;
-use super::damage::{Damage, Place};
+use super::damage::{Damage, Kind, Place};
 use super::database::is_io_failure;
 use super::encoding::DecodeRequestError;
 
@@ -194,6 +194,16 @@ pub enum StateError {
         "a log entry cannot be applied: {0}. If other nodes run a newer version, upgrade this one, and it continues where it stopped; otherwise replace it"
     )]
     Request(#[from] DecodeRequestError),
+    /// A newer Aspen wrote the file.
+    #[error(
+        "the state has format {found}, and this program knows formats up to {known}. Start the node with the Aspen that wrote it, or a newer one"
+    )]
+    NewerFormat {
+        /// The file's format.
+        found: u32,
+        /// The newest that this program knows.
+        known: u32,
+    },
     /// The rows may have to be read from the disk, for which the caller must not wait.
     #[error("the rows are not in memory")]
     NotInMemory,
@@ -236,6 +246,9 @@ impl StateError {
             Self::Database(error) => return Some(Damage::of_database(file, Place::File, error)),
             Self::Checksum { table, key } => (Place::row(table, key), "its checksum is wrong".to_owned()),
             Self::Malformed { table, key, reason } => (Place::row(table, key), reason.clone()),
+            Self::NewerFormat { .. } => {
+                return Some(Damage { kind: Kind::Newer, ..Damage::new(file, Place::File, self) });
+            }
             Self::Rows { .. } => (Place::File, self.to_string()),
             Self::BrokenHistory { key, .. } => (Place::row(Table::Changes, key), self.to_string()),
         };

@@ -153,13 +153,10 @@ pub(super) fn survey(dir: &Path) -> Result<Survey, VerifyError> {
     Ok(survey)
 }
 
-impl Survey {
-    fn new(dir: &Path) -> Result<Self, VerifyError> {
-        let is_there = |name: &&str| dir.join(name).exists();
-        if ![METADATA_FILE, LOG_DIR, STATE_FILE].iter().any(is_there) {
-            return Err(VerifyError::NoStore);
-        }
-        let report = Report {
+impl Report {
+    /// A report before the first check.
+    pub(crate) fn empty(dir: &Path) -> Self {
+        Self {
             data_dir: dir.to_owned(),
             node_id: None,
             cluster_id: None,
@@ -170,7 +167,26 @@ impl Survey {
             checks: Vec::new(),
             damage: Vec::new(),
             notes: Vec::new(),
-        };
+        }
+    }
+
+    pub(crate) fn add(&mut self, path: &Path, holds: &'static str, records: u64, outcome: Outcome) {
+        let file = path.strip_prefix(&self.data_dir).unwrap_or(path).to_owned();
+        let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
+        // The log is a directory of files.
+        let bytes = fs::read_dir(path)
+            .map_or_else(|_| length(path), |files| files.flatten().map(|file| length(&file.path())).sum());
+        self.checks.push(Check { file, holds, records, bytes, outcome });
+    }
+}
+
+impl Survey {
+    fn new(dir: &Path) -> Result<Self, VerifyError> {
+        let is_there = |name: &&str| dir.join(name).exists();
+        if ![METADATA_FILE, LOG_DIR, STATE_FILE].iter().any(is_there) {
+            return Err(VerifyError::NoStore);
+        }
+        let report = Report::empty(dir);
         Ok(Self {
             report,
             log: None,
@@ -189,15 +205,6 @@ impl Survey {
         self.report.cluster_id.is_some() || self.log.as_ref().is_some_and(|log| log.facts.vote.is_some())
     }
 
-    fn add(&mut self, path: &Path, holds: &'static str, records: u64, outcome: Outcome) {
-        let file = path.strip_prefix(&self.report.data_dir).unwrap_or(path).to_owned();
-        let length = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
-        // The log is a directory of files.
-        let bytes = fs::read_dir(path)
-            .map_or_else(|_| length(path), |files| files.flatten().map(|file| length(&file.path())).sum());
-        self.report.checks.push(Check { file, holds, records, bytes, outcome });
-    }
-
     fn add_faulty(&mut self, path: &Path, holds: &'static str, mut damage: Vec<Damage>) {
         damage.truncate(VERIFY_FINDINGS_MAX_COUNT);
         let outcome = if damage.iter().all(|damage| damage.kind == Kind::Failed) {
@@ -206,14 +213,14 @@ impl Survey {
             Outcome::Damaged
         };
         self.report.damage.append(&mut damage);
-        self.add(path, holds, 0, outcome);
+        self.report.add(path, holds, 0, outcome);
     }
 
     fn add_missing(&mut self, path: &Path, holds: &'static str, is_needed: bool) {
         if is_needed {
             self.report.damage.push(Damage::new(path, Place::File, "it is missing"));
         }
-        self.add(path, holds, 0, if is_needed { Outcome::Missing } else { Outcome::Absent });
+        self.report.add(path, holds, 0, if is_needed { Outcome::Missing } else { Outcome::Absent });
     }
 
     fn metadata(&mut self, dir: &Path) -> Result<(), VerifyError> {
@@ -236,7 +243,7 @@ impl Survey {
                     let sentence = "a recovery was cut short; `aspen-node recover` completes it";
                     self.report.notes.push(sentence.to_owned());
                 }
-                self.add(&path, HOLDS, metadata.record_count(), Outcome::Whole);
+                self.report.add(&path, HOLDS, metadata.record_count(), Outcome::Whole);
             }
             Ok(Err(newer @ MetadataError::NewerFormat { .. })) => {
                 return Err(VerifyError::NewerFormat(newer));
@@ -260,7 +267,7 @@ impl Survey {
         match LogSurvey::of(&path) {
             Ok(log) => {
                 self.report.committed_index = log.facts.committed.map(|committed| committed.index);
-                self.add(&path, HOLDS, log.facts.entries, Outcome::Whole);
+                self.report.add(&path, HOLDS, log.facts.entries, Outcome::Whole);
                 self.report.notes.extend(log.unmarked_end.as_ref().map(ToString::to_string));
                 self.log = Some(log);
                 self.log_is_whole = true;
@@ -281,7 +288,7 @@ impl Survey {
                 self.report.applied_index = state.applied.map(|applied| applied.index);
                 self.report.revision = Some(state.revision);
                 self.report.keys = Some(state.keys);
-                self.add(&path, HOLDS, state.records, Outcome::Whole);
+                self.report.add(&path, HOLDS, state.records, Outcome::Whole);
                 self.state = Some(state);
             }
             Err(damage) => self.add_faulty(&path, HOLDS, damage),
@@ -295,7 +302,7 @@ impl Survey {
         for path in found.finished {
             match snapshots::survey(&path) {
                 Ok(facts) => {
-                    self.add(&path, HOLDS, facts.records, Outcome::Whole);
+                    self.report.add(&path, HOLDS, facts.records, Outcome::Whole);
                     self.snapshots.push(facts);
                 }
                 Err(damage) => self.add_faulty(&path, HOLDS, vec![damage]),

@@ -1,6 +1,6 @@
 //! What a release has stored opens intact in this build.
 //!
-//! `tests/fixtures/release-7a7473f` was written by that release and is never rewritten: a data directory after a clean
+//! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
 
 use std::fs;
@@ -22,12 +22,22 @@ use crate::support::node::Node;
 /// The error code of gRPC for a compacted revision.
 const OUT_OF_RANGE: u64 = 11;
 
+/// A file of a release, such as `7a7473f/backup.aspen`.
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release-7a7473f").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/release-{name}"))
 }
 
 fn read_json(name: &str) -> Value {
     serde_json::from_slice(&fs::read(fixture(name)).unwrap()).unwrap()
+}
+
+fn expected_after_kill(release: &str) -> Value {
+    let mut expected = read_json(&format!("{release}/expected.json"));
+    let killed = read_json(&format!("{release}/expected-killed.json"));
+    for field in ["revision", "kvs"] {
+        expected[field] = killed[field].clone();
+    }
+    expected
 }
 
 fn output_of(command: &mut Command) -> String {
@@ -85,7 +95,9 @@ fn assert_identity(node: &Node, expected: &Value) {
         assert_eq!(status[field], expected[field], "{field}");
     }
     assert_eq!(status["members"][0]["public_key"], expected["public_key"]);
-    for field in ["snapshot_index", "last_log_index"] {
+    // A migration removes the snapshot, and writes another one only if the log is purged.
+    let is_migrated = expected["made_by"].as_str().is_some_and(|commit| commit.starts_with("9a7cb37"));
+    for field in ["last_log_index"].into_iter().chain((!is_migrated).then_some("snapshot_index")) {
         assert!(number(&status[field]) >= number(&expected[field]), "{field} in {status}");
     }
     let ticket: NodeTicket = expected["node_ticket"].as_str().unwrap().parse().unwrap();
@@ -185,7 +197,10 @@ fn assert_holds(node: &Node, expected: &Value) {
     assert_history(node, expected);
     assert_retry_is_replayed(node, expected);
     assert_leases(node, list(&expected["leases"]));
-    assert_access(node, expected);
+    // Release 9a7cb37 had no users.
+    if expected["users"].is_object() {
+        assert_access(node, expected);
+    }
     assert_ticket_is_listed_until_it_expires(node, expected);
 }
 
@@ -219,30 +234,83 @@ fn assert_opens(archive: &str, expected: &Value) {
 
     write_and_restart(&mut node, number(&expected["revision"]));
     assert_holds(&node, expected);
-    assert_passwords(&node, expected);
+    if expected["users"].is_object() {
+        assert_passwords(&node, expected);
+    }
     assert!(node.terminate().success(), "{}", node.log());
     assert_ticket_is_stored(&node.dir, expected);
 }
 
 #[tokio::test]
 async fn the_data_directory_of_a_stopped_7a7473f_opens_intact() {
-    assert_opens("data-dir.tar.gz", &read_json("expected.json"));
+    assert_opens("7a7473f/data-dir.tar.gz", &read_json("7a7473f/expected.json"));
 }
 
 #[tokio::test]
 async fn the_data_directory_of_a_killed_7a7473f_opens_intact() {
-    let (mut expected, killed) = (read_json("expected.json"), read_json("expected-killed.json"));
-    for field in ["revision", "kvs"] {
-        expected[field] = killed[field].clone();
+    assert_opens("7a7473f/data-dir-killed.tar.gz", &expected_after_kill("7a7473f"));
+}
+
+#[tokio::test]
+async fn the_data_directory_of_a_stopped_9a7cb37_opens_intact() {
+    assert_opens("9a7cb37/data-dir.tar.gz", &read_json("9a7cb37/expected.json"));
+}
+
+#[tokio::test]
+async fn the_data_directory_of_a_killed_9a7cb37_opens_intact() {
+    assert_opens("9a7cb37/data-dir-killed.tar.gz", &expected_after_kill("9a7cb37"));
+}
+
+#[tokio::test]
+async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
+    let dir = node.dir.clone();
+    let tool = |words: &[&str]| {
+        output_of(Command::new(env!("CARGO_BIN_EXE_aspen-node")).args(words).arg("--data-dir").arg(&dir))
+    };
+    let files = || ["metadata.redb", "raft.redb", "state.redb"].map(|name| fs::read(dir.join(name)).unwrap());
+    let before = files();
+    for (name, end) in [("verify", "all is well"), ("repair", "nothing to repair"), ("recover", "With --yes")]
+    {
+        let said = tool(&[name]);
+        assert!(said.contains("release 9a7cb37 wrote this directory") && said.contains(end), "{said}");
+        assert!(!said.contains("DAMAGED") && !said.contains("empty"), "{said}");
+        assert!(files() == before, "{name} has changed a file");
     }
-    assert_opens("data-dir-killed.tar.gz", &expected);
+
+    let expected = expected_after_kill("9a7cb37");
+    let said = tool(&["recover", "--yes"]);
+    assert!(said.contains(&format!("revision {} with", expected["revision"])), "{said}");
+    assert_verifies(&dir);
+    node.start_serving();
+    assert_keys(&node, 0, list(&expected["kvs"]));
+}
+
+/// The log is not purged, so the new member applies all old entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
+    node.start_serving();
+    assert!(node.log().contains("migrating the data of release 9a7cb37: converting keys"), "{}", node.log());
+    assert_eq!(node.status().await.cluster_version, Some(ClusterVersion::SECOND));
+
+    let ticket = node.post("/tickets", &json!({})).ok();
+    let mut joiner = Node::new(2, base.path(), &["--join", ticket["ticket"].as_str().unwrap()]).without_id();
+    joiner.start_serving();
+    let expected = expected_after_kill("9a7cb37");
+    assert_history(&joiner, &expected);
+    assert_retry_is_replayed(&joiner, &expected);
+    let hash = |node| etcd(node, "maintenance/hashkv", &json!({}))["hash"].clone();
+    assert_eq!(hash(&joiner), hash(&node));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
     const KEYS: usize = limits::DELETE_MAX_KEYS + 1;
     let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("data-dir.tar.gz", base.path());
+    let mut node = unpacked("7a7473f/data-dir.tar.gz", base.path());
     node.start_serving();
     let fill = async |client: KvClient| {
         for first in (0..KEYS).step_by(limits::TXN_OPS_MAX_COUNT) {
@@ -257,6 +325,9 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
         let refused = node.post(path, request);
         assert!(refused.status == 400 && refused.body.contains("takes cluster version 2"), "{refused:?}");
     }
+    let twice =
+        json!({ "set_multi": { "pairs": [{ "key": "a", "value": "1" }, { "key": "a", "value": "2" }] } });
+    assert_eq!(node.post("/write", &twice).json()["error"]["code"], "cluster_version");
     let deleted = node.client().delete_prefix("many/").await.unwrap();
     assert_eq!(deleted.deleted, KEYS as u64, "the client library deletes them in parts");
 
@@ -270,18 +341,19 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
     .await;
     assert_eq!(number(&etcd(&node, "kv/deleterange", &delete)["deleted"]), KEYS as u64);
     etcd(&node, "kv/put", &put);
+    node.post("/write", &twice).ok();
 }
 
 #[test]
 fn a_backup_of_7a7473f_is_checked_and_restored() {
-    let expected = read_json("expected.json");
+    let expected = read_json("7a7473f/expected.json");
     let base = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, base.path(), &[]);
     node.start_serving();
     let aspen = |words: &[&str]| -> Value {
         let mut command = crate::support::tunnel::aspen(base.path());
         command.args(["--json", "--addr", &node.http().to_string()]).args(words);
-        serde_json::from_str(&output_of(command.arg(fixture("backup.aspen")))).unwrap()
+        serde_json::from_str(&output_of(command.arg(fixture("7a7473f/backup.aspen")))).unwrap()
     };
 
     let checked = aspen(&["backup", "--check"]);

@@ -55,7 +55,8 @@ impl Applier<'_> {
         let (changes, more) = self.next_to_purge(max_bytes)?;
         let compacted = self.head.revisions.compacted;
         for ToPurge { change, superseded, deleted } in &changes {
-            if let Some(superseded) = superseded {
+            // A revision that wrote a key twice keeps both changes while a watch can begin at it.
+            if let Some(superseded) = superseded.filter(|superseded| superseded.revision < compacted) {
                 self.tables.remove(Table::Changes, &superseded.to_key());
             }
             if let Some(key) = deleted
@@ -101,7 +102,7 @@ impl Applier<'_> {
     }
 
     /// Removes the tombstone that a change left, unless the key was written and deleted again since.
-    fn drop_tombstone(&mut self, key: &[u8], change: Change) -> Result<(), StateError> {
+    pub(crate) fn drop_tombstone(&mut self, key: &[u8], change: Change) -> Result<(), StateError> {
         let Some(sealed) = self.tables.get(Table::Tombstones, key)? else { return Ok(()) };
         let (deleted, _) = encoding::unseal_open::<Change>(Table::Tombstones, key, &sealed)?;
         if deleted == change {

@@ -30,17 +30,17 @@ const INLINE: Allowance =
 const DELETE_BATCH_KEYS: usize = 4_096;
 
 /// A write in progress, and what it may still do.
-pub(super) struct Run {
+pub(crate) struct Run {
     /// Whether `success` runs, for each transaction in the order in which they come.
     choices: vec::IntoIter<bool>,
-    pub(super) next: Change,
+    pub(crate) next: Change,
     pub(super) budget: Budget,
     /// Present if keys may be deferred.
     inline: Option<Allowance>,
 }
 
 impl Run {
-    pub(super) fn new(current: Revision, request: &Request) -> Self {
+    pub(crate) fn new(current: Revision, request: &Request) -> Self {
         Self {
             choices: Vec::new().into_iter(),
             next: Change::after(current),
@@ -49,7 +49,7 @@ impl Run {
         }
     }
 
-    pub(super) fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         self.next.sub > 0
     }
 }
@@ -123,7 +123,7 @@ impl Applier<'_> {
         })
     }
 
-    fn put(&mut self, put: &PutRequest, run: &mut Run) -> Result<PutResponse, Failure> {
+    pub(crate) fn put(&mut self, put: &PutRequest, run: &mut Run) -> Result<PutResponse, Failure> {
         let (key, change) = (&*put.key, run.next);
         let before = read::live(self.tables, key)?;
         if before.is_none() && (put.ignore_value || put.ignore_lease) {
@@ -219,7 +219,7 @@ impl Applier<'_> {
         Ok(keys)
     }
 
-    pub(super) fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {
+    pub(crate) fn delete_key(&mut self, key: &[u8], before: Live, run: &mut Run) {
         self.attach(key, before.lease, 0);
         self.tables.remove(Table::Keys, key);
         self.tables.put_header(Table::Tombstones, key, &run.next);

@@ -44,7 +44,7 @@ fn members_of(membership: &StoredMembership) -> Members {
 
 impl Applier<'_> {
     /// Decides who may join. The time is that of the leader's clock.
-    pub(super) fn admit(&mut self, admission: &Admission, now_ms: u64) -> Result<AdmissionReply, Failure> {
+    pub(crate) fn admit(&mut self, admission: &Admission, now_ms: u64) -> Result<AdmissionReply, Failure> {
         match admission.op.as_ref().expect("a leader says what is to be decided") {
             Op::IssueTicket(issue) => self.issue(issue, now_ms)?,
             Op::RedeemTicket(redemption) => {

@@ -61,7 +61,12 @@ impl Applier<'_> {
         }
     }
 
-    fn begin_restore(&mut self, id: RestoreId, backup_revision: Revision, replace: bool) -> Outcome {
+    pub(crate) fn begin_restore(
+        &mut self,
+        id: RestoreId,
+        backup_revision: Revision,
+        replace: bool,
+    ) -> Outcome {
         if self.restored_at(id)?.is_some() || self.restoring(id)?.is_some() {
             return Ok(Ok(self.restore_reply(true)));
         }
@@ -127,7 +132,7 @@ impl Applier<'_> {
     }
 
     /// Stages a key of a backup. Its rows are sealed for the tables whose rows they will be.
-    fn stage(&mut self, row: &BackupRow<'_>, change: Change) {
+    pub(crate) fn stage(&mut self, row: &BackupRow<'_>, change: Change) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = Live { create_revision, changed: change, version, lease };
         self.tables.put(Table::StagedKeys, row.key, encoding::seal(Table::Keys, row.key, &live, &[]));
@@ -160,7 +165,7 @@ impl Applier<'_> {
         Ok(true)
     }
 
-    fn commit_restore(&mut self, id: RestoreId, totals: BackupTotals) -> Outcome {
+    pub(crate) fn commit_restore(&mut self, id: RestoreId, totals: BackupTotals) -> Outcome {
         if let Some(revision) = self.restored_at(id)? {
             return Ok(Ok(Reply { revision: revision.into(), ..self.restore_reply(true) }));
         }
@@ -198,7 +203,7 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    fn raise_revision(&mut self, id: RestoreId) -> Outcome {
+    pub(crate) fn raise_revision(&mut self, id: RestoreId) -> Outcome {
         if let Some(revision) = self.restored_at(id)? {
             return Ok(Ok(Reply { revision: revision.into(), ..self.restore_reply(true) }));
         }
@@ -231,7 +236,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn abort_restore(&mut self, id: Option<RestoreId>) -> Outcome {
+    pub(crate) fn abort_restore(&mut self, id: Option<RestoreId>) -> Outcome {
         let under_way = head::load_restoring(self.tables)?;
         let is_meant = under_way.is_some_and(|restoring| id.is_none_or(|id| id == restoring.id));
         if is_meant {
@@ -242,7 +247,7 @@ impl Applier<'_> {
     }
 
     /// The restore of this id, if it is the one under way.
-    fn restoring(&self, id: RestoreId) -> Result<Option<Restoring>, StateError> {
+    pub(crate) fn restoring(&self, id: RestoreId) -> Result<Option<Restoring>, StateError> {
         Ok(head::load_restoring(self.tables)?.filter(|restoring| restoring.id == id))
     }
 
@@ -282,7 +287,7 @@ fn bad(reason: String) -> KvError {
 }
 
 /// What is staged, with one more chunk; the same sums as those of the backup's trailer.
-fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -> BackupTotals {
+pub(crate) fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -> BackupTotals {
     let BackupTotals { keys: rows, chunks, checksum } = staged;
     let mut totals = Totals { rows: rows + keys, chunks, checksum };
     totals.add_chunk(chunk_checksum);

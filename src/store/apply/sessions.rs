@@ -43,7 +43,7 @@ pub(crate) struct SessionRow {
 pub(crate) type Answer = Result<Reply, KvError>;
 
 /// What the table says about a write that carries a session.
-enum Seen {
+pub(crate) enum Seen {
     /// The session is not known.
     Never,
     /// The session is known, and the write comes after its last one.
@@ -76,7 +76,7 @@ impl Applier<'_> {
         Ok(reply)
     }
 
-    fn look_up(&self, session: &Session) -> Result<Seen, StateError> {
+    pub(crate) fn look_up(&self, session: &Session) -> Result<Seen, StateError> {
         let id = &*session.id;
         let Some(sealed) = self.tables.get(Table::Sessions, id)? else {
             return Ok(Seen::Never);
@@ -93,7 +93,7 @@ impl Applier<'_> {
     }
 
     /// Whether a session that is not known must be new.
-    fn admit_session(&self, session: &Session) -> Result<(), KvError> {
+    pub(crate) fn admit_session(&self, session: &Session) -> Result<(), KvError> {
         let since = Revision::from(session.since);
         let (current, forgotten) = (self.head.revisions.current, self.head.sessions.forgotten);
         if since < forgotten {
@@ -117,7 +117,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn forget_oldest(&mut self) -> Result<(), StateError> {
+    pub(crate) fn forget_oldest(&mut self) -> Result<(), StateError> {
         let first = self.head.sessions.first_stamp.to_be_bytes();
         let from_first = (Bound::Included(&first[..]), Bound::Unbounded);
         let oldest = self.tables.rows(Table::SessionOrder, from_first)?.next();
@@ -143,7 +143,12 @@ impl Applier<'_> {
     }
 
     /// Takes a session out of the order and the totals. Its record is removed or replaced next.
-    fn take_out(&mut self, id: &[u8], session: SessionRow, reply_bytes: usize) -> Result<(), StateError> {
+    pub(crate) fn take_out(
+        &mut self,
+        id: &[u8],
+        session: SessionRow,
+        reply_bytes: usize,
+    ) -> Result<(), StateError> {
         debug_assert!(
             self.tables
                 .get(Table::SessionOrder, &session.stamp.to_be_bytes())?
@@ -156,7 +161,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn put_in(&mut self, id: &[u8], sequence: u64, revision_before: Revision, reply: &Answer) {
+    pub(crate) fn put_in(&mut self, id: &[u8], sequence: u64, revision_before: Revision, reply: &Answer) {
         let stamp = self.head.sessions.next_stamp;
         let session = SessionRow { sequence, stamp, revision_before };
         let reply = postcard::to_stdvec(reply).expect("a reply has only types that postcard can encode");

@@ -8,6 +8,8 @@
 
 use std::io::{self, Read, Write};
 
+use aspen_model::ClusterVersion;
+
 pub(crate) use crate::blocks::TRAILER_BYTES;
 use crate::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
 #[cfg(madsim)]
@@ -15,11 +17,14 @@ use crate::planted::{Bug, has};
 use crate::state_check::RowOrder;
 use crate::tables::{StateError, Table, Tables};
 use crate::types::SnapshotMeta;
-use crate::{encoding, head};
+use crate::{admissions, encoding, head};
 
 // On disk and on the wire: they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// The same layout under the number that release 7a7473f reads. It is written while the cluster has version 1, and so may
+/// have members of that release. Release 9a7cb37 used the number for other tables; a migration removes its snapshots.
+const FIRST_VERSION: u32 = 1;
 
 /// Why bytes are no snapshot that can be used.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +71,9 @@ pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<Snapsho
         false => meta,
     };
     let header = postcard::to_stdvec(&meta).expect("metadata has only types that postcard can encode");
-    let mut chunks = ChunkWriter::begin(out, MAGIC, VERSION, &header)?;
+    let version =
+        if admissions::cluster_version(tables)? == ClusterVersion::FIRST { FIRST_VERSION } else { VERSION };
+    let mut chunks = ChunkWriter::begin(out, MAGIC, version, &header)?;
     for table in Table::ALL {
         let mut order = RowOrder::begin(table);
         for row in tables.all_rows(table)? {
@@ -153,7 +160,12 @@ impl<R: Read> SnapshotCheck<R> {
 
 /// Reads the start of a snapshot alone.
 pub(crate) fn read_meta(input: &mut impl Read) -> Result<SnapshotMeta, SnapshotError> {
-    let header = blocks::read_header(input, MAGIC, VERSION)?;
+    match blocks::read_start(input, MAGIC, VERSION) {
+        Ok(()) | Err(BlockError::Version { found: FIRST_VERSION, .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let (_, header) =
+        blocks::read_block(input, Part::Header)?.ok_or_else(|| malformed(Part::Header, "it is empty"))?;
     postcard::from_bytes(&header).map_err(|error| malformed(Part::Header, error.to_string()))
 }
 

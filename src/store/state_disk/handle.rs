@@ -143,6 +143,7 @@ pub(super) fn content(path: &Path, file: &CheckedFile, source: StateError) -> St
         StateError::Database(error) if database::is_io_failure(&error) => {
             database::explain(path, *error).into()
         }
+        source @ StateError::NewerFormat { .. } => StorageError::Newer { path: path.to_owned(), source },
         source => StorageError::Content { path: path.to_owned(), source },
     }
 }

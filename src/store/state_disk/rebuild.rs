@@ -10,13 +10,14 @@ use std::sync::Arc;
 use super::NEW_STATE_FILE;
 use super::handle::{Handle, build_database, create_database, remove_leftover};
 use super::save::UNSAVED_WANTED_BYTES;
-use crate::StorageOptions;
 use crate::batch::{self, Batch};
 use crate::damage::DamageAlarm;
+use crate::database::OpenDatabaseError;
 use crate::disk::{Disk, RealDisk};
 use crate::snapshot::SnapshotData;
-use crate::tables::{StateError, TableWriter, write_changes};
+use crate::tables::{StateError, Table, TableWriter, write_changes};
 use crate::types::{Entry, SnapshotMeta};
+use crate::{StorageError, StorageOptions};
 
 /// A state that is being made.
 pub(crate) struct Rebuild {
@@ -41,9 +42,31 @@ impl Rebuild {
         Ok(Self { handle, path, tables })
     }
 
+    /// Begins an empty state at a path where no file is.
+    pub(crate) fn empty(disk: &Arc<dyn Disk>, path: PathBuf, options: StorageOptions) -> io::Result<Self> {
+        let handle = create_database(disk, &path, options, &DamageAlarm::default());
+        let handle = handle.map_err(|error| match error {
+            // The caller needs its kind, to recognize a full disk.
+            StorageError::Database(OpenDatabaseError::Io { source, .. }) => source,
+            other => io::Error::other(other),
+        })?;
+        let tables = TableWriter::on(handle.tables()?);
+        Ok(Self { handle, path, tables })
+    }
+
+    /// Sets a row that is sealed already.
+    pub(crate) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) -> Result<(), StateError> {
+        self.tables.put(table, key, value);
+        self.save_if_due()
+    }
+
     /// Applies the next entries of the log.
     pub(crate) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), StateError> {
         batch::apply_all(&mut self.tables, &Batch::of(entries)?.entries)?;
+        self.save_if_due()
+    }
+
+    fn save_if_due(&mut self) -> Result<(), StateError> {
         if self.tables.unsaved_bytes() >= UNSAVED_WANTED_BYTES {
             self.save()?;
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{
     AccessGuard, CursorError, Database, Range, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle, WriteTransaction,
+    ReadableTable, ReadableTableMetadata, TableDefinition, TableError, TableHandle, WriteTransaction,
 };
 
 use super::writer::Unsaved;
@@ -15,6 +15,13 @@ use super::{Below, RowBounds, SAME_BELOW, StateError, Table};
 use crate::encoding;
 
 type Raw = &'static [u8];
+
+/// The format of the state's file. Format 1 is that of release 9a7cb37, whose tables have other names. Release 7a7473f
+/// wrote format 2 without a number, and ignores the number.
+const FORMAT: u32 = 2;
+
+/// The table that holds the format. It is no part of the replicated state. Must stay stable.
+const FORMAT_TABLE: TableDefinition<(), u32> = TableDefinition::new("format");
 
 const fn definition(table: Table) -> TableDefinition<'static, Raw, Raw> {
     TableDefinition::new(table.name())
@@ -50,6 +57,7 @@ impl DiskTables {
         keeps_open: Arc<dyn Send + Sync>,
     ) -> Result<Arc<Self>, StateError> {
         let transaction = database.begin_read().map_err(StateError::database)?;
+        ensure_format(&transaction)?;
         let tables = open_all(&transaction)?;
         Ok(Arc::new(Self { tables, _database: keeps_open }))
     }
@@ -75,6 +83,17 @@ impl DiskTables {
     }
 }
 
+fn ensure_format(transaction: &ReadTransaction) -> Result<(), StateError> {
+    let table = match transaction.open_table(FORMAT_TABLE) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(()),
+        opened => opened.map_err(StateError::database)?,
+    };
+    match table.get(()).map_err(StateError::database)?.map(|format| format.value()) {
+        Some(found) if found > FORMAT => Err(StateError::NewerFormat { found, known: FORMAT }),
+        _ => Ok(()),
+    }
+}
+
 fn open_all(transaction: &ReadTransaction) -> Result<[ReadOnlyTable<Raw, Raw>; Table::COUNT], StateError> {
     let mut tables = Vec::with_capacity(Table::COUNT);
     for table in Table::ALL {
@@ -85,6 +104,8 @@ fn open_all(transaction: &ReadTransaction) -> Result<[ReadOnlyTable<Raw, Raw>; T
 
 /// Makes those tables that are not there.
 pub(crate) fn create_all(transaction: &WriteTransaction) -> Result<(), StateError> {
+    let mut format = transaction.open_table(FORMAT_TABLE).map_err(StateError::database)?;
+    format.insert((), FORMAT).map_err(StateError::database)?;
     Table::ALL.into_iter().try_for_each(|table| {
         transaction.open_table(definition(table)).map(drop).map_err(StateError::database)
     })
@@ -204,5 +225,30 @@ fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
     match error {
         CursorError::Storage(error) => StateError::database(error),
         other => StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StorageOptions;
+    use crate::state_disk::{self, STATE_FILE};
+    use crate::verify::tests::store::{Closed, Store};
+    use crate::verify::{VerifyError, verify};
+
+    #[test]
+    fn a_state_of_a_newer_format_is_refused_and_is_not_corrupt() {
+        let store = Store::written(Closed::Cleanly);
+        let database = Database::open(store.dir().join(STATE_FILE)).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let mut table = transaction.open_table(FORMAT_TABLE).unwrap();
+        assert_eq!(table.insert((), FORMAT + 1).unwrap().unwrap().value(), FORMAT);
+        drop(table);
+        transaction.commit().unwrap();
+        drop(database);
+
+        let error = state_disk::open(store.dir(), StorageOptions::default(), Arc::default()).err().unwrap();
+        assert!(!error.is_damage() && error.to_string().contains("has format 3"), "{error}");
+        assert!(matches!(verify(store.dir()), Err(VerifyError::NewerRecord(_))));
     }
 }

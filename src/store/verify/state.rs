@@ -8,6 +8,7 @@ use aspen_model::Revision;
 use super::VERIFY_FINDINGS_MAX_COUNT;
 use crate::batch::{self, Batch};
 use crate::damage::{Damage, Place};
+use crate::disk::{Disk, RealDisk};
 use crate::head::{self, Head};
 use crate::log_disk::survey::LogSurvey;
 use crate::overlay;
@@ -28,7 +29,12 @@ pub(crate) struct StateFacts {
 
 /// Opens a state without changing its file, and checks all of it.
 pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Damage>> {
-    let tables = open(path).map_err(|damage| vec![damage])?;
+    survey_on(&RealDisk, path, 0)
+}
+
+/// The same on any disk, with a page cache.
+pub(crate) fn survey_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<StateFacts, Vec<Damage>> {
+    let tables = open(disk, path, cache_bytes).map_err(|damage| vec![damage])?;
     let mut damage = Vec::new();
     match look(path, &Tables::on(tables), &mut damage) {
         Ok(facts) if damage.is_empty() => return Ok(facts),
@@ -45,7 +51,7 @@ pub(crate) fn after_replay(
     log: &LogSurvey,
 ) -> Result<(Revision, u64), Damage> {
     let failed = |error: StateError| as_damage(path, &error);
-    let mut tables = TableWriter::on(open(path)?);
+    let mut tables = TableWriter::on(open(&RealDisk, path, 0)?);
     let mut next = applied.map_or(0, |applied| applied.index + 1);
     while log.facts.last.is_some_and(|last| next <= last.index) {
         let entries = log.entries(next..u64::MAX)?;
@@ -57,8 +63,8 @@ pub(crate) fn after_replay(
     Ok((head.revisions.current, head.keys))
 }
 
-fn open(path: &Path) -> Result<Arc<DiskTables>, Damage> {
-    let database = Arc::new(overlay::open(path)?);
+fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Damage> {
+    let database = Arc::new(overlay::open_on(disk, path, cache_bytes)?);
     DiskTables::open(&database, database.clone()).map_err(|error| as_damage(path, &error))
 }
 

@@ -127,7 +127,7 @@ fn a_newer_format_is_refused_before_anything_else_is_read() {
         table.insert(NODE_ID, &b"of the future"[..]).unwrap();
     });
     let text = Metadata::open(dir.path(), None, KEY).unwrap_err().to_string();
-    assert!(text.contains("format 2") && text.contains("newer"), "{text}");
+    assert!(text.contains("format 3") && text.contains("newer"), "{text}");
 }
 
 #[test]

@@ -87,12 +87,26 @@ fn chunk_that_is_missing_is_noticed_although_the_others_are_whole() {
 }
 
 #[test]
+fn snapshots_keep_the_number_that_7a7473f_reads_until_the_cluster_has_version_2() {
+    let mut tables = crate::tables::TableWriter::default();
+    for (version, number) in
+        [(aspen_model::ClusterVersion::FIRST, 1), (aspen_model::ClusterVersion::SECOND, 2)]
+    {
+        tables.put_header(Table::Admissions, crate::admissions::VERSION_KEY, &version);
+        let mut bytes = Vec::new();
+        format::write(&tables, &mut bytes).unwrap();
+        assert_eq!(bytes[8..12], [number, 0, 0, 0]);
+        assert!(read_back(&bytes).is_ok());
+    }
+}
+
+#[test]
 fn newer_version_and_foreign_bytes_say_what_they_are() {
     let mut newer = small();
-    newer[8] = 2;
+    newer[8] = 3;
     assert!(matches!(
         read_back(&newer).err().unwrap(),
-        SnapshotError::Blocks(BlockError::Version { found: 2, known: 1 })
+        SnapshotError::Blocks(BlockError::Version { found: 3, known: 2 })
     ));
     let foreign = read_back(b"SQLite format 3\0").err().unwrap();
     assert!(matches!(foreign, SnapshotError::Blocks(BlockError::Foreign)), "{foreign}");

@@ -84,10 +84,10 @@ fn a_directory_without_a_store_and_one_of_a_newer_format_are_refused() {
     assert!(error.to_string().contains("holds no data of an Aspen node"), "{error}");
 
     let store = Store::written(Closed::Cleanly);
-    store.claim_format(2);
+    store.claim_format(3);
     let error = verify(store.dir()).unwrap_err();
     assert!(matches!(error, VerifyError::NewerFormat(_)), "{error}");
-    assert!(error.to_string().contains("has format 2"), "{error}");
+    assert!(error.to_string().contains("has format 3"), "{error}");
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! Compaction by the rules of release 9a7cb37.
+//!
+//! That release had one undo record for each change, which held what the key was before. A compaction dropped the oldest
+//! records, a bounded number at a time, and the revision of the last one became the oldest that could be read.
+//!
+//! # Invariants
+//! The changes after the state's purge position are exactly those that would still have an undo record. The row of any
+//! other change exists only if it set a key, and names no predecessor.
+
+use std::ops::Bound;
+
+use aspen_model::{KvError, Revision};
+
+use super::command::WriteReply;
+use crate::apply::{Applier, Failure};
+use crate::encoding::{self, Change, Changed, Previous};
+use crate::head;
+use crate::tables::{StateError, Table, Tables};
+
+/// Undo records that one command dropped.
+const STEP_MAX_RECORDS: usize = 1_000;
+
+/// Does one step. The reply says whether the compaction is complete.
+pub(super) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<WriteReply, Failure> {
+    let current = applier.head.revisions.current;
+    if requested > current {
+        return Err(KvError::FutureRevision { requested, current }.into());
+    }
+    let mut changes = oldest(applier.tables, STEP_MAX_RECORDS + 1)?;
+    let count = changes.partition_point(|change| change.revision <= requested).min(STEP_MAX_RECORDS);
+    let next = changes.get(count).copied();
+    changes.truncate(count);
+    for change in &changes {
+        forget(applier, *change)?;
+    }
+    let is_complete = next.is_none_or(|next| next.revision > requested);
+    let reached = changes.last().filter(|_| !is_complete).map_or(requested, |last| last.revision);
+    let compacted = applier.head.revisions.compacted.max(reached);
+    applier.head.revisions.compacted = compacted;
+    if let Some(purged) = purge_position(compacted, next) {
+        head::store_purged(applier.tables, purged);
+    }
+    Ok(WriteReply::at(current, is_complete))
+}
+
+/// Drops the whole history, which ends before the compacted revision.
+pub(super) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
+    for change in oldest(applier.tables, usize::MAX)? {
+        forget(applier, change)?;
+    }
+    head::store_purged(applier.tables, Change { revision: applier.head.revisions.compacted, sub: u32::MAX });
+    Ok(())
+}
+
+/// The purge position of a state whose oldest undo record is that of `oldest`.
+pub(super) fn purge_position(compacted: Revision, oldest: Option<Change>) -> Option<Change> {
+    let inside = oldest.filter(|oldest| oldest.revision == compacted);
+    let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));
+    (compacted > Revision(0)).then_some(Change { revision: compacted, sub })
+}
+
+/// The first changes that would have an undo record.
+fn oldest(tables: &Tables, max_count: usize) -> Result<Vec<Change>, StateError> {
+    let purged = head::load_purged(tables)?.map(Change::to_key);
+    let from = purged.as_ref().map_or(Bound::Unbounded, |purged| Bound::Excluded(&purged[..]));
+    let rows = tables.rows(Table::Changes, (from, Bound::Unbounded))?;
+    rows.take(max_count).map(|row| Change::from_key(&row?.0)).collect()
+}
+
+/// Removes all that the undo record of a change held.
+fn forget(applier: &mut Applier<'_>, change: Change) -> Result<(), StateError> {
+    let row = change.to_key();
+    let sealed = applier.tables.get(Table::Changes, &row)?.expect("only a later change removes this one");
+    let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &row, &sealed)?;
+    if let Previous::Put(superseded) = changed.previous {
+        applier.tables.remove(Table::Changes, &superseded.to_key());
+    }
+    if changed.live.is_none() {
+        applier.tables.remove(Table::Changes, &row);
+        applier.drop_tombstone(changed.key, change)?;
+    } else if changed.previous != Previous::None {
+        let first = Changed { previous: Previous::None, ..changed };
+        applier.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &first, value));
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! Sessions by the rules of release 9a7cb37.
+//!
+//! The rules are today's, but the limit on stored replies counted them in the old encoding. That sum decided which
+//! sessions were forgotten, and so which later writes were refused. It is kept as a fact of its own.
+
+use std::ops::Bound;
+
+use aspen_model::{Session, signed};
+
+use super::command::{SessionTag, WriteReply};
+use crate::apply::{Answer, Applier, Seen, SessionRow};
+use crate::tables::{StateError, Table, Tables};
+use crate::{encoding, head};
+
+/// The fact that holds the length of all stored replies in the old encoding. It is absent until a session is stored.
+pub(super) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
+
+const SESSIONS_MAX_COUNT: u64 = 10_000;
+const REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Runs a command, unless the session shows that it ran before or may have.
+pub(super) fn run_once(
+    applier: &mut Applier<'_>,
+    tag: &SessionTag,
+    run: impl FnOnce(&mut Applier<'_>) -> Result<Answer, StateError>,
+) -> Result<Answer, StateError> {
+    let session = Session::of(tag.id, tag.sequence, signed(tag.since.0).into());
+    let mut bytes: u64 = head::load(applier.tables, REPLY_BYTES)?;
+    match applier.look_up(&session)? {
+        Seen::Answered(answer) => return Ok(answer),
+        Seen::Before(row, stored_bytes) => {
+            bytes -= stored_length(applier.tables, &session.id)?;
+            applier.take_out(&session.id, row, stored_bytes)?;
+        }
+        Seen::Never => {
+            if let Err(refused) = applier.admit_session(&session) {
+                return Ok(Err(refused));
+            }
+        }
+    }
+    while applier.head.sessions.count >= SESSIONS_MAX_COUNT || bytes >= REPLIES_MAX_BYTES {
+        bytes -= stored_length(applier.tables, &oldest(applier)?.1)?;
+        applier.forget_oldest()?;
+    }
+    let revision_before = applier.head.revisions.current;
+    let answer = run(applier)?;
+    applier.put_in(&session.id, session.sequence, revision_before, &answer);
+    applier.tables.put_header(Table::Meta, REPLY_BYTES, &(bytes + old_length(&answer)));
+    // A conversion sets it to the stamp of the oldest session too.
+    applier.head.sessions.first_stamp = oldest(applier)?.0;
+    Ok(answer)
+}
+
+/// The length of an answer in the old encoding.
+pub(super) fn old_length(answer: &Answer) -> u64 {
+    let old = answer.as_ref().map(WriteReply::from);
+    postcard::experimental::serialized_size(&old).expect("a reply encodes") as u64
+}
+
+/// The same for the answer that a session holds.
+fn stored_length(tables: &Tables, id: &[u8]) -> Result<u64, StateError> {
+    let sealed = tables.get(Table::Sessions, id)?.ok_or_else(|| out_of_order(id))?;
+    let ((_, answer), _): ((SessionRow, Answer), _) = encoding::unseal_open(Table::Sessions, id, &sealed)?;
+    Ok(old_length(&answer))
+}
+
+/// The stamp and the id of the session that was used longest ago.
+fn oldest(applier: &Applier<'_>) -> Result<(u64, Vec<u8>), StateError> {
+    let first = applier.head.sessions.first_stamp.to_be_bytes();
+    let mut order =
+        applier.tables.rows(Table::SessionOrder, (Bound::Included(&first[..]), Bound::Unbounded))?;
+    let (stamp, id) = order.next().ok_or_else(|| out_of_order(&first))??;
+    let stamp = <[u8; 8]>::try_from(&*stamp).map_err(|_| out_of_order(&stamp))?;
+    Ok((u64::from_be_bytes(stamp), id.to_vec()))
+}
+
+fn out_of_order(key: &[u8]) -> StateError {
+    let reason = "the order of use does not match the sessions".to_owned();
+    StateError::Malformed { table: Table::SessionOrder, key: key.to_vec().into(), reason }
+}

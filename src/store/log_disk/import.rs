@@ -1,0 +1,58 @@
+//! Writes a new log from the entries of another one, without a writer thread.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::files::{Durability, Files};
+use super::format::{RecordKind, Start};
+use crate::disk::Disk;
+use crate::types::{Entry, LogId, Vote};
+
+/// A log that is being written. It must not be used unless [`Self::finish`] succeeds.
+pub(crate) struct LogImport {
+    files: Files,
+    start: Start,
+}
+
+impl LogImport {
+    /// Begins a log after `purged`, in a directory that holds none.
+    pub(crate) fn begin(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        vote: Option<Vote>,
+        purged: Option<LogId>,
+    ) -> io::Result<Self> {
+        let (mut files, catalog) = Files::open(disk, path).map_err(io::Error::other)?;
+        assert_eq!(catalog.start, Start::default(), "a log is imported into an empty directory");
+        files.write(&catalog.start, None, Durability::Synced, &mut |write| {
+            if let Some(vote) = &vote {
+                write.put(RecordKind::Vote, vote);
+            }
+            if let Some(purged) = &purged {
+                write.put(RecordKind::Purge, purged);
+            }
+        })?;
+        Ok(Self { files, start: Start { vote, purged, next: purged.map_or(0, |purged| purged.index + 1) } })
+    }
+
+    /// Appends the next entries in one write.
+    pub(crate) fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
+        let Some(first) = entries.first() else { return Ok(()) };
+        assert_eq!(first.log_id.index, self.start.next, "the entries continue the log");
+        self.files.write(&self.start, None, Durability::Synced, &mut |write| {
+            for entry in entries {
+                write.put(RecordKind::Entry, entry);
+            }
+        })?;
+        self.start.next += entries.len() as u64;
+        // Closes the files that are full.
+        drop(self.files.take_begun());
+        Ok(())
+    }
+
+    /// Records how far the log is committed. All of it is durable when this returns.
+    pub(crate) fn finish(mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.files.mark(committed, Durability::Synced)
+    }
+}
