@@ -16,30 +16,13 @@ from="${1:-7a7473f}"
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 source scripts/isolated.sh
+source scripts/earlier-release.sh
 
 if (($# > 1)) || [[ $from == -* ]]; then
   echo "usage: scripts/rolling-upgrade.sh [COMMIT | DIRECTORY]" >&2
   exit 2
 fi
-if [[ -d $from ]]; then
-  old="$from"
-  [[ -x $old/aspen-node ]] || { echo "$old has no program aspen-node" >&2; exit 2; }
-elif commit="$(git rev-parse --quiet --verify "$from^{commit}")"; then
-  old="$(realpath -m "${CARGO_TARGET_DIR:-target}/releases/$commit")"
-else
-  echo "$from is neither a directory nor a commit. A shallow clone needs: git fetch --unshallow" >&2
-  exit 2
-fi
-
 prepare_grpc_scenario
-if [[ ! -x $old/aspen-node ]]; then
-  # The source is unpacked outside this workspace, which cargo would otherwise take for its own.
-  source="$(mktemp -d)"
-  trap 'rm -rf "$source"' EXIT
-  git archive "$commit" | tar --extract --directory "$source"
-  (cd "$source" && CARGO_TARGET_DIR="$old/build" cargo build --locked --release --bin aspen-node)
-  mv "$old/build/release/aspen-node" "$old/"
-  rm -rf "$old/build"
-fi
+old="$(find_earlier_release "$from")"
 find_release_binaries
-run_scenario tests/upgrade/run.py "$old/aspen-node"
+run_scenario tests/upgrade/run.py "$old"
