@@ -23,6 +23,8 @@ WRITERS_COUNT = 12
 WRITES_BETWEEN = 100
 VALUE_BYTES = 100
 MIGRATION_TIMEOUT_S = 3600
+# With the defaults, a short run would end before the first checkpoint and snapshot.
+SHORT_RUN_SETTINGS = "storage_options.checkpoint_interval_ms = 200\nraft.snapshot_every_entries = 100"
 
 
 class OldAspen(Aspen):
@@ -144,7 +146,8 @@ def migrate(store: Aspen) -> None:
 
     wait_for("the migration", all_have_migrated, MIGRATION_TIMEOUT_S)
     store.start([])
-    note(f"all members serve {time.monotonic() - began:.1f} s after their start, with at most {store.peak_memory_mb()} MB")
+    seconds = time.monotonic() - began
+    note(f"all members serve {seconds:.1f} s after their start, with at most {store.peak_memory_mb()} MB")
 
 
 def assert_retries_apply_once(store: Aspen, writes: Writes) -> None:
@@ -169,7 +172,7 @@ def assert_holds(store: Aspen, member: int, expected: dict[str, int]) -> None:
 
 def play(old_program: str, keys: int) -> None:
     with phase(f"three members of 9a7cb37 store {keys} keys"):
-        store = OldAspen(Host(os.getpid()), program=old_program)
+        store = OldAspen(Host(os.getpid()), settings=SHORT_RUN_SETTINGS if keys < 100_000 else "", program=old_program)
         writes = Writes(store)
         with ThreadPoolExecutor(FILL_WRITERS_COUNT) as pool:
             list(pool.map(lambda writer: writes.fill(writer, keys), range(FILL_WRITERS_COUNT)))
