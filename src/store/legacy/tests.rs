@@ -91,6 +91,19 @@ fn applying_the_old_log_gives_the_same_rows_as_converting_its_state() {
     catch_up_and_compare(member, &entries, killed.path());
 }
 
+/// The checkpoints are what the release made of writes that later releases decide differently: see
+/// `tests/upgrade/write_checkpoints.py`.
+#[test]
+fn applying_old_entries_gives_the_same_rows_as_converting_later() {
+    let dir = unpack("checkpoints.tar.gz");
+    let entries = old_entries(&OldLog::open(&RealDisk, dir.path()).unwrap());
+    let mut member = TableWriter::default();
+    for number in 1..=8 {
+        fs::rename(dir.path().join(format!("state-{number:02}.redb")), dir.path().join(STATE_FILE)).unwrap();
+        member = catch_up_and_compare(member, &entries, dir.path());
+    }
+}
+
 fn assert_same_rows(applied: &[Row], converted: &[Row], checkpoint: u64) {
     let show = |(table, key, value): &Row| {
         format!("{table} {} = {}", key.escape_ascii(), value[..value.len().min(100)].escape_ascii())
