@@ -20,6 +20,7 @@ mod backup;
 mod body;
 mod caller;
 mod checks;
+mod client_urls;
 mod clients;
 mod cluster;
 mod connection;
@@ -74,6 +75,7 @@ use tower::ServiceExt;
 
 use body::BodyMemory;
 use caller::Credentials;
+pub use client_urls::ClientUrls;
 use connection::Connection;
 use error::ApiError;
 use etcd::Etcd;
@@ -85,7 +87,6 @@ pub use server::{ClientPort, Halves, Tunneled, serve};
 pub use tls::{Tls, TlsPaths};
 
 use crate::access::Access;
-pub use crate::cluster::client_urls::ClientUrls;
 use crate::config::AllowedHost;
 use crate::metrics::Load;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;

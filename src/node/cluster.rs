@@ -6,6 +6,5 @@
 pub mod agent;
 pub mod agents;
 mod bundle;
-pub mod client_urls;
 mod operations;
 mod report;
