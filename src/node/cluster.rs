@@ -1,10 +1,27 @@
-//! An agent on each node for those who operate the cluster, and the calls to all of them.
+//! The control plane: a `ractor_cluster::NodeServer` on each node, and one control actor that all members call.
 //!
-//! Members call each other's agents on streams of the transport. Reads and writes have no part in any of this:
-//! without it a cluster serves as before, and operators see less.
+//! A call goes from [`control_plane`] through a session of the [`node_server`] to the [`control_actor`] of a member.
+//! That one has its [`agent`] report on the node or operate it, or, at the leader, has the Raft actor change the
+//! membership. Reads and writes have no part in any of this.
+//!
+//! It uses `transport` and the crates below it. What needs the whole node is passed in as an [`agent::Host`].
 
 pub mod agent;
 pub mod agents;
 mod bundle;
+pub mod connections;
+pub mod control_actor;
+pub mod control_plane;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzz;
+mod handler;
+pub mod legacy;
+pub mod messages;
+pub mod node_server;
 mod operations;
+mod reachability;
 mod report;
+mod sessions;
+#[cfg(test)]
+mod tests;

@@ -4,14 +4,22 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_model::Activity;
+use async_trait::async_trait;
 use serde::Serialize;
+use serde_json::{Value, json};
 
+use crate::cluster::agent::Host;
+use crate::cluster::messages::ANSWER_MAX_BYTES;
 use crate::config::Loaded;
 use crate::metrics::Metrics;
+use crate::telemetry::recent::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use crate::telemetry::{LogControl, TelemetryError};
 
 /// Files that a support bundle lists. A data directory has some ten.
 const FILES_MAX_COUNT: usize = 1_000;
+
+const _: () = assert!(RECENT_PROBLEMS_MAX_COUNT * RECENT_PROBLEM_MAX_BYTES * 8 <= ANSWER_MAX_BYTES / 2);
 
 /// The process that an agent reports on and changes.
 pub(super) struct ProcessHost {
@@ -31,12 +39,13 @@ pub(super) struct DataFile {
     bytes: u64,
 }
 
-impl ProcessHost {
-    /// Logs by another filter, or by the configured one, and returns both: the one in force now, and the one before.
-    ///
-    /// # Errors
-    /// What is wrong with the filter.
-    pub fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String> {
+#[async_trait]
+impl Host for ProcessHost {
+    fn log_filter(&self) -> String {
+        self.logs.filter()
+    }
+
+    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String> {
         let reason = |error| match error {
             // Who asked names the filter.
             TelemetryError::Filter { source, .. } => source.to_string(),
@@ -47,18 +56,25 @@ impl ProcessHost {
         Ok((filter, before))
     }
 
-    /// The settings in force, as a configuration file.
-    pub fn settings(&self) -> String {
+    fn recent_problems(&self) -> Value {
+        json!(self.logs.problems().all())
+    }
+
+    fn settings(&self) -> String {
         self.settings.lock().expect("no code panics while it holds this lock").render()
     }
 
-    /// The files in the data directory, unless the disk takes longer than `bound` to list them.
-    ///
-    /// # Errors
-    /// Why they are missing.
-    pub async fn files(&self, bound: Duration) -> Result<Vec<DataFile>, String> {
+    fn metrics(&self) -> String {
+        self.figures.render()
+    }
+
+    fn activity(&self) -> Activity {
+        self.figures.load().activity()
+    }
+
+    async fn files(&self, timeout: Duration) -> Result<Value, String> {
         let dir = self.data_dir.clone();
-        list_within(bound, self.listing.clone(), move || files_in(&dir)).await
+        list_within(timeout, self.listing.clone(), move || json!(files_in(&dir))).await
     }
 }
 

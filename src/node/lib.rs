@@ -8,7 +8,7 @@ pub mod api;
 pub mod arenas;
 mod banner;
 pub mod care;
-mod cluster;
+pub mod cluster;
 pub mod config;
 pub mod data_dir;
 mod error;
@@ -64,8 +64,11 @@ use self::static_start::StaticStart;
 use self::supervisor::Supervision;
 use self::systemd::Systemd;
 use crate::api::ApiState;
-use crate::cluster::agent::{AgentParts, NodeAgent};
+use crate::cluster::agent::Agent;
 use crate::cluster::agents::Agents;
+use crate::cluster::connections::Connections;
+use crate::cluster::control_plane::ActorCluster;
+use crate::cluster::legacy::Forwarded;
 use crate::config::{Bootstrap, Config, Loaded, Storage};
 use crate::metrics::Metrics;
 use crate::telemetry::LogControl;
@@ -76,7 +79,6 @@ use crate::transport::tunnel::Tunnels;
 use aspen_model::limits;
 use aspen_raft::actor::RaftActor;
 use aspen_raft::interface::ClusterController;
-use aspen_raft::operations::Operations;
 use aspen_raft::service::cluster::RaftCluster;
 use aspen_raft::service::founding::FoundingProgress;
 use aspen_raft::service::{KvService, ServiceParts};
@@ -199,13 +201,17 @@ impl Node {
         let supervision = Supervision::start(stop.clone()).await?;
         let (actor, _) = Actor::spawn(None, RaftActor, started.raft.clone()).await?;
         supervision.adopt(actor.get_cell(), "raft");
+        let (actors, handler) = ActorCluster::start(transport.clone()).await?;
+        supervision.adopt(actors.own.cell(), "the control actor");
+        supervision.adopt(actors.server.cell(), "the node server");
 
         let service = KvService::new(ServiceParts {
             raft: started.raft.clone(),
-            operations: Operations::on(started.raft.clone()),
+            operations: RaftActor::operations(actor),
             reader: started.reader.clone(),
             timings,
             forwarder: Arc::new(transport.clone()),
+            control: Some(Arc::new(actors.clone())),
             freshness: started.freshness.clone(),
             voters: started.voters,
             disk: started.disk.clone(),
@@ -235,17 +241,18 @@ impl Node {
             data_dir: data_dir.path().to_owned(),
             listing: Arc::default(),
         };
-        let agent = Arc::new(NodeAgent::new(AgentParts {
+        handler.fill(Arc::new(Agent {
             raft: started.raft.clone(),
             service: service.clone(),
             reader: started.reader.clone(),
             cluster: cluster.clone(),
             transport: transport.clone(),
-            host,
+            host: Box::new(host),
             started: Instant::now(),
             client_urls: config.advertise_client_urls.iter().map(|url| url.as_str().to_owned()).collect(),
         }));
-        let agents = Agents::new(agent.clone(), transport.clone(), cluster.clone());
+        let agents = Agents::new(actors.clone(), cluster.clone());
+        let (sessions, control) = Connections::new(actors.clone());
         let exchange = Arc::new(Exchange::new(transport.clone(), metadata.clone()));
 
         match data_dir.write_endpoint_file(&NodeTicket(transport.own_peer()).to_string()) {
@@ -261,12 +268,12 @@ impl Node {
         let handlers = Handlers {
             raft: started.raft.clone(),
             inbox: started.inbox,
-            forward: Arc::new(service.clone()),
+            forward: Arc::new(Forwarded { service: service.clone(), own: actors.own }),
             tunnels: Some(Tunnels { service: service.clone(), connections, stopping: http_stop.clone() }),
             freshness: started.freshness,
             reader: started.reader.clone(),
             disk: started.disk,
-            agent: agent.clone(),
+            control,
         };
         parts.transport(transport.clone(), handlers);
         if let Some(listener) = relay {
@@ -308,7 +315,7 @@ impl Node {
         parts.membership(started.raft.clone(), transport.clone());
         parts.leaders(started.raft.clone());
         parts.vouching(transport.clone());
-        parts.agents(transport.clone(), agent);
+        parts.sessions(sessions);
         parts.client_urls(state.clone(), data_dir.path().to_owned());
         parts.peers(transport.clone(), metadata.clone());
         if let Some((founders, progress)) = founding {

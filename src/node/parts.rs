@@ -26,10 +26,10 @@ use super::static_start::StaticStart;
 use super::supervisor::{Part, Supervision};
 use super::systemd::Systemd;
 use crate::api;
+use crate::cluster::connections::Connections;
 use crate::metrics::{Metrics, gauges};
 use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
 use crate::transport::Transport;
-use crate::transport::agents::AgentHandler;
 use crate::transport::server::Handlers;
 use crate::transport::ticket::NodeTicket;
 use crate::transport::vouching::Members;
@@ -218,12 +218,12 @@ impl Parts<'_> {
         });
     }
 
-    /// Keeps the agents of all members within call.
-    pub fn agents(&self, transport: Transport, own: Arc<dyn AgentHandler>) {
-        self.housekeeping("agents", move || {
-            let (transport, own) = (transport.clone(), own.clone());
+    /// Keeps an actor session with each member.
+    pub fn sessions(&self, connections: Connections) {
+        self.housekeeping("sessions", move || {
+            let connections = connections.clone();
             async move {
-                transport.keep_agents_within_call(own).await;
+                connections.run().await;
                 Ok(())
             }
         });

@@ -1,7 +1,7 @@
 //! The network of a node: one iroh endpoint, known by its key, with QUIC connections by purpose.
 //!
-//! It carries Raft's messages, snapshots, requests that followers forward, and those of clients. It must
-//! never take more from a stranger than one short message with a ticket, and never let one stream's trouble become another's.
+//! It carries Raft's messages, snapshots, requests that followers forward, those of clients, and the sessions of actors.
+//! It must never take more from a stranger than one short message with a ticket, and never let one stream's trouble become another's.
 //!
 //! # Invariants
 //! - A connection is admitted by key and purpose in the handshake, and again by what it says at its
@@ -11,8 +11,8 @@
 //! - Every message has a size limit, checked before memory is taken, and every wait a bound.
 //! - Bulk never shares a connection with heartbeats and votes.
 
-pub mod agents;
 mod chosen_path;
+pub mod control;
 mod failures;
 mod forward;
 pub mod founding;
@@ -67,7 +67,6 @@ use iroh_relay::server::Metrics as RelayFigures;
 use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::agents::AgentLines;
 use self::forward::ForwardLines;
 use self::gate::Gate;
 pub use self::gate::STRANGERS_MAX_COUNT;
@@ -192,7 +191,6 @@ struct Inner {
     unknown: Arc<ServerConfig>,
     links: Links,
     forward_lines: ForwardLines,
-    agent_lines: AgentLines,
     timeouts: LinkTimeouts,
     reach: Reach,
     http_addr: Option<SocketAddr>,
@@ -255,7 +253,6 @@ impl Transport {
             unknown: Arc::new(unknown),
             links: Links::default(),
             forward_lines: ForwardLines::default(),
-            agent_lines: AgentLines::default(),
             endpoint,
             metadata,
             book,

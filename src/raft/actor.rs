@@ -1,19 +1,25 @@
-//! The actor that owns a Raft node: its lifecycle.
+//! The actor that owns a Raft node: its lifecycle, and the order of membership changes.
 //!
-//! Reads, writes and operations on the membership never pass through its mailbox. It fails when Raft stops for good, so
-//! that its supervisor ends the process rather than leaving a zombie.
+//! Reads and writes never pass through its mailbox. It fails when Raft stops permanently, so that its supervisor ends the
+//! process rather than leaving a zombie.
+//!
+//! # Invariants
+//! It never waits for a change, so it can be stopped, and can refuse a second change, while one is in progress.
 
 use std::time::Duration;
 
-use aspen_model::limits;
+use aspen_model::{KvError, limits};
 use openraft::async_runtime::WatchReceiver;
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{Actor, ActorProcessingErr, ActorRef, MessagingErr};
 
 use super::RaftHandle;
+use crate::operations::{Operation, OperationReply, Operations, Sequencer};
 
-/// Tells the actor of its Raft node.
+/// What the actor receives.
 pub enum RaftMessage {
-    /// Raft has stopped for good, for this reason.
+    /// Change the membership.
+    Change(Box<Operation>, OperationReply),
+    /// Raft has stopped permanently, for this reason.
     Failed(String),
 }
 
@@ -23,9 +29,23 @@ impl ractor::Message for RaftMessage {}
 /// Owns a Raft node.
 pub struct RaftActor;
 
+impl RaftActor {
+    /// Submits membership changes to the actor's mailbox.
+    pub fn operations(actor: ActorRef<RaftMessage>) -> Operations {
+        Operations::through(move |operation, reply| {
+            let sent = actor.cast(RaftMessage::Change(Box::new(operation), reply));
+            if let Err(MessagingErr::SendErr(RaftMessage::Change(_, reply))) = sent {
+                let reason = "the Raft actor has stopped".to_owned();
+                reply.send(Err(KvError::Stopping { reason }.into())).ok();
+            }
+        })
+    }
+}
+
 /// The actor's state.
 pub struct RaftActorState {
     raft: RaftHandle,
+    sequencer: Sequencer,
     watcher: tokio::task::JoinHandle<()>,
 }
 
@@ -40,16 +60,26 @@ impl Actor for RaftActor {
         raft: RaftHandle,
     ) -> Result<RaftActorState, ActorProcessingErr> {
         let watcher = tokio::spawn(report_failure(raft.clone(), myself));
-        Ok(RaftActorState { raft, watcher })
+        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, watcher })
     }
 
     async fn handle(
         &self,
         _myself: ActorRef<RaftMessage>,
-        RaftMessage::Failed(reason): RaftMessage,
-        _state: &mut RaftActorState,
+        message: RaftMessage,
+        state: &mut RaftActorState,
     ) -> Result<(), ActorProcessingErr> {
-        Err(format!("Raft stopped: {reason}").into())
+        match message {
+            RaftMessage::Change(operation, reply) => {
+                // The leader tries this one every second while it fails, and logs its success.
+                if !matches!(*operation, Operation::NoteAddresses(_)) {
+                    tracing::info!("the Raft actor takes a membership change: {operation}");
+                }
+                state.sequencer.begin(*operation, reply);
+                Ok(())
+            }
+            RaftMessage::Failed(reason) => Err(format!("Raft stopped: {reason}").into()),
+        }
     }
 
     async fn post_stop(

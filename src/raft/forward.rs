@@ -1,12 +1,13 @@
 //! What a member asks of the leader on behalf of its clients, and the two sides of asking.
 //!
-//! The transport carries these; the service calls [`Forwarder`] and implements [`ForwardHandler`].
+//! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
+//! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
 
 use std::collections::BTreeSet;
 
 use aspen_model::{
-    ClusterError, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged, NodeId, Peer,
-    PublicKey, Reply, SecretHash, TicketId,
+    ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
+    NodeId, Peer, PublicKey, Reply, SecretHash, TicketId,
 };
 use aspen_store::lease_clock::LeaseTime;
 use aspen_store::rollback::Process;
@@ -15,6 +16,8 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 /// A request that only the leader can serve.
+///
+/// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ForwardRequest {
     /// Commit and apply an encoded request.
@@ -57,6 +60,27 @@ pub enum ForwardRequest {
     },
     /// Say what only a leader knows.
     LeaderView,
+}
+
+impl ForwardRequest {
+    /// Whether it changes members, tickets or the leader, and therefore goes to the leader's control actor.
+    pub fn is_control_call(&self) -> bool {
+        match self {
+            Self::AddLearner(_)
+            | Self::ChangeMembership(_)
+            | Self::IssueTicket { .. }
+            | Self::Join(_)
+            | Self::TransferLeader(_)
+            | Self::RevokeTicket { .. } => true,
+            // The leader admits writes by the disk reports, and stale reads depend on its view.
+            Self::Propose(_)
+            | Self::ReadIndex(_)
+            | Self::RenewLeases(_)
+            | Self::LeaseTime(_)
+            | Self::ReportDisk { .. }
+            | Self::LeaderView => false,
+        }
+    }
 }
 
 /// The leader's answer; its variant follows that of the request.
@@ -207,6 +231,27 @@ pub trait Forwarder: Send + Sync + 'static {
     fn process_of(&self, _key: &PublicKey) -> Option<Process> {
         None
     }
+}
+
+/// Carries control calls to the control actors of members, this node's included.
+#[async_trait]
+pub trait ControlPlane: Send + Sync + 'static {
+    /// Calls the control actor of `leader`. Ends within `timeout_ms`.
+    ///
+    /// # Errors
+    /// Like [`Forwarder::forward`].
+    async fn call_leader(
+        &self,
+        leader: NodeId,
+        request: ForwardRequest,
+        timeout_ms: u64,
+    ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
+
+    /// Has this node's control actor make a cluster of this node alone.
+    ///
+    /// # Errors
+    /// The refusal, or that the outcome is unknown.
+    async fn init(&self) -> Result<ClusterStatus, ClusterError>;
 }
 
 /// Serves requests that another member forwarded.

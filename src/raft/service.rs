@@ -56,7 +56,7 @@ use self::proposals::Proposals;
 use self::rounds::Rounds;
 use crate::RaftHandle;
 use crate::construct::RaftTimings;
-use crate::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
+use crate::forward::{ControlPlane, ForwardError, ForwardReply, ForwardRequest, Forwarder};
 use crate::freshness::Freshness;
 use crate::handover::DiskReports;
 use crate::observe::{self, Route};
@@ -86,6 +86,8 @@ pub struct ServiceParts {
     pub timings: RaftTimings,
     /// The way to other members.
     pub forwarder: Arc<dyn Forwarder>,
+    /// The way to control actors. Without one, as in the simulation, control calls are served directly or forwarded.
+    pub control: Option<Arc<dyn ControlPlane>>,
     /// How old the applied state may be.
     pub freshness: Arc<Freshness>,
     /// The voters, whom a leader asks for each round of reads.
@@ -198,6 +200,11 @@ impl KvService {
         observe::look(&self.0.parts.raft, |metrics| (metrics.id.0, metrics.current_term))
     }
 
+    /// Whether this node leads, and a majority has lately followed it.
+    pub fn is_leader(&self) -> bool {
+        self.route() == Route::Local
+    }
+
     /// Whether this node leads, or has lately heard a leader that a majority follows.
     pub fn has_leader(&self) -> bool {
         match self.route() {
@@ -277,7 +284,7 @@ impl KvService {
         loop {
             self.ensure_member().map_err(|removed| retry.refusal(removed.into()))?;
             let attempt = match self.route() {
-                Route::Local => self.serve_here(request.clone(), retry.left_ms()).await,
+                Route::Local => self.lead(&request, retry.left_ms()).await,
                 Route::Remote(leader) => self.ask(leader, &request, repeatable, retry.left_ms()).await,
                 Route::NoLeader(reason) => Attempt::NotDelivered(reason),
                 Route::NotInitialized => return Err(KvError::NotInitialized.into()),
@@ -290,6 +297,19 @@ impl KvService {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Serves a request on this node, which leads. A control call passes its control actor like those of other members.
+    async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
+        let Some(control) = self.control_for(request) else {
+            return self.serve_here(request.clone(), bound_ms).await;
+        };
+        let own = self.node_id();
+        attempt_of(own, request, control.call_leader(own, request.clone(), bound_ms).await)
+    }
+
+    fn control_for(&self, request: &ForwardRequest) -> Option<&dyn ControlPlane> {
+        self.0.parts.control.as_deref().filter(|_| request.is_control_call())
     }
 
     /// Corrects a report of a missing quorum if the cause lies in this node.
@@ -331,21 +351,19 @@ impl KvService {
                 tokio::time::sleep(Duration::from_millis(timings.election_timeout_min_ms)).await;
             }
         };
+        let sent = match self.control_for(request) {
+            Some(control) => control.call_leader(leader, request.clone(), bound_ms),
+            None => self.0.parts.forwarder.forward(leader, request.clone(), bound_ms),
+        };
         let answer = tokio::select! {
             biased;
-            answer = self.0.parts.forwarder.forward(leader, request.clone(), bound_ms) => answer,
+            answer = sent => answer,
             () = deposed => return Attempt::Unknown(format!("node {leader} lost the leadership")),
             () = silent, if bound_ms > limits::REQUEST_TIMEOUT_MS => {
                 return Attempt::Unknown(format!("node {leader} does not answer"));
             }
         };
-        match answer {
-            Ok(Ok(reply)) if reply.answers(request) => Attempt::Done(Ok(reply)),
-            Ok(Ok(_)) => Attempt::Unknown(format!("node {leader} answered another request")),
-            Ok(Err(error)) => Attempt::of_refusal(error),
-            Err(error @ ForwardError::Unreachable { .. }) => Attempt::NotDelivered(error.to_string()),
-            Err(error @ ForwardError::NoAnswer { .. }) => Attempt::Unknown(error.to_string()),
-        }
+        attempt_of(leader, request, answer)
     }
 
     /// Waits until this node has applied all that was committed when the call began.
@@ -382,6 +400,21 @@ impl KvService {
             return Err(self.with_own_cause(status::not_recovered(self)));
         }
         Ok(())
+    }
+}
+
+/// What the leader's answer, or the lack of one, says about a request.
+fn attempt_of(
+    leader: NodeId,
+    request: &ForwardRequest,
+    answer: Result<Result<ForwardReply, ClusterError>, ForwardError>,
+) -> Attempt<ForwardReply> {
+    match answer {
+        Ok(Ok(reply)) if reply.answers(request) => Attempt::Done(Ok(reply)),
+        Ok(Ok(_)) => Attempt::Unknown(format!("node {leader} answered another request")),
+        Ok(Err(error)) => Attempt::of_refusal(error),
+        Err(error @ ForwardError::Unreachable { .. }) => Attempt::NotDelivered(error.to_string()),
+        Err(error @ ForwardError::NoAnswer { .. }) => Attempt::Unknown(error.to_string()),
     }
 }
 

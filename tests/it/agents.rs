@@ -234,7 +234,7 @@ fn a_node_opens_no_port_but_that_of_http_and_a_bundle_holds_no_token() {
     let mut node = Node::new(1, dir.path(), &flags);
     node.start_serving();
 
-    // As the kernel writes it.
+    // As the kernel writes it. The listener of the node server has been closed.
     let http = format!("0100007F:{:04X}", node.http().port());
     assert_eq!(tcp_listeners(node.pid()), [http]);
     let bearing = format!("authorization: Bearer {token}\r\n");

@@ -6,6 +6,7 @@
 
 mod access;
 mod activity;
+mod actors;
 mod administration;
 mod agents;
 mod backup;

@@ -11,9 +11,11 @@ use aspen_model::{
 use aspen_raft::interface::{ClusterController, NodeAgents};
 use async_trait::async_trait;
 
-use super::agent::patience;
-use crate::transport::Transport;
-use crate::transport::agents::{AgentAnswer, AgentHandler, Lost, REQUEST_MAX_BYTES};
+use super::control_plane::ActorCluster;
+use super::handler::timeout_of;
+use super::legacy::REQUEST_MAX_BYTES;
+use super::messages::AgentAnswer;
+use super::reachability::Lost;
 
 /// Longest log filter that can be set.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
@@ -22,40 +24,30 @@ const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
 
 /// Calls the agents of members, this node's own among them.
 pub struct Agents {
-    own: Arc<dyn AgentHandler>,
-    transport: Transport,
+    actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
 }
 
 impl Agents {
-    /// Calls the own agent, and those of others through the transport.
-    pub fn new(
-        own: Arc<dyn AgentHandler>,
-        transport: Transport,
-        cluster: Arc<dyn ClusterController>,
-    ) -> Self {
-        Self { own, transport, cluster }
+    /// Calls the agents through the control actors of their nodes.
+    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>) -> Self {
+        Self { actors, cluster }
     }
 
     async fn call(&self, node_id: NodeId, request: AgentRequest) -> AgentAnswer {
-        let patience = patience(&request);
-        if node_id != self.transport.node_id() {
-            return self.transport.ask_agent(node_id, &request, patience).await;
-        }
-        let answered = tokio::time::timeout(patience, self.own.handle(request)).await;
-        let waited_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        answered.unwrap_or(Err(AgentError::NoAnswer { node_id, waited_ms }))
+        let timeout = timeout_of(&request);
+        self.actors.operate(node_id, request, timeout).await
     }
 
     async fn view(&self, node_id: NodeId) -> NodeView {
         let answer = self.call(node_id, AgentRequest::Report).await;
-        let is_own = node_id == self.transport.node_id();
-        view_of(node_id, answer, || (!is_own).then(|| self.transport.lost_agent(node_id)))
+        let is_own = node_id == self.actors.own.node_id();
+        view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)))
     }
 
     fn is_member(&self, node_id: NodeId) -> bool {
         // A node without a cluster can be asked about itself.
-        node_id == self.transport.node_id()
+        node_id == self.actors.own.node_id()
             || self.cluster.status().members.iter().any(|member| member.node_id == node_id)
     }
 }

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
+use aspen_raft::interface::ClusterController;
 use serde_json::{Value, json};
 
-use super::agent::AgentParts;
+use super::agent::Agent;
 use super::report;
 
 /// Collects a bundle within a bound. Only the list of files needs the disk, and is missing where that hangs.
-pub(super) async fn of(parts: &AgentParts, bound: Duration) -> Value {
+pub(super) async fn of(parts: &Agent, bound: Duration) -> Value {
     let host = &parts.host;
     let mut bundle = json!({
         "collected_at_ms": now_ms(),
@@ -22,12 +23,12 @@ pub(super) async fn of(parts: &AgentParts, bound: Duration) -> Value {
         "cluster": parts.cluster.status(),
         "settings": host.settings(),
         "files": null,
-        "recent_problems": host.logs.problems().all(),
-        "metrics": host.figures.render(),
+        "recent_problems": host.recent_problems(),
+        "metrics": host.metrics(),
         "iroh_metrics": parts.transport.metrics_text().unwrap_or_default(),
     });
     match host.files(bound).await {
-        Ok(files) => bundle["files"] = json!(files),
+        Ok(files) => bundle["files"] = files,
         Err(reason) => bundle["files_missing_because"] = reason.into(),
     }
     bundle

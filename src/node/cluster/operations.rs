@@ -9,13 +9,13 @@ use aspen_raft::observe::{self, Metrics};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
-use super::agent::AgentParts;
+use super::agent::Agent;
 
 /// Time for an election that an operator asked for: a few round trips and syncs.
 pub(super) const AGENT_ELECTION_WAIT_MS: u64 = 2_000;
 
 /// Makes a snapshot of all that is applied by now.
-pub(super) async fn snapshot(parts: &AgentParts, bound: Duration) -> Result<SnapshotMade, AgentError> {
+pub(super) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotMade, AgentError> {
     const WHAT: &str = "a snapshot";
     let node_id = parts.node_id();
     let applied = observe::metrics(&parts.raft).last_applied.map(|log_id| log_id.index());
@@ -29,7 +29,7 @@ pub(super) async fn snapshot(parts: &AgentParts, bound: Duration) -> Result<Snap
 }
 
 /// Copies the state into a file without free pages.
-pub(super) async fn compact_files(parts: &AgentParts, bound: Duration) -> Result<FilesCompacted, AgentError> {
+pub(super) async fn compact_files(parts: &Agent, bound: Duration) -> Result<FilesCompacted, AgentError> {
     const WHAT: &str = "making the state's file smaller";
     let node_id = parts.node_id();
     let reader = parts.reader.clone();
@@ -47,7 +47,7 @@ pub(super) async fn compact_files(parts: &AgentParts, bound: Duration) -> Result
 
 /// Has the node stand for election. It asks first whether a majority would vote for it, so a leader that a
 /// majority hears stays.
-pub(super) async fn elect(parts: &AgentParts, bound: Duration) -> Result<Election, AgentError> {
+pub(super) async fn elect(parts: &Agent, bound: Duration) -> Result<Election, AgentError> {
     let node_id = parts.node_id();
     let begun = parts.raft.trigger().elect(true).await;
     begun.map_err(|fatal| failed(node_id, "an election", fatal))?;
@@ -59,7 +59,7 @@ pub(super) async fn elect(parts: &AgentParts, bound: Duration) -> Result<Electio
 
 /// Hands the leadership over.
 pub(super) async fn transfer_leader(
-    parts: &AgentParts,
+    parts: &Agent,
     to: Option<NodeId>,
     bound: Duration,
 ) -> Result<Election, AgentError> {
@@ -84,7 +84,7 @@ pub(super) async fn transfer_leader(
 }
 
 /// Changes what is logged.
-pub(super) fn set_log_filter(parts: &AgentParts, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
+pub(super) fn set_log_filter(parts: &Agent, filter: Option<&str>) -> Result<LogFilterSet, AgentError> {
     let node_id = parts.node_id();
     let refused = |reason: String| {
         let filter = filter.unwrap_or_default().chars().take(80).collect();

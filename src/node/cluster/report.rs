@@ -1,11 +1,12 @@
 //! How a node is, from what it knows at once: nothing here waits for a disk or another node.
 
 use aspen_model::{NodeReport, PathType, Peer, PeerPath};
+use aspen_raft::interface::ClusterController;
 
-use super::agent::AgentParts;
+use super::agent::Agent;
 use crate::transport::{PeerConnection, Transport};
 
-pub(super) fn of(parts: &AgentParts) -> NodeReport {
+pub(super) fn of(parts: &Agent) -> NodeReport {
     let status = parts.cluster.status();
     let mut report = NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -23,7 +24,7 @@ pub(super) fn of(parts: &AgentParts) -> NodeReport {
         lag_entries: 0,
         disk: status.disk,
         state_bytes: Some(parts.reader.last_file_bytes()),
-        log_filter: parts.host.logs.filter(),
+        log_filter: parts.host.log_filter(),
         peers: paths(&parts.transport),
         client_urls: parts.client_urls.clone(),
     };

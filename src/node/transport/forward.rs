@@ -1,5 +1,4 @@
-//! Requests of this node's clients, carried to the leader: writes and rounds of read index on one stream,
-//! operations, which take long, on one each.
+//! Requests of this node's clients, carried to the leader: writes and rounds of read index, all on one stream.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
@@ -23,7 +22,7 @@ use super::link::{Lane, LinkError};
 use super::numbered::line::{Line, PIPELINE_DEPTH};
 use super::numbered::serve::serve as answer_all;
 use super::numbered::{Numbered, Payload};
-use super::protocol::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProtocol};
+use super::protocol::{ForwardAnswer, ForwardStream, RaftRpcProtocol};
 use crate::transport::frame::WIRE_MESSAGE_MAX_BYTES;
 
 type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
@@ -64,20 +63,7 @@ impl Forwarder for Transport {
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
         let until = Instant::now() + Duration::from_millis(timeout_ms);
-        match &request {
-            ForwardRequest::Propose(_)
-            | ForwardRequest::ReadIndex(_)
-            | ForwardRequest::RenewLeases(_)
-            | ForwardRequest::LeaseTime(_)
-            | ForwardRequest::LeaderView => self.forward_line(leader, until).await?.ask(request, until).await,
-            ForwardRequest::AddLearner(_)
-            | ForwardRequest::ChangeMembership(_)
-            | ForwardRequest::ReportDisk { .. }
-            | ForwardRequest::IssueTicket { .. }
-            | ForwardRequest::RevokeTicket { .. }
-            | ForwardRequest::Join(_)
-            | ForwardRequest::TransferLeader(_) => self.forward_alone(leader, request, until).await,
-        }
+        self.forward_line(leader, until).await?.ask(request, until).await
     }
 
     async fn greet(&self, node_id: NodeId) -> bool {
@@ -175,25 +161,6 @@ impl Transport {
             Err(_) => "no connection in time".to_owned(),
         };
         Err(ForwardError::Unreachable { node_id: leader, reason })
-    }
-
-    async fn forward_alone(
-        &self,
-        leader: NodeId,
-        request: ForwardRequest,
-        until: Instant,
-    ) -> Result<ForwardAnswer, ForwardError> {
-        let connection = self.forward_connection(leader, until).await?;
-        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-        match tokio::time::timeout_at(until, client.rpc(Forwarded(request))).await {
-            Ok(Ok(answer)) => Ok(answer),
-            // Without a stream nothing was sent.
-            Ok(Err(error @ irpc::Error::Request { .. })) => {
-                Err(ForwardError::Unreachable { node_id: leader, reason: format!("{error:#}") })
-            }
-            Ok(Err(error)) => Err(ForwardError::NoAnswer { node_id: leader, reason: format!("{error:#}") }),
-            Err(_) => Err(ForwardError::NoAnswer { node_id: leader, reason: "its time is up".to_owned() }),
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
 
 use super::peers::PeerBook;
-use super::protocol::{ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, protocol_of};
+use super::protocol::{ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, protocol_of};
 use super::ticket::public_key;
 use crate::access::Access;
 use crate::strangers::STRANGER_LOG_INTERVAL_MS;
@@ -41,9 +41,9 @@ impl AllowedKeys {
         Self { book, access }
     }
 
-    /// Whether a key may use a protocol of nodes. Only a member may use that of the agents.
+    /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
     pub(super) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
-        if alpn == ALPN_AGENT {
+        if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) {
             return self.book.is_members(key);
         }
         self.book.admitted(key).is_some()
@@ -167,5 +167,5 @@ fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
 }
 
 fn reason(alpn: &[u8]) -> &'static str {
-    if alpn == ALPN_AGENT { "the key is not a member's" } else { STRANGER }
+    if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) { "the key is not a member's" } else { STRANGER }
 }

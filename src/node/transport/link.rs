@@ -20,7 +20,7 @@ use super::failures::Failures;
 pub(super) use super::failures::LinkError;
 use super::handshake::{REFUSED, STRANGER};
 use super::legacy;
-use super::protocol::{self, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, HelloProtocol, Refusal};
+use super::protocol::{self, ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, HelloProtocol, Refusal};
 use super::ticket::{endpoint_addr, public_key};
 use super::{Transport, WIRE_CONNECT_TIMEOUT_MS};
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
@@ -56,6 +56,8 @@ pub(super) enum Lane {
     Forward,
     /// Snapshots.
     Snapshot,
+    /// The session between two node servers.
+    Actor,
     /// Calls to agents.
     Agent,
 }
@@ -65,6 +67,7 @@ impl Lane {
         match self {
             Self::Append | Self::Control | Self::Forward => ALPN_RAFT,
             Self::Snapshot => ALPN_SNAPSHOT,
+            Self::Actor => ALPN_ACTOR,
             Self::Agent => ALPN_AGENT,
         }
     }
@@ -72,7 +75,7 @@ impl Lane {
     /// Whether the cluster's work depends on it. A node that does not answer for anything else, an older
     /// one for example, is none that cannot be reached.
     fn is_vital(self) -> bool {
-        self != Self::Agent
+        !matches!(self, Self::Actor | Self::Agent)
     }
 }
 

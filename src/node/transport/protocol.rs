@@ -28,10 +28,13 @@ pub(super) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
 pub(super) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 /// Strangers that come with a ticket.
 pub(super) const ALPN_JOIN: &[u8] = b"aspen/join/2";
-/// Calls to the agents of members.
+/// Sessions between the node servers of members.
+pub(super) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
+/// Calls to agents, with members that have no control actor.
 pub(super) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
-pub(super) const ALPNS: [&[u8]; 5] = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_AGENT];
+pub(super) const ALPNS: [&[u8]; 6] =
+    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_ACTOR, ALPN_AGENT];
 
 /// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
 /// for other messages, which `legacy.rs` recognizes.
@@ -180,7 +183,7 @@ pub(super) enum RaftRpcProtocol {
     /// The leader hands over.
     #[rpc(tx = oneshot::Sender<Result<TransferLeaderResponse<TypeConfig>, String>>)]
     TransferLeader(HandOver),
-    /// A request that only the leader can serve.
+    /// A request that only the leader can serve. Only members without a control actor send it.
     #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
     Forward(Forwarded),
     /// Who belongs to the cluster.

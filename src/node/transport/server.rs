@@ -26,13 +26,13 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::agents::AgentHandler;
+use super::control::{ControlConnection, ControlProtocol};
 use super::frame::{StreamError, read_first, read_request};
 use super::gate::{Entry, Source};
 use super::handshake::REFUSED;
 use super::protocol::{
-    ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_SNAPSHOT, AppendStream, HelloMessage, RaftRpcMessage,
-    RaftRpcProtocol, Refusal, SnapshotRpcMessage, SnapshotRpcProtocol, protocol_of,
+    ALPN_CLIENT, ALPN_JOIN, ALPN_SNAPSHOT, AppendStream, HelloMessage, RaftRpcMessage, RaftRpcProtocol,
+    Refusal, SnapshotRpcMessage, SnapshotRpcProtocol, protocol_of,
 };
 use super::ticket::public_key;
 use super::tunnel::Tunnels;
@@ -60,8 +60,8 @@ pub struct Handlers {
     pub reader: StateReader,
     /// Whether its disk takes more entries.
     pub disk: Arc<Pressure>,
-    /// This node's agent.
-    pub agent: Arc<dyn AgentHandler>,
+    /// Takes the connections that members open for the control plane.
+    pub control: tokio::sync::mpsc::Sender<ControlConnection>,
 }
 
 /// Why the transport stopped serving.
@@ -108,10 +108,9 @@ impl Transport {
                 drop(held);
                 transport.0.gate.note_admitted(source);
                 let_loose(&connection);
-                if connection.alpn() == ALPN_AGENT {
-                    transport.serve_agent_calls(&connection, &handlers.agent).await;
-                } else {
-                    transport.serve_connection(&connection, &handlers).await;
+                match ControlProtocol::of(connection.alpn()) {
+                    Some(protocol) => transport.pass_on(connection, protocol, &handlers.control),
+                    None => transport.serve_connection(&connection, &handlers).await,
                 }
             });
         }
@@ -351,7 +350,7 @@ fn place(addr: &IncomingAddr) -> String {
     }
 }
 
-pub(super) fn log_panic(ended: Result<(), tokio::task::JoinError>) {
+fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {

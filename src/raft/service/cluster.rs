@@ -22,7 +22,7 @@ use crate::forward::{ForwardReply, ForwardRequest};
 use crate::interface::ClusterController;
 use crate::membership;
 use crate::observe::{self, Metrics};
-use crate::operations::Unfinished;
+use crate::operations::{Operation, Unfinished};
 
 /// What this node says about itself to others, with its addresses of the moment.
 pub type OwnPeer = Arc<dyn Fn() -> Peer + Send + Sync>;
@@ -63,13 +63,41 @@ impl RaftCluster {
         let storage = |reason: String| KvError::Storage { reason };
         adopted.map_err(|error| storage(error.to_string()))?.map_err(|error| storage(error.to_string()))?;
         let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-        let made = inner.parts.operations.init(own, others, bound).await;
+        let made = inner.parts.operations.run(Operation::Init { own, others }, bound).await;
         made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
         // Raft's metrics tell a moment later.
         let initialized = inner.parts.raft.wait(Some(bound));
         let initialized = initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
         initialized.map_err(|_| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })?;
         Ok(())
+    }
+
+    /// Makes a new cluster of this node alone. The control actor calls it.
+    ///
+    /// # Errors
+    /// If the node belongs to a cluster already, or waits to join one.
+    pub async fn init_here(&self) -> Result<ClusterStatus, ClusterError> {
+        if let Some(progress) = &self.founding
+            && !observe::is_initialized(&observe::metrics(&self.inner().parts.raft))
+        {
+            return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
+        }
+        let cluster_id = self.metadata.cluster_id();
+        if let Some(cluster_id) = cluster_id {
+            self.ensure_own(cluster_id)?;
+        }
+        self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
+        // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
+        // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
+        // for a word that there is none.
+        if let Err(error) = self.service.await_linearizable(deadline()).await {
+            tracing::warn!("the cluster is made, and does not serve yet: {error}");
+            return Ok(self.status());
+        }
+        // Before anybody votes with it: the first directory of the first member.
+        self.service.note_members().await;
+        self.service.raise_version(&mut Starts::default()).await;
+        Ok(self.status())
     }
 
     /// Refuses to found a cluster whose id this node has from another member: both would pass for the same one. An id
@@ -126,27 +154,10 @@ impl RaftCluster {
 #[async_trait]
 impl ClusterController for RaftCluster {
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        if let Some(progress) = &self.founding
-            && !observe::is_initialized(&observe::metrics(&self.inner().parts.raft))
-        {
-            return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
+        match &self.inner().parts.control {
+            Some(control) => control.init().await,
+            None => self.init_here().await,
         }
-        let cluster_id = self.metadata.cluster_id();
-        if let Some(cluster_id) = cluster_id {
-            self.ensure_own(cluster_id)?;
-        }
-        self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
-        // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
-        // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
-        // for a word that there is none.
-        if let Err(error) = self.service.await_linearizable(deadline()).await {
-            tracing::warn!("the cluster is made, and does not serve yet: {error}");
-            return Ok(self.status());
-        }
-        // Before anybody votes with it: the first directory of the first member.
-        self.service.note_members().await;
-        self.service.raise_version(&mut Starts::default()).await;
-        Ok(self.status())
     }
 
     async fn add_learner(&self, peer: Peer) -> Result<MembershipChanged, ClusterError> {

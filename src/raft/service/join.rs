@@ -26,6 +26,7 @@ use super::{KvService, deadline};
 use crate::forward::{Acquaintance, ForwardError, ForwardReply, ForwardRequest};
 use crate::membership::{PROMOTION_LAG_MAX_ENTRIES, matched_index};
 use crate::observe::{self, Metrics, Route};
+use crate::operations::Operation;
 
 /// Pause between two checks for learners that wait for a vote.
 const PROMOTION_CHECK_INTERVAL_MS: u64 = 500;
@@ -99,7 +100,8 @@ impl KvService {
                 ForwardError::Unreachable { node_id, reason } | ForwardError::NoAnswer { node_id, reason },
             ) => return Attempt::Done(Err(ClusterError::Unreachable { node_id, reason })),
         };
-        let added = self.change(self.0.parts.operations.add_learner(peer.clone(), bound)).await;
+        let added =
+            self.change(self.0.parts.operations.run(Operation::AddLearner(peer.clone()), bound)).await;
         let is_refused = matches!(added, Attempt::Done(Err(_)) | Attempt::NotDelivered(_));
         if is_refused && before == Acquaintance::New && !self.has_member(&peer) {
             self.0.parts.forwarder.forget(&peer);
@@ -187,7 +189,7 @@ pub async fn promote(service: KvService) {
         let Some(node_id) = steady.next(&service, Instant::now()) else { continue };
         let change = MembershipChange { promote: [node_id].into(), ..MembershipChange::default() };
         let request = ForwardRequest::ChangeMembership(change);
-        match service.serve_here(request, limits::MEMBERSHIP_TIMEOUT_MS).await.into_result(0) {
+        match service.lead(&request, limits::MEMBERSHIP_TIMEOUT_MS).await.into_result(0) {
             Ok(_) => {
                 tracing::info!("node {node_id} has caught up and got its vote");
                 service.audit("leader", "member change", &format!("promote {node_id}"));

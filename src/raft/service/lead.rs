@@ -18,7 +18,7 @@ use super::{
 };
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use crate::observe::{self, Route};
-use crate::operations::Unfinished;
+use crate::operations::{Operation, Unfinished};
 
 impl KvService {
     /// Serves a request on this node, which leads as far as it knows.
@@ -74,7 +74,7 @@ impl KvService {
                 Ok(false) => {
                     // A vote hangs on a data directory, which must be known before.
                     self.note_members().await;
-                    self.change(self.0.parts.operations.change(change, bound)).await
+                    self.change(self.0.parts.operations.run(Operation::Change(change), bound)).await
                 }
             },
             ForwardRequest::Propose(_)

@@ -16,6 +16,7 @@ use tokio::time::MissedTickBehavior;
 use super::KvService;
 use crate::membership;
 use crate::observe::{self, Route};
+use crate::operations::Operation;
 
 /// Pause between two checks whether the membership has the current addresses of its nodes.
 const WHEREABOUTS_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -48,7 +49,7 @@ impl KvService {
         let nodes: BTreeSet<NodeId> = moved.iter().map(|peer| peer.node_id).collect();
         let nodes = observe::join(nodes.into_iter());
         let bound = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-        let noted = self.change(parts.operations.note_addresses(moved, bound)).await;
+        let noted = self.change(parts.operations.run(Operation::NoteAddresses(moved), bound)).await;
         match noted.into_result(limits::MEMBERSHIP_TIMEOUT_MS) {
             Ok(_) => {
                 tracing::info!("the membership says now where these nodes are: {nodes}");

@@ -281,6 +281,7 @@ impl Machine {
         let service = KvService::new(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
+            control: None,
             reader: reader.clone(),
             timings: settings.timings,
             forwarder: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),

@@ -48,6 +48,7 @@ impl Served {
         let service = KvService::new(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
+            control: None,
             reader: reader.clone(),
             timings,
             forwarder: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),

@@ -5,7 +5,7 @@
 
 use aspen_store::fuzzing::Seeds;
 
-use crate::{api, config, transport};
+use crate::{api, cluster, config, transport};
 
 /// One decoder, or those of one door.
 pub struct Target {
@@ -30,7 +30,7 @@ pub const TARGETS: &[Target] = &[
     target("record", aspen_store::fuzzing::records, aspen_store::fuzzing::record_seeds),
     target("snapshot_file", aspen_store::fuzzing::snapshot_file, aspen_store::fuzzing::snapshot_seeds),
     target("ticket", transport::fuzzing::ticket, transport::fuzzing::ticket_seeds),
-    target("wire_agent", transport::fuzzing::wire_agent, transport::fuzzing::agent_seeds),
+    target("wire_agent", cluster::fuzz::wire_agent, cluster::fuzz::agent_seeds),
     target("wire_client", transport::fuzzing::wire_client, transport::fuzzing::client_seeds),
     target("wire_hello", transport::fuzzing::wire_hello, transport::fuzzing::hello_seeds),
     target("wire_join", transport::fuzzing::wire_join, transport::fuzzing::join_seeds),

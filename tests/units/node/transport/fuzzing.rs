@@ -3,13 +3,13 @@
 //! Requests go through the functions that read them from a connection; what irpc reads itself is decoded as
 //! it does. An input begins with a byte that says which side it is for.
 
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::str::FromStr;
 
 use aspen_client::Address;
 use aspen_model::{
-    AgentError, AgentRequest, ClusterError, ClusterVersion, KeyRange, KvError, LeaderHint, NodeId, NodeInfo,
-    Peer, PublicKey, RangeRequest, Reply, Request, TicketId,
+    ClusterError, ClusterVersion, KeyRange, KvError, LeaderHint, NodeId, NodeInfo, Peer, PublicKey,
+    RangeRequest, Reply, Request, TicketId,
 };
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_raft::fuzzing as requests;
@@ -29,7 +29,6 @@ use openraft::raft::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::agents::{self, AgentAnswer};
 use super::founding::{FoundingRefusal, FoundingView};
 use super::frame::{StreamError, next_len, read_first, read_first_within, read_rest};
 use super::join::{JoinProtocol, JoinRequest, Welcomed};
@@ -173,24 +172,6 @@ pub(crate) fn wire_client(input: &[u8]) -> bool {
     }
 }
 
-/// A request to an agent, or its answer. Both are JSON.
-pub(crate) fn wire_agent(input: &[u8]) -> bool {
-    fn survives<T: Debug + PartialEq + Serialize>(
-        bytes: &[u8],
-        decode: fn(&[u8]) -> Result<T, String>,
-    ) -> bool {
-        let Ok(value) = decode(bytes) else { return false };
-        assert_eq!(decode(&agents::encode(&value)).as_ref(), Ok(&value), "a message changes on its way");
-        true
-    }
-    let Some((&kind, bytes)) = input.split_first() else { return false };
-    match kind {
-        b'q' => survives(bytes, agents::decode_request),
-        b'a' => survives(bytes, agents::decode_answer),
-        _ => false,
-    }
-}
-
 /// The stream of `aspen/join/2`, which is open to anybody, or the answer on it.
 pub(crate) fn wire_join(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
@@ -316,17 +297,6 @@ fn some_info() -> NodeInfo {
 
 fn some_proposal() -> Proposal {
     encode_request(&put("a", "1")).expect("a short command")
-}
-
-pub(crate) fn agent_seeds() -> Seeds {
-    let request = AgentRequest::TransferLeader { to: Some(NodeId(3)) };
-    let answer = Err(AgentError::NotLeading { node_id: NodeId(1), leader: Some(NodeId(2)) });
-    let of = |kind: u8, bytes: Vec<u8>| [vec![kind], bytes].concat();
-    vec![
-        ("request", of(b'q', agents::encode(&request))),
-        ("filter", of(b'q', agents::encode(&AgentRequest::SetLogFilter { filter: None }))),
-        ("answer", of(b'a', agents::encode::<AgentAnswer>(&answer))),
-    ]
 }
 
 pub(crate) fn hello_seeds() -> Seeds {

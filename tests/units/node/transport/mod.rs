@@ -1,9 +1,9 @@
 //! Real endpoints on loopback, with real Raft nodes behind them.
 
-mod agents;
 mod appends;
 mod clients;
 mod cluster;
+mod control;
 mod follower;
 mod forwarding;
 mod half_begun;

@@ -15,8 +15,8 @@ use crate::transport::handshake::REFUSED;
 use crate::transport::join::{JOIN_RUNNING_MAX_COUNT, JoinProtocol, JoinRequest};
 use crate::transport::join_ticket::JoinSecret;
 use crate::transport::protocol::{
-    ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_SNAPSHOT, AppendStream, ForwardStream, Forwarded, InstallSnapshot,
-    RaftRpcProtocol, SnapshotRpcProtocol,
+    ALPN_ACTOR, ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_SNAPSHOT, AppendStream, ForwardStream, Forwarded,
+    InstallSnapshot, RaftRpcProtocol, SnapshotRpcProtocol,
 };
 
 /// Sends bytes and leaves the stream open in both directions.
@@ -81,7 +81,7 @@ async fn a_caller_that_begins_its_hello_and_is_silent_is_closed_on_every_protoco
     let node = TestNode::start(1).await;
     let caller = Caller::known_to(&node).await;
     node.transport.book().set_members(members([&caller.peer()]));
-    let silent = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_AGENT].map(|alpn| async {
+    let silent = [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_ACTOR, ALPN_AGENT].map(|alpn| async {
         let connection = caller.connect_for(&node, alpn).await;
         let _half = send_half(&connection, &[200, 1, 2, 3]).await;
         assert_eq!(closed(&connection).await.0, u64::from(REFUSED));

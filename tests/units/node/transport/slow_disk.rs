@@ -24,7 +24,7 @@ use bytes::Bytes;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::support::{PATIENCE, Service, agree_to_found, nodes as by_id, raft_settings};
+use super::support::{PATIENCE, agree_to_found, nodes as by_id, raft_settings};
 use crate::transport::peers::PeerBook;
 use crate::transport::relay::Reach;
 use crate::transport::server::Handlers;
@@ -74,6 +74,7 @@ impl Member {
         let service = KvService::new(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
+            control: None,
             reader: reader.clone(),
             timings: settings.timings,
             forwarder: Arc::new(transport.clone()),
@@ -91,7 +92,7 @@ impl Member {
             freshness,
             reader,
             disk: pressure.clone(),
-            agent: Arc::new(Service::default()),
+            control: tokio::sync::mpsc::channel(1).0,
         };
         let stop = CancellationToken::new();
         tokio::spawn(transport.clone().serve(handlers, stop.clone()));

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, Client, ClusterError, ClusterId, Election, Founders, Founding,
-    JoinCall, JoinRefusal, KvError, NodeId, NodeInfo, Peer,
+    Client, ClusterError, ClusterId, Founders, Founding, JoinCall, JoinRefusal, KvError, NodeId, NodeInfo,
+    Peer,
 };
 use aspen_raft::construct::{RaftSettings, RaftTimings, Started, start};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
@@ -31,10 +31,11 @@ use iroh::{Endpoint, EndpointAddr, RelayMode, SecretKey};
 use irpc_iroh::IrohRemoteConnection;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use openraft::async_runtime::WatchReceiver;
+use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access::{Access, Configured};
-use crate::transport::agents::{ANSWER_MAX_BYTES, AgentAnswer, AgentHandler};
+use crate::transport::control::ControlConnection;
 use crate::transport::peers::PeerBook;
 use crate::transport::protocol::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
 use crate::transport::relay::Reach;
@@ -102,25 +103,6 @@ impl ForwardHandler for Service {
     }
 }
 
-/// An agent that wins elections, never finishes a snapshot, and says that it is another node.
-#[async_trait]
-impl AgentHandler for Service {
-    async fn handle(&self, request: AgentRequest) -> AgentAnswer {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        match request {
-            AgentRequest::Elect => {
-                Ok(AgentReply::Elect(Election { node_id: NodeId(9), leader: Some(NodeId(9)), term: 1 }))
-            }
-            AgentRequest::SetLogFilter { filter } => {
-                let reason = "the stub knows none".to_owned();
-                Err(AgentError::BadLogFilter { filter: filter.unwrap_or_default(), reason })
-            }
-            AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle("x".repeat(ANSWER_MAX_BYTES).into())),
-            _ => std::future::pending().await,
-        }
-    }
-}
-
 /// The key of the one client that every node here admits.
 pub(super) fn client_secret() -> SecretKey {
     SecretKey::from_bytes(&[7; 32])
@@ -160,6 +142,8 @@ pub(super) struct TestNode {
     pub(super) reader: StateReader,
     pub(super) freshness: Arc<Freshness>,
     pub(super) service: Arc<Service>,
+    /// The connections that members have opened for the control plane.
+    pub(super) control: mpsc::Receiver<ControlConnection>,
     _serving: DropGuard,
 }
 
@@ -192,6 +176,7 @@ impl TestNode {
         let Started { raft, freshness, .. } =
             start(&raft_settings(identity.node_id), transport.network(), log, state).await.unwrap();
         let service = Arc::new(Service::default());
+        let (queue, control) = mpsc::channel(8);
         let handlers = Handlers {
             raft: raft.clone(),
             inbox,
@@ -200,13 +185,23 @@ impl TestNode {
             freshness: freshness.clone(),
             reader: reader.clone(),
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
-            agent: service.clone(),
+            control: queue,
         };
         let stop = CancellationToken::new();
         tokio::spawn(transport.clone().serve(handlers, stop.clone()));
         let (asking, stopped) = (transport.clone(), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking.ask_members()).await });
-        Self { identity, transport, metadata, raft, reader, freshness, service, _serving: stop.drop_guard() }
+        Self {
+            identity,
+            transport,
+            metadata,
+            raft,
+            reader,
+            freshness,
+            service,
+            control,
+            _serving: stop.drop_guard(),
+        }
     }
 
     pub(super) fn id(&self) -> NodeId {

@@ -1,0 +1,95 @@
+//! The messages of the control actor.
+//!
+//! The derive of `ractor_cluster` encodes the variant's name and bridges the reply port; the payloads are JSON. A payload
+//! of another version must be answered rather than dropped, so decoding yields a result.
+
+use aspen_model::{AgentError, AgentReply, AgentRequest, ClusterError, ClusterStatus, NodeId};
+use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use ractor::{BytesConvertable, RpcReplyPort};
+use ractor_cluster::RactorClusterMessage;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Largest encoded answer. The largest one is a support bundle, most of which is metrics.
+pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
+
+/// What any member can send a control actor. The names of the variants must stay stable.
+#[derive(RactorClusterMessage)]
+pub enum ControlMessage {
+    /// Report on the node, or operate it.
+    #[rpc]
+    Agent(Json<AgentRequest>, RpcReplyPort<Json<AgentAnswer>>),
+    /// Change members, tickets or the leader. Only the leader accepts it.
+    #[rpc]
+    Leader(Json<LeaderCall>, RpcReplyPort<Json<LeaderAnswer>>),
+    /// Make a cluster of the node alone.
+    #[rpc]
+    Init(RpcReplyPort<Json<Result<ClusterStatus, ClusterError>>>),
+}
+
+/// What an agent answers.
+pub type AgentAnswer = Result<AgentReply, AgentError>;
+
+/// What a leader answers.
+pub type LeaderAnswer = Result<ForwardReply, ClusterError>;
+
+/// A control call for the leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LeaderCall {
+    /// The calling member, for the log. A member without a control actor does not name itself.
+    pub from: Option<NodeId>,
+    /// What it asks for.
+    pub request: ForwardRequest,
+}
+
+/// A value that travels as JSON, or the reason why the bytes that arrived are no such value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Json<T>(pub Result<T, String>);
+
+impl<T> Json<T> {
+    /// A value to send.
+    pub fn new(value: T) -> Self {
+        Self(Ok(value))
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> BytesConvertable for Json<T> {
+    fn into_bytes(self) -> Vec<u8> {
+        // An error is sent as no bytes, which the receiver cannot decode either.
+        self.0.map(|value| serde_json::to_vec(&value).expect("payloads are JSON")).unwrap_or_default()
+    }
+
+    fn from_bytes(bytes: Vec<u8>) -> Self {
+        Self(serde_json::from_slice(&bytes).map_err(|error| error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{JoinRefusal, KvError, LeaderHint};
+
+    use super::*;
+
+    /// Members of different versions exchange these bytes.
+    #[test]
+    fn a_leader_call_keeps_its_encoding() {
+        let call =
+            LeaderCall { from: Some(NodeId(2)), request: ForwardRequest::TransferLeader(Some(NodeId(3))) };
+        assert_eq!(Json::new(call).into_bytes(), br#"{"from":2,"request":{"TransferLeader":3}}"#);
+    }
+
+    #[test]
+    fn refusals_of_a_leader_arrive_unchanged() {
+        let leader = LeaderHint { node_id: NodeId(1), http_addr: Some(([127, 0, 0, 1], 4600).into()) };
+        for refusal in [
+            ClusterError::ChangeInProgress,
+            ClusterError::QuorumAtStake { voters: [NodeId(1)].into(), silent: [NodeId(1)].into(), needed: 1 },
+            JoinRefusal::UsedUp.into(),
+            KvError::OutcomeUnknown { waited_ms: 7 }.into(),
+            KvError::NotLeader { leader, reason: "another node leads".to_owned() }.into(),
+        ] {
+            let bytes = Json::<LeaderAnswer>::new(Err(refusal.clone())).into_bytes();
+            assert_eq!(Json::<LeaderAnswer>::from_bytes(bytes).0.unwrap().unwrap_err(), refusal);
+        }
+    }
+}

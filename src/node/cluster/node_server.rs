@@ -1,0 +1,157 @@
+//! A typed handle on a `ractor_cluster::NodeServer`, whose sessions run over any [`ClusterBidiStream`].
+//!
+//! The handle authenticates nobody: the caller of [`NodeServerHandle::attach`] says whom a stream leads to.
+//!
+//! # Invariants
+//! - Sessions exist only over attached streams. The TCP listener that the server always opens is bound to loopback and
+//!   closed before the start returns, and a session that came through it meanwhile is killed.
+//! - The server dials nobody by itself.
+//! - Its name is that of one process, so a session with a restarted peer is never taken for a duplicate of an old one.
+//! - A new session with a node replaces the older one. It is ready within `SESSION_READY_TIMEOUT_MS`, or is ended.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use ractor::{Actor, ActorCell, ActorRef, Message, SpawnErr};
+use ractor_cluster::node::NodeConnectionMode;
+use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream, NodeServer, NodeServerMessage};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::messages::ANSWER_MAX_BYTES;
+pub use super::sessions::Session;
+use super::sessions::{Sessions, Subscription};
+
+/// Largest frame of a session: the largest answer and its envelope. A larger one ends the session.
+const FRAME_MAX_BYTES: u64 = ANSWER_MAX_BYTES as u64 + 1_024;
+
+/// Time for a new session to become ready, which takes three round trips.
+const SESSION_READY_TIMEOUT_MS: u64 = 5_000;
+
+/// Time for an older session with the same node, or for the listener, to end.
+const ACTOR_END_TIMEOUT_MS: u64 = 1_000;
+
+/// The cookie that `ractor_cluster` asks for. It is no secret: streams are authenticated before they are attached.
+const COOKIE: &str = "aspen";
+
+/// Which end of a stream this node is. The two ends of a session must differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// It opened the stream, and writes first.
+    Opener,
+    /// The other node opened it.
+    Acceptor,
+}
+
+/// Why a stream did not become a session.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AttachError {
+    /// The node server has stopped.
+    #[error("the node server has stopped")]
+    ServerStopped,
+    /// The other side refused, or the stream broke.
+    #[error("the session with node {0} ended before it was ready")]
+    Ended(NodeId),
+    /// The other side is unresponsive.
+    #[error("the session with node {0} was not ready within {SESSION_READY_TIMEOUT_MS} ms")]
+    TimedOut(NodeId),
+}
+
+/// Makes a [`ClusterBidiStream`] of any byte stream, such as a `tokio::io::DuplexStream` or a Unix socket.
+pub struct ByteStream<S>(pub S);
+
+impl<S: AsyncRead + AsyncWrite + Send + 'static> ClusterBidiStream for ByteStream<S> {
+    fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
+        let (read, write) = tokio::io::split(self.0);
+        (Box::new(read), Box::new(write))
+    }
+}
+
+/// A running node server. Clones share it.
+#[derive(Clone)]
+pub struct NodeServerHandle {
+    server: ActorRef<NodeServerMessage>,
+    sessions: Sessions,
+}
+
+impl NodeServerHandle {
+    /// Starts the node server of a node. `boot` tells this process from earlier ones of the same node.
+    ///
+    /// # Errors
+    /// If an actor cannot be started, for example because the machine has no address 127.0.0.1.
+    pub async fn start(node_id: NodeId, boot: u64) -> Result<Self, SpawnErr> {
+        // Two servers with the same name or the same host take each other for themselves.
+        let name = format!("node-{node_id}-{boot:016x}");
+        let mode = Some(NodeConnectionMode::Isolated);
+        let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
+            .with_listen_addr(IpAddr::V4(Ipv4Addr::LOCALHOST))
+            .with_max_inbound_frame_size(FRAME_MAX_BYTES);
+        let (server, _) = Actor::spawn(None, server, ()).await?;
+        let sessions = Sessions::default();
+        let subscription = Box::new(Subscription(sessions.clone()));
+        let subscribed =
+            server.cast(NodeServerMessage::SubscribeToEvents { id: "aspen".to_owned(), subscription });
+        subscribed.map_err(|_| SpawnErr::StartupFailed(AttachError::ServerStopped.into()))?;
+        // Its children are the listener and whoever has connected to it. It would restart a listener that ends while linked.
+        for child in server.get_children() {
+            child.unlink(server.get_cell());
+            child.kill_and_wait(Some(Duration::from_millis(ACTOR_END_TIMEOUT_MS))).await.ok();
+        }
+        Ok(Self { server, sessions })
+    }
+
+    /// The server's actor, to supervise or stop it. All sessions end with it.
+    pub fn cell(&self) -> ActorCell {
+        self.server.get_cell()
+    }
+
+    /// Runs a session over a stream to `peer`, and waits until it is ready. It ends when the result is dropped.
+    ///
+    /// # Errors
+    /// [`AttachError`]. The stream is closed then.
+    pub async fn attach(
+        &self,
+        peer: NodeId,
+        stream: impl ClusterBidiStream,
+        side: Side,
+    ) -> Result<Session, AttachError> {
+        // `ractor_cluster` would pick one of two sessions with the same process at random.
+        let replaced = self.sessions.end_all_with(peer);
+        if tokio::time::timeout(Duration::from_millis(ACTOR_END_TIMEOUT_MS), replaced).await.is_err() {
+            tracing::debug!(%peer, "an older session with node {peer} has not ended yet");
+        }
+        let mut session = self.sessions.announce(peer);
+        let stream = Box::new(Labelled { stream: Box::new(stream), label: session.label().to_owned() });
+        let opened =
+            NodeServerMessage::ConnectionOpenedExternal { stream, is_server: side == Side::Acceptor };
+        self.server.cast(opened).map_err(|_| AttachError::ServerStopped)?;
+        match tokio::time::timeout(Duration::from_millis(SESSION_READY_TIMEOUT_MS), session.ready()).await {
+            Ok(true) => Ok(session),
+            Ok(false) => Err(AttachError::Ended(peer)),
+            Err(_) => Err(AttachError::TimedOut(peer)),
+        }
+    }
+
+    /// The actor with this name on `peer`, while there is a session with it. `M` must be that actor's message type.
+    pub fn actor<M: Message>(&self, peer: NodeId, name: &str) -> Option<ActorRef<M>> {
+        // A session supervises a proxy for each actor of its peer. Process groups would mix up the peers' proxies.
+        let proxies = self.sessions.with(peer)?.get_children();
+        proxies.into_iter().find(|proxy| proxy.get_name().as_deref() == Some(name)).map(ActorRef::from)
+    }
+}
+
+/// A stream with the label that its session is known by.
+struct Labelled {
+    stream: Box<dyn ClusterBidiStream>,
+    label: String,
+}
+
+impl ClusterBidiStream for Labelled {
+    fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
+        self.stream.split()
+    }
+
+    fn peer_label(&self) -> Option<String> {
+        Some(self.label.clone())
+    }
+}
