@@ -22,9 +22,12 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_node::access", &["aspen_node::access"]),
     ("aspen_node::api", &["aspen::api", "aspen_node::api"]),
     ("aspen_node::cluster", &["aspen::cluster", "aspen_node::cluster"]),
+    (
+        "aspen_node::cluster::connections",
+        &["aspen::transport::actor", "aspen_node::transport::agents", "aspen_node::cluster::connections"],
+    ),
     ("aspen_node::telemetry", &["aspen::telemetry", "aspen_node::telemetry"]),
     ("aspen_node::transport", &["aspen::transport", "aspen_node::transport"]),
-    ("aspen_node::transport::agents", &["aspen::transport::actor", "aspen_node::transport::agents"]),
     (
         "aspen_node::transport::handshake",
         &["aspen::transport::admission", "aspen_node::transport::handshake"],
