@@ -11,6 +11,7 @@ use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId,
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
 use async_trait::async_trait;
 use ractor::SpawnErr;
+use tokio::sync::oneshot;
 
 use super::control_actor::{ControlRef, HandlerSlot};
 use super::legacy;
@@ -38,7 +39,7 @@ impl ActorCluster {
     pub async fn start(transport: Transport) -> Result<(Self, HandlerSlot), SpawnErr> {
         // First, so that every session announces it before it is ready.
         let (own, slot) = ControlRef::spawn(transport.node_id()).await?;
-        let server = NodeServerHandle::start(transport.node_id(), transport.boot()).await?;
+        let server = start_on_own_thread(transport.node_id(), transport.boot()).await?;
         Ok((Self { own, server, transport, members: Arc::default() }, slot))
     }
 
@@ -88,6 +89,27 @@ impl ActorCluster {
         // A session outlives its connection for a moment. A call on it would have an unknown outcome needlessly.
         self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
     }
+}
+
+/// Runs the node server and its sessions on a thread of their own, which ends with the server.
+///
+/// A call passes about eight of their tasks on each node. On a runtime that clients saturate, each of them would wait its
+/// turn, and reports would time out.
+async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
+    let (started, result) = oneshot::channel();
+    let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(async move {
+            let server = NodeServerHandle::start(node_id, boot).await;
+            let cell = server.as_ref().ok().map(NodeServerHandle::cell);
+            if let (Ok(()), Some(cell)) = (started.send(server), cell) {
+                cell.wait(None).await.ok();
+            }
+        }),
+        Err(error) => drop(started.send(Err(SpawnErr::StartupFailed(error.into())))),
+    };
+    let thread = std::thread::Builder::new().name("node-server".to_owned()).spawn(run);
+    thread.map_err(|error| SpawnErr::StartupFailed(error.into()))?;
+    result.await.map_err(|error| SpawnErr::StartupFailed(error.into()))?
 }
 
 #[async_trait]
