@@ -263,10 +263,8 @@ impl KvService {
     /// Gives a request the rules of cluster version 2, if they matter to it and the cluster has that version or the request
     /// needs it anyway.
     fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
-        let do_matter = !matches!(
-            request.op(),
-            Op::Put(_) | Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_)
-        );
+        let do_matter =
+            !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
         request.follows_version_2 = do_matter
             && (self.cluster_version()? >= ClusterVersion::SECOND
                 || request.needs() >= ClusterVersion::SECOND);

@@ -94,7 +94,13 @@ impl Change {
     }
 }
 
+/// Length from which a value's length is also stored in its key's row. A shorter value shares its page with others.
+pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
+
 /// A live key's row. Its value stands in the row of the change.
+///
+/// From cluster version 2 on, a put of a large value adds the value's length behind this header, as a postcard `u64`. It
+/// lets a reply be measured without reading its values. Any row may lack it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Live {
     pub(crate) create_revision: Revision,

@@ -11,6 +11,8 @@ mod tests;
 
 use aspen_model::{KeyValue, KvError, RangeRequest, Revision, limits};
 use bytes::Bytes;
+use prost::Message;
+use prost::encoding::encoded_len_varint;
 
 pub(crate) use self::count::Censuses;
 use self::count::Count;
@@ -71,6 +73,8 @@ pub struct Listing {
     count: u64,
     more: bool,
     needs_bytes: Option<usize>,
+    /// Present if keys are measured and not returned.
+    measured_bytes: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -91,7 +95,17 @@ impl Listing {
             None => Phase::Keys(scan),
         };
         let keys_left = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        Self { request, before, phase, keys_left, counts_all: true, count: 0, more: false, needs_bytes: None }
+        Self {
+            request,
+            before,
+            phase,
+            keys_left,
+            counts_all: true,
+            count: 0,
+            more: false,
+            needs_bytes: None,
+            measured_bytes: None,
+        }
     }
 
     /// Lists one page of Aspen's own API, which has a count only if it is the last one.
@@ -143,6 +157,16 @@ impl Listing {
         if let Phase::Sorted(sort) = &mut self.phase {
             sort.grant_memory();
         }
+    }
+
+    /// Makes all further steps measure their keys instead of returning them. Most large values are not read for that.
+    pub fn begin_measuring(&mut self) {
+        self.measured_bytes = Some(0);
+    }
+
+    /// The length of the measured keys as a repeated protobuf field whose number is below 16.
+    pub fn measured_bytes(&self) -> usize {
+        self.measured_bytes.unwrap_or(0)
     }
 
     /// Ends a page before its limit.
@@ -236,6 +260,9 @@ impl Listing {
         bytes_left: &mut usize,
         kvs: &mut Vec<KeyValue>,
     ) -> Result<bool, StateError> {
+        if self.measured_bytes.is_some() {
+            return self.measure(tables, key, live, bytes_left);
+        }
         let row = (!self.request.keys_only).then(|| read::ValueRow::find(tables, key, &live)).transpose()?;
         let most = row.as_ref().map_or(key.len(), read::ValueRow::bytes) + limits::KV_OVERHEAD_BYTES;
         if most > *bytes_left {
@@ -246,6 +273,37 @@ impl Listing {
         *bytes_left -= read::cost(&kv);
         self.keys_left -= 1;
         kvs.push(kv);
+        Ok(true)
+    }
+
+    /// Measures a key, unless the step has read `bytes_left` already.
+    fn measure(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: Live,
+        bytes_left: &mut usize,
+    ) -> Result<bool, StateError> {
+        if *bytes_left == 0 {
+            return Ok(false);
+        }
+        let kv = read::key_value(key, live, Bytes::new());
+        let mut read_bytes = read::cost(&kv);
+        let value_bytes = if self.request.keys_only {
+            0
+        } else if let Some(length) = read::stored_value_length(tables, key, &live)? {
+            length
+        } else {
+            let row = read::ValueRow::find(tables, key, &live)?;
+            read_bytes += row.bytes();
+            row.verify(key, &live)?.len()
+        };
+        let as_field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
+        // Protobuf leaves out an empty value.
+        let kv_bytes = kv.encoded_len() + if value_bytes == 0 { 0 } else { as_field(value_bytes) };
+        self.measured_bytes = Some(self.measured_bytes() + as_field(kv_bytes));
+        *bytes_left = bytes_left.saturating_sub(read_bytes);
+        self.keys_left -= 1;
         Ok(true)
     }
 }

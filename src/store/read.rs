@@ -51,6 +51,20 @@ pub(crate) fn value(tables: &Tables, key: &[u8], live: &Live) -> Result<Bytes, S
     ValueRow::find(tables, key, live)?.open(key, live)
 }
 
+/// The length of a value, if the key's row has it and is still that of `live`.
+pub(crate) fn stored_value_length(
+    tables: &Tables,
+    key: &[u8],
+    live: &Live,
+) -> Result<Option<usize>, StateError> {
+    let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
+    let (newest, length): (Live, _) = encoding::unseal_open(Table::Keys, key, &sealed)?;
+    if newest != *live || length.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(encoding::open(Table::Keys, key, length)?.0))
+}
+
 /// The row that holds a value. Its length is known before it is verified and copied.
 pub(crate) struct ValueRow(Slice);
 
@@ -66,12 +80,17 @@ impl ValueRow {
     }
 
     pub(crate) fn open(&self, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
+        Ok(self.0.part(self.verify(key, live)?))
+    }
+
+    /// The value, without a copy.
+    pub(crate) fn verify(&self, key: &[u8], live: &Live) -> Result<&[u8], StateError> {
         let change = live.changed.to_key();
         let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &change, &self.0)?;
         if changed.key != key || changed.live != Some(*live) {
             return Err(broken(key, live.changed));
         }
-        Ok(self.0.part(value))
+        Ok(value)
     }
 }
 

@@ -87,7 +87,10 @@ pub(crate) fn check_row(
         Table::Keys => {
             let (live, _): (Live, _) = encoding::unseal_open(table, key, value)?;
             check_versions(table, key, live)?;
-            read::value(tables, key, &live)?;
+            let length = read::ValueRow::find(tables, key, &live)?.verify(key, &live)?.len();
+            if read::stored_value_length(tables, key, &live)?.is_some_and(|stored| stored != length) {
+                return Err(malformed(format!("its value has {length} bytes, and it names another length")));
+            }
             let attached = [&lease_key(live.lease)[..], key].concat();
             if live.lease != 0 && tables.get(Table::LeaseKeys, &attached)?.is_none() {
                 return Err(malformed("its lease does not know it".to_owned()));

@@ -176,6 +176,19 @@ impl Keys {
         }
     }
 
+    /// Returns the listing at its end, with the protobuf length of the keys that were left. It stops early above `max_bytes`.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn measure(mut self, max_bytes: usize) -> Result<Listing, KvError> {
+        self.listing_mut().begin_measuring();
+        while !self.listing().is_done() && self.listing().measured_bytes() <= max_bytes {
+            self.reserve_workspace().await?;
+            self.step(CHUNK_BYTES, drop).await?;
+        }
+        Ok(*self.listing.expect("no step has failed"))
+    }
+
     fn chunk_bytes(&self) -> usize {
         self.listing().needs_bytes().unwrap_or(0).max(CHUNK_BYTES)
     }

@@ -37,6 +37,7 @@ pub(crate) struct Run {
     pub(super) budget: Budget,
     /// Present if keys may be deferred.
     inline: Option<Allowance>,
+    stores_value_lengths: bool,
 }
 
 impl Run {
@@ -46,6 +47,7 @@ impl Run {
             next: Change::after(current),
             budget: Budget::of(request),
             inline: request.may_defer_keys.then_some(INLINE),
+            stores_value_lengths: request.follows_version_2,
         }
     }
 
@@ -159,7 +161,11 @@ impl Applier<'_> {
             None => (change.revision, 1, self.take_tombstone(key)?),
         };
         let live = Live { create_revision, changed: change, version, lease };
-        self.tables.put_header(Table::Keys, key, &live);
+        if run.stores_value_lengths && value.len() >= encoding::LARGE_VALUE_MIN_BYTES {
+            self.tables.put_header(Table::Keys, key, &(live, value.len() as u64));
+        } else {
+            self.tables.put_header(Table::Keys, key, &live);
+        }
         self.head.keys += u64::from(before.is_none());
         let (row, changed) = (change.to_key(), Changed { key, live: Some(live), previous });
         self.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &changed, &value));

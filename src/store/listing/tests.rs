@@ -95,6 +95,53 @@ fn sorted_list_that_no_pass_holds_is_complete() {
     assert_eq!((listing.count(), listing.more()), (50, false));
 }
 
+/// Measures a range in small steps. Returns its length, and the number of steps.
+fn measure(tables: &Tables, request: RangeRequest) -> (usize, usize) {
+    let source = Source::new(tables, Head::load(tables).unwrap().revisions, None);
+    let before = source.point_of(&request).unwrap();
+    let (mut listing, mut kvs, mut steps) = (Listing::new(request, before), Vec::new(), 0);
+    listing.begin_measuring();
+    listing.grant_sort_memory();
+    while !listing.is_done() {
+        listing.step(&source, &mut Allowance { bytes: 10_000, rows: 1_000 }, &mut kvs).unwrap();
+        steps += 1;
+    }
+    assert_eq!(kvs, []);
+    (listing.measured_bytes(), steps)
+}
+
+#[test]
+fn large_values_are_measured_without_being_read() {
+    let steps = |follows_version_2| {
+        let mut tables = TableWriter::default();
+        for number in 0..20 {
+            let put = Request { follows_version_2, ..Request::put(name(number), vec![7; 20_000]) };
+            apply(&mut tables, &put).unwrap();
+        }
+        measure(&tables, KeyRange::all().into()).1
+    };
+    assert_eq!((steps(false), steps(true)), (20, 1));
+}
+
+proptest! {
+    #[test]
+    fn measured_length_is_that_of_the_encoded_keys(
+        puts in vec((0..8_usize, 0..200_usize, any::<bool>()), 1..20),
+        at in any::<prop::sample::Index>(),
+        (limit, keys_only, is_descending) in (0..9_i64, any::<bool>(), any::<bool>()),
+    ) {
+        let mut tables = TableWriter::default();
+        for &(key, bytes, follows_version_2) in &puts {
+            apply(&mut tables, &Request { follows_version_2, ..Request::put(name(key), vec![7; bytes]) }).unwrap();
+        }
+        let revision = i64::try_from(at.index(puts.len()) + 2).unwrap();
+        let sort_order = if is_descending { SortOrder::Descend.into() } else { 0 };
+        let request = RangeRequest { revision, limit, keys_only, sort_order, ..KeyRange::all().into() };
+        let (_, page) = read::read(&tables, &request).unwrap().unwrap();
+        prop_assert_eq!(measure(&tables, request).0, prost::encoding::message::encoded_len_repeated(2, &page.kvs));
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Put(usize),

@@ -27,9 +27,9 @@ use crate::api::reply::held;
 /// Longest message that clients of gRPC take.
 const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 
-/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. A page of 10,000 pods
-/// fits.
-const KEPT_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. A page of small
+/// keys fits, and is read once. Large values cost less to measure than to keep.
+const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The bytes of a reply.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
@@ -175,10 +175,9 @@ async fn measure(
     if !keys.listing().is_done() {
         encoded.parts.push_back(Part::Protobuf(keys.clone(), field));
     }
-    while !keys.listing().is_done() && encoded.bytes <= MESSAGE_MAX_BYTES {
-        encoded.bytes += keys.next(move |kvs| message::encoded_len_repeated(field.number(), &kvs)).await?.0;
-    }
-    found::complete(response, Vec::new(), keys.listing());
+    let listing = keys.measure(MESSAGE_MAX_BYTES).await?;
+    encoded.bytes += listing.measured_bytes();
+    found::complete(response, Vec::new(), &listing);
     Ok(encoded)
 }
 
