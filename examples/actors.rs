@@ -3,8 +3,8 @@
 //! Nodes do the same over iroh. Run it with `cargo run --example actors`.
 
 use anyhow::Context;
+use aspen_cluster::node_server::{ByteStream, NodeServerHandle, Side};
 use aspen_model::NodeId;
-use aspen_node::cluster::node_server::{ByteStream, NodeServerHandle, Side};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use ractor_cluster::RactorClusterMessage;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use aspen_model::Peer;
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_transport::ticket::node::NodeTicket;
 use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, EndpointId, RelayMode, SecretKey};
 use tokio::sync::Semaphore;

@@ -349,7 +349,7 @@ in
           serve_relay = setting address.type "192.0.2.1:4602" ''
             IP address and TCP port of a relay that the node serves to its cluster alone.
           '';
-          log_filter = setting types.str "info,aspen_node::transport=debug" ''
+          log_filter = setting types.str "info,aspen_transport=debug" ''
             Which logs are written: a level, and comma-separated target=level pairs.
           '';
           raft.snapshot_every_entries = setting types.ints.positive 10000 ''

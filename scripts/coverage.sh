@@ -80,10 +80,11 @@ baseline_path, tolerance = Path(baseline_path), float(tolerance)
 
 lines = defaultdict(lambda: [0, 0])
 for file in json.load(open(report))["data"][0]["files"]:
-    # Tests in tests/units are named by the file that they belong to, and the way from there.
     path = Path(os.path.normpath(file["filename"]))
     source = Path.cwd() / "src"
     if not path.is_relative_to(source):
+        continue
+    if {"tests", "testing", "fuzz", "fakes"} & set(path.relative_to(source).with_suffix("").parts):
         continue
     for name in (path.relative_to(source).parts[0], "all"):
         lines[name][0] += file["summary"]["lines"]["covered"]

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::Request;
-use aspen_raft::construct::{LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
-use aspen_store::log_disk::DiskLog;
-use aspen_store::progress::Progress;
-use aspen_store::sealed;
+use aspen_raft::consensus::start::{LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
+use aspen_store::durability::watermarks::Progress;
+use aspen_store::format::record;
 use aspen_store::types::Entry;
+use aspen_store::wal::DiskLog;
 use bytes::Bytes;
 use criterion::Criterion;
 use openraft::storage::RaftLogStorage;
@@ -96,7 +96,7 @@ impl Pair {
         let entries: Vec<Entry> =
             (self.next..self.next + count).map(|index| fixture::entry(index, &command(index))).collect();
         self.next += count;
-        let bytes: Vec<u8> = entries.iter().flat_map(sealed::seal).collect();
+        let bytes: Vec<u8> = entries.iter().flat_map(record::seal).collect();
         let plain_first = self.log_times.len().is_multiple_of(2);
         if plain_first {
             self.plain_times.push(self.plain.write(&bytes));

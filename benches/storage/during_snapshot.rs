@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use aspen_store::log_disk::DiskLog;
-use aspen_store::progress::Progress;
+use aspen_store::durability::watermarks::Progress;
 use aspen_store::state::{SnapshotBuilder, StateMachine};
+use aspen_store::wal::DiskLog;
 use criterion::Criterion;
 use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
 use tempfile::TempDir;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{NodeId, Request};
-use aspen_store::encoding::encode_request;
-use aspen_store::log_disk::{DiskLog, LOG_DIR};
-use aspen_store::progress::Progress;
-use aspen_store::state::StateMachine;
+use aspen_store::StorageOptions;
+use aspen_store::durability::watermarks::Progress;
+use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::state::{StateMachine, store};
 use aspen_store::types::{Entry, LogId, TypeConfig};
-use aspen_store::{StorageOptions, state_disk};
+use aspen_store::wal::{DiskLog, LOG_DIR};
 use bytes::Bytes;
 use futures::stream;
 use openraft::EntryPayload;
@@ -35,7 +35,7 @@ pub fn log(dir: &TempDir, progress: Arc<Progress>) -> DiskLog {
 
 /// An empty state.
 pub fn state(dir: &TempDir, progress: Arc<Progress>) -> StateMachine {
-    state_disk::open(dir.path(), StorageOptions::default(), progress).unwrap()
+    store::open(dir.path(), StorageOptions::default(), progress).unwrap()
 }
 
 /// A log that is always on disk as far as the state is.

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{HistoryPurge, KeyRange, RangeRequest, Request, limits};
 use aspen_store::apply::COMPACT_STEP_MAX_RECORDS;
+use aspen_store::state::store::Shrunk;
 use aspen_store::state::{StateMachine, StateReader};
-use aspen_store::state_disk::Shrunk;
 use criterion::Criterion;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;

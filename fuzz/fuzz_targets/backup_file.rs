@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| aspen_node::fuzzing::feed("backup_file", input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| aspen_node::fuzz::feed("backup_file", input));

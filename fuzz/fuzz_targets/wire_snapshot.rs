@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| aspen_node::fuzzing::feed("wire_snapshot", input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| aspen_node::fuzz::feed("wire_snapshot", input));

@@ -6,15 +6,16 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use aspen_access::open_files;
 use aspen_model::limits;
 use aspen_node::config::flags::{Command, Flags};
 use aspen_node::config::{Config, Loaded, Sources};
 use aspen_node::data_dir::DataDirError;
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_node::os::malloc;
 use aspen_node::{
-    Banner, NodeError, SettingsSource, Surroundings, arenas, care, check_secrets, identity, metrics,
-    open_files, telemetry,
+    Banner, NodeError, SettingsSource, Surroundings, check_secrets, identity, logging, metrics, offline,
 };
+use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
@@ -33,9 +34,15 @@ fn main() -> ExitCode {
     let flags: Flags = aspen_cli::parse();
     match &flags.command {
         Some(Command::Keygen { out }) => return keygen(out),
-        Some(Command::Verify { data_dir, json }) => return finish(care::verify(data_dir, *json)),
-        Some(Command::Repair { data_dir, dry_run }) => return finish(care::repair(data_dir, *dry_run)),
-        Some(Command::Recover { data_dir, yes }) => return finish(care::recover(data_dir, *yes)),
+        Some(Command::Verify { data_dir, json }) => {
+            return finish(offline::verify(data_dir, *json));
+        }
+        Some(Command::Repair { data_dir, dry_run }) => {
+            return finish(offline::repair(data_dir, *dry_run));
+        }
+        Some(Command::Recover { data_dir, yes }) => {
+            return finish(offline::recover(data_dir, *yes));
+        }
         None => {}
     }
     let loaded = match load(&flags) {
@@ -59,7 +66,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // A full queue would drop the next line.
-            telemetry::flush();
+            logging::flush();
             // Each error's sentence includes that of its cause.
             tracing::error!("the node ends: {error}");
             let is_final = |error: &NodeError| match error {
@@ -72,7 +79,7 @@ fn main() -> ExitCode {
             ExitCode::from(code)
         }
     };
-    telemetry::flush();
+    logging::flush();
     exit
 }
 
@@ -93,9 +100,9 @@ fn keygen(out: &std::path::Path) -> ExitCode {
 }
 
 /// Prints what an operation on a stopped node's directory has to say.
-fn finish(outcome: Result<care::Outcome, care::CareError>) -> ExitCode {
+fn finish(outcome: Result<offline::Outcome, offline::CareError>) -> ExitCode {
     match outcome {
-        Ok(care::Outcome { text, is_well }) => match say(&text) {
+        Ok(offline::Outcome { text, is_well }) => match say(&text) {
             ExitCode::SUCCESS if !is_well => ExitCode::FAILURE,
             printed => printed,
         },
@@ -110,11 +117,11 @@ fn finish(outcome: Result<care::Outcome, care::CareError>) -> ExitCode {
 fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let config = &settings.config;
     let journal_stream = std::env::var("JOURNAL_STREAM").ok();
-    let logs = telemetry::init(config.log_format, &config.log_filter, journal_stream.as_deref())?;
+    let logs = logging::init(config.log_format, &config.log_filter, journal_stream.as_deref())?;
     if let Some(warning) = settings.warning() {
         tracing::warn!("{warning}");
     }
-    arenas::bound();
+    malloc::bound();
     open_files::raise_limit();
     let figures = metrics::install()?;
     let mut runtime = match std::thread::available_parallelism() {

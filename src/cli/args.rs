@@ -14,7 +14,7 @@ use std::time::Duration;
 use aspen_client::Address;
 use aspen_client::tls::TlsFiles;
 use aspen_model::ClusterId;
-use aspen_node::transport::join_ticket::JoinTicket;
+use aspen_transport::ticket::join::JoinTicket;
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_client::{BackupBody, KvClient};
 use aspen_model::{BackupTotals, key_count};
-use aspen_raft::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
+use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
 use bytesize::ByteSize;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use serde::Serialize;

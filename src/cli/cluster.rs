@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use aspen_client::{Address, ClientError, KnownClusters, KvClient};
 use aspen_model::{
-    ClusterStatus, DiskStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
-    RangeRequest, Role,
+    ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest,
 };
-use bytesize::ByteSize;
 
 use super::args::MemberCommand;
 use super::error::{CliError, Exit};
 use super::nodes;
 use super::output::Terminal;
+use crate::nodes::{disk_line, listed_role};
 
 pub(super) async fn status(
     client: &KvClient,
@@ -86,17 +85,6 @@ fn upgrade_line(status: &ClusterStatus) -> Option<String> {
     })
 }
 
-pub(super) fn disk_line(disk: &DiskStatus) -> String {
-    let mut line = format!("disk {}", disk.state.as_str());
-    if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
-        line.push_str(&format!(", {} free, {} kept in reserve", ByteSize(free), ByteSize(reserve)));
-    }
-    if disk.sync_ms > 0 {
-        line.push_str(&format!(", a sync has taken {} ms so far", disk.sync_ms));
-    }
-    line
-}
-
 pub(super) async fn member(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
@@ -141,14 +129,6 @@ async fn transfer_leader(
         terminal.line(&format!("node {leader} leads"))?;
     }
     Ok(Exit::Done)
-}
-
-/// One of three roles, which scripts may rely on: a voter that stands for election leads nobody.
-pub(super) fn listed_role(role: Role) -> Role {
-    match role {
-        Role::Candidate => Role::Follower,
-        role => role,
-    }
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<Exit, CliError> {

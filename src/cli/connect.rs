@@ -5,20 +5,20 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aspen_model::{PublicKey, TicketId};
-use aspen_node::api::ClientPort;
-use aspen_node::identity::{Identity, IdentityError};
-use aspen_node::transport::tunnel::{ClientTicket, ParseClientTicketError, Tunnel, TunnelError, TunnelEvent};
+use aspen_api::ClientPort;
+use aspen_model::TicketId;
+use aspen_node::identity::Identity;
+use aspen_transport::tunnel::{ClientTicket, Tunnel, TunnelEvent};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::ConnectArgs;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use crate::error::connect::ConnectError;
 
 /// Time for the first connection by default. Later ones are tried for ever.
 const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,63 +28,6 @@ const MEMBERS_FILE: &str = "members";
 
 /// The systemd credential that is used in place of `--key-file`.
 const KEY_CREDENTIAL: &str = "client-key";
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectError {
-    #[error(transparent)]
-    Ticket(#[from] ParseClientTicketError),
-    #[error("{} cannot be read: {source}", path.display())]
-    TicketFile { path: PathBuf, source: io::Error },
-    #[error("the ticket admits no new key, and no key is given")]
-    NoKey,
-    #[error(transparent)]
-    Key(#[from] IdentityError),
-    #[error("there is no home directory in which the client's key could be kept")]
-    NoHome,
-    #[error("{} cannot be used: {source}", path.display())]
-    State { path: PathBuf, source: io::Error },
-    #[error("another `aspen connect` runs with the key in {}", path.display())]
-    Running { path: PathBuf },
-    #[error("{addr} cannot be opened: {source}")]
-    Listen { addr: SocketAddr, source: io::Error },
-    #[error("{source}; this client's key is {key}")]
-    Tunnel { source: TunnelError, key: PublicKey },
-}
-
-impl ConnectError {
-    pub(super) fn exit(&self) -> Exit {
-        match self {
-            Self::Tunnel { source: TunnelError::Refused(_), .. } => Exit::Refused,
-            Self::Tunnel { .. } => Exit::Unavailable,
-            _ => Exit::Usage,
-        }
-    }
-
-    pub(super) fn code_and_action(&self) -> (&'static str, &'static str) {
-        match self {
-            Self::Ticket(_) | Self::TicketFile { .. } => {
-                ("bad_ticket", "use the ticket that `aspen client add NAME` prints on a member")
-            }
-            Self::NoKey | Self::Key(_) => (
-                "bad_key",
-                "name an admitted key with --key-file, or get a ticket from `aspen client add NAME`",
-            ),
-            Self::NoHome | Self::State { .. } => {
-                ("bad_state_dir", "name a directory that can be written with --state-dir")
-            }
-            Self::Running { .. } => ("already_running", "use the port of that one, or stop it first"),
-            Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
-            Self::Tunnel { source: TunnelError::Refused(_), .. } => (
-                "not_admitted",
-                "get a new ticket from `aspen client add NAME` on a member; each machine needs its own",
-            ),
-            Self::Tunnel { .. } => (
-                "unreachable",
-                "check that the nodes run, and that they have a relay (--iroh-relay) or a UDP port that this machine reaches. A cluster's own relay does not answer a revoked key or an expired ticket",
-            ),
-        }
-    }
-}
 
 pub(super) async fn run(
     terminal: &mut Terminal<'_>,
@@ -98,7 +41,7 @@ pub(super) async fn run(
     let dir = state_dir(&args, &ticket)?;
     let (identity, _lock) = lock_key(&args, &dir)?;
     recall_members(&dir, &mut ticket);
-    aspen_node::open_files::raise_limit();
+    aspen_access::open_files::raise_limit();
     let not_opened = |source| ConnectError::Listen { addr: args.listen, source };
     let listener = ClientPort::listen(args.listen).map_err(not_opened)?;
     let url = format!("http://{}", listener.local_addr().map_err(not_opened)?);

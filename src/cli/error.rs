@@ -1,5 +1,7 @@
 //! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
 
+pub(crate) mod connect;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,10 +11,10 @@ use aspen_client::token::HttpTokenError;
 use aspen_client::{Address, BuildError, ClientError};
 use aspen_model::json::{ErrorBody, FormError};
 use aspen_model::{ClusterId, KvError, NodeId, key_count};
-use aspen_raft::backup::BackupError;
+use aspen_store::backup::BackupError;
 use bytesize::ByteSize;
 
-use super::connect::ConnectError;
+use self::connect::ConnectError;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =

@@ -2,7 +2,7 @@
 //! interrupted. It never overwrites a key that somebody else has written in the new cluster.
 
 mod leases;
-mod old;
+mod source;
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::leases::Leases;
-use self::old::{Old, OldEvent, OldKey};
+use self::source::{Old, OldEvent, OldKey};
 use super::args::ImportArgs;
 use super::error::{CliError, Exit};
 use super::output::{Terminal, readable};

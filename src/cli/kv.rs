@@ -14,10 +14,10 @@ use aspen_model::{
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::advice::quoted;
 use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
 use super::error::{CliError, Exit};
 use super::output::{Encoded, Terminal, cell, encoded_kv, read_up_to, readable};
+use crate::hints::quoted;
 
 /// Keys of one request for a page.
 const PAGE_KEYS: u64 = 1_000;

@@ -5,7 +5,6 @@
 //! ([`KnownClusters`]), so that another one is not taken for it.
 
 mod access;
-mod advice;
 mod args;
 mod backup;
 mod bench;
@@ -13,17 +12,17 @@ mod cluster;
 mod colour;
 mod connect;
 mod error;
-mod hold;
+mod hints;
 mod import;
 mod kv;
 mod lease;
+mod lock;
 mod nodes;
 mod outage;
 mod output;
 mod restore;
 mod shell;
 #[cfg(test)]
-#[path = "../../tests/units/cli/mod.rs"]
 mod tests;
 mod tickets;
 mod ui;
@@ -38,8 +37,8 @@ pub use shell::Shell;
 use std::io::{self, IsTerminal};
 use std::pin::Pin;
 
-use self::advice::Reach;
 use self::error::CliError;
+use self::hints::Reach;
 use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::tls::Connector;
@@ -117,8 +116,8 @@ async fn dispatch(
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
         Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
-        Command::Lock(args) => hold::lock(client, terminal, args).await,
-        Command::Elect(args) => hold::elect(client, terminal, json, args).await,
+        Command::Lock(args) => lock::lock(client, terminal, args).await,
+        Command::Elect(args) => lock::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
         Command::Client(command) => access::client(client, terminal, json, command).await,

@@ -1,12 +1,13 @@
 //! Single nodes: how each is, and operations on one.
 
 use aspen_client::KvClient;
-use aspen_model::{ClusterOverview, Election, NodeId, NodeReport, NodeView, PathType, PeerPath};
+use aspen_model::{
+    ClusterOverview, DiskStatus, Election, NodeId, NodeReport, NodeView, PathType, PeerPath, Role,
+};
 use bytesize::ByteSize;
 use serde::Serialize;
 
 use super::args::NodeCommand;
-use super::cluster::{disk_line, listed_role};
 use super::error::{CliError, Exit};
 use super::output::{Terminal, time_of};
 
@@ -164,4 +165,23 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
         terminal.line(&format!("to node {}: {}{error}", path.node_id, path_cell(path)))?;
     }
     Ok(())
+}
+
+pub(super) fn disk_line(disk: &DiskStatus) -> String {
+    let mut line = format!("disk {}", disk.state.as_str());
+    if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
+        line.push_str(&format!(", {} free, {} kept in reserve", ByteSize(free), ByteSize(reserve)));
+    }
+    if disk.sync_ms > 0 {
+        line.push_str(&format!(", a sync has taken {} ms so far", disk.sync_ms));
+    }
+    line
+}
+
+/// One of three roles, which scripts may rely on: a voter that stands for election leads nobody.
+pub(super) fn listed_role(role: Role) -> Role {
+    match role {
+        Role::Candidate => Role::Follower,
+        role => role,
+    }
 }

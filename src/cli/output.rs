@@ -8,9 +8,9 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-use super::advice::Reach;
 use super::colour::{BAD, Colours, STRONG};
 use super::error::CliError;
+use crate::hints::Reach;
 
 /// Characters of a value that a table shows.
 const CELL_MAX_CHARS: usize = 60;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
 use aspen_model::{Reply, RestoreId, RestoreStep, key_count};
-use aspen_raft::backup::{BackupHeader, Decoded};
+use aspen_store::backup::{BackupHeader, Decoded};
 
 use super::args::RestoreArgs;
 use super::backup::{BackupReader, KeyBar, Whole, check_file};

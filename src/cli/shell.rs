@@ -27,12 +27,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::completion::Completion;
 use self::history::HistoryFile;
-use super::advice::Reach;
 use super::args::{Cli, Command, Globals, print_parse_error};
 use super::client_of;
 use super::colour::{Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
+use crate::hints::Reach;
 
 const PROMPT: &str = "aspen> ";
 

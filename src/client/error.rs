@@ -5,7 +5,7 @@ use aspen_model::{ClusterId, KvError};
 use bytes::Bytes;
 
 use super::Address;
-use super::verdict::NO_QUORUM;
+use crate::codes::NO_QUORUM;
 
 /// Failures whose sentence says that the outcome is not known.
 const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
@@ -215,7 +215,7 @@ impl ClientError {
             | Self::Busy { .. }
             | Self::BrokenOff { .. }
             | Self::OutOfQueue { .. } => true,
-            Self::Refused { error, .. } => super::verdict::is_unavailable(&error.code),
+            Self::Refused { error, .. } => crate::codes::is_unavailable(&error.code),
             Self::Form(_) | Self::Invalid(_) => false,
         }
     }
@@ -271,4 +271,13 @@ fn unsaid(error: &ErrorBody, outcome_unknown: Option<Effect>) -> &'static str {
 fn list(tried: &[Address]) -> String {
     let tried: Vec<_> = tried.iter().map(Address::to_string).collect();
     if tried.is_empty() { "any node".to_owned() } else { tried.join(", ") }
+}
+
+/// An answer that came from another cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stray {
+    pub(super) asked: ClusterId,
+    pub(super) found: ClusterId,
+    /// Whether `asked` was remembered from an earlier process.
+    pub(super) is_remembered: bool,
 }

@@ -19,19 +19,19 @@ mod address;
 mod backup;
 mod cluster;
 pub mod cluster_header;
+mod cluster_pin;
+mod codes;
 mod error;
-mod held;
-mod known;
-mod lane;
+mod known_clusters;
 mod lease;
 mod nodes;
 mod request;
+mod retry;
+mod session_pool;
 #[cfg(test)]
-#[path = "../../tests/units/client/mod.rs"]
 mod tests;
 pub mod tls;
 pub mod token;
-mod verdict;
 mod watch;
 
 use std::sync::Arc;
@@ -43,18 +43,17 @@ use hyper::Method;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
 pub use backup::BackupBody;
 pub use error::{BuildError, ClientError, Effect};
-pub use known::{KnownClusters, state_home};
 pub use lease::Held;
 pub use watch::{Changes, Watch};
 
 use self::address::Targets;
-use self::held::HeldCluster;
-use self::lane::{Lane, Lanes};
+use self::cluster_pin::HeldCluster;
 use self::request::{Call, Deadline, Http, Patience, Repeat};
-use crate::lane::LANES_MAX_COUNT;
+use self::session_pool::{LANES_MAX_COUNT, Lane, Lanes};
 use crate::tls::{Connector, TlsFiles};
 use crate::token::HttpToken;
 use aspen_model::json::{Encoding, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};

@@ -27,11 +27,13 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::Instant;
 
 use super::address::Targets;
-use super::held::{HeldCluster, Stray};
-use super::verdict::{Again, Attempt, Hope, REMOVED, Verdict, judge};
 use super::{Address, ClientError, Effect};
 use crate::cluster_header::ClusterHeader;
-use crate::lane::LANES_MAX_COUNT;
+use crate::cluster_pin::HeldCluster;
+use crate::codes::REMOVED;
+use crate::error::Stray;
+use crate::retry::{Again, Attempt, Hope, Verdict, judge};
+use crate::session_pool::LANES_MAX_COUNT;
 use crate::tls::{CONNECT_TIMEOUT_MS, Connector, refuses_certificate};
 use crate::token::HttpToken;
 

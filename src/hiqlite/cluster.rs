@@ -11,19 +11,18 @@ use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId, NodeState,
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
 };
-use aspen_raft::interface::ClusterController;
-use aspen_raft::membership::PROMOTION_LAG_MAX_ENTRIES;
+use aspen_raft::backend::ClusterController;
+use aspen_raft::consensus::membership::PROMOTION_LAG_MAX_ENTRIES;
 use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::link::{Link, Stage};
 use super::management::{CallError, Learner, Management};
 use super::unsupported;
-use super::view::View;
-use crate::link::LOOK_INTERVAL_MS;
+use crate::connection::{LOOK_INTERVAL_MS, Link, Stage};
 use crate::management::PING_TIMEOUT_MS;
+use crate::raft_metrics::View;
 
 /// How an embedded node gets to found its cluster.
 pub enum Founding {

@@ -16,9 +16,9 @@ use aspen_model::{
 };
 use bytes::Bytes;
 
-use super::look::{Found, Seen, Span, Wanted};
 use super::statement::{Guard, Step};
 use super::unsupported;
+use crate::query::{Found, Seen, Span, Wanted};
 
 /// Keys that one write deletes. Each of them is read before.
 const DELETE_MAX_KEYS: usize = 10_000;

@@ -2,7 +2,7 @@
 //!
 //! For those who want SQL beside their keys, or run Hiqlite already. The process is a node of the Hiqlite
 //! cluster itself (embedded) or a client of one (remote); [`Link`] hides which. Both interfaces of
-//! [`aspen_raft::interface`] stand on it: [`HiqliteStore`] and [`HiqliteCluster`]. What the backend cannot
+//! [`aspen_raft::backend`] stand on it: [`HiqliteStore`] and [`HiqliteCluster`]. What the backend cannot
 //! do is answered with `unsupported_by_backend`, by name; `docs/backends.md` lists it.
 //!
 //! # Invariants
@@ -12,26 +12,25 @@
 //! * Keys and values are parameters and never part of a statement's text.
 
 mod cluster;
+mod connection;
 mod evaluate;
-mod link;
-mod look;
 mod management;
 mod member;
+mod query;
+mod raft_metrics;
 mod schema;
 mod statement;
 mod store;
 #[cfg(test)]
-#[path = "../../tests/units/hiqlite.rs"]
 mod tests;
 pub mod ticket;
-mod view;
 
+pub use self::connection::{Link, REFRESH_TIMEOUT_MS, Stage};
+pub use self::raft_metrics::{QUORUM_LOST_AFTER_MS, View};
 pub use cluster::{Founding, HiqliteCluster};
-pub use link::{Link, REFRESH_TIMEOUT_MS, Stage};
 pub use management::{CallError, Management, PING_TIMEOUT_MS};
 pub use member::{MemberError, Membership};
 pub use store::HiqliteStore;
-pub use view::{QUORUM_LOST_AFTER_MS, View};
 
 use aspen_model::KvError;
 

@@ -13,7 +13,7 @@ use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::view::View;
+use crate::raft_metrics::View;
 
 /// Time to connect to a node.
 const CONNECT_TIMEOUT_MS: u64 = 1_000;

@@ -4,8 +4,8 @@ use aspen_model::{KvError, Session};
 use bytes::Bytes;
 use hiqlite::{Param, Params};
 
-use super::look::{Found, Span};
 use super::schema::{STEP_DELETE, STEP_DELETE_FROM, STEP_PUT, STEP_SESSION};
+use crate::query::{Found, Span};
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,18 +15,16 @@ use aspen_model::{
     BackupOrigin, KvError, RangeRequest, RangeResponse, ReadReply, Reply, Request, Revision, Session,
     Staleness, TxnRequest, TxnResponse, WriteReply, limits,
 };
-use aspen_raft::backup::BackupStream;
-use aspen_raft::interface::KeyValueStore;
-use aspen_raft::reply_memory::ReplyMemory;
+use aspen_raft::backend::{BackupStream, KeyValueStore};
+use aspen_raft::service::reply_memory::ReplyMemory;
 use async_trait::async_trait;
 use prost::Message;
 use tokio::time::Instant;
 
 use super::evaluate::{self, Outcome};
-use super::link::{Fault, Link, pause};
-use super::look::{Found, LastWrite, Seen, Span, Wanted};
-use super::statement;
-use super::unsupported;
+use super::{statement, unsupported};
+use crate::connection::{Fault, Link, pause};
+use crate::query::{Found, LastWrite, Seen, Span, Wanted};
 
 /// Reads and writes over Hiqlite.
 pub struct HiqliteStore(Arc<Link>, ReplyMemory);

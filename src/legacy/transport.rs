@@ -2,4 +2,4 @@
 
 pub mod client;
 
-pub use aspen_node::transport::{join_ticket, ticket};
+pub use aspen_transport::ticket::{join as join_ticket, node as ticket};

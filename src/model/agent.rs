@@ -350,7 +350,7 @@ impl AgentError {
             Self::NotUnderstood { .. } | Self::AnswerNotUnderstood { .. } => {
                 "bring all nodes to the same version"
             }
-            Self::BadLogFilter { .. } => "give a filter such as info,aspen_node::transport=debug",
+            Self::BadLogFilter { .. } => "give a filter such as info,aspen_transport=debug",
             Self::NotLeading { .. } => "ask the node that leads",
             Self::NotAVoter { .. } => "name a voter other than the leader; GET /cluster lists them",
             Self::NotHandedOver { .. } => "see with `aspen member list` which voters answer, and try again",

@@ -1,10 +1,7 @@
 //! Clients: programs and machines that have a key or a token of their own.
 
-use super::requests::bad;
 use super::{AuthError, Client, KvError, ROOT};
-
-/// Clients of one cluster. Every member keeps all of them in memory.
-pub const CLIENTS_MAX_COUNT: usize = 1_024;
+use crate::error::bad;
 
 const NAME_MAX_BYTES: usize = 64;
 

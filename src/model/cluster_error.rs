@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{JoinRefusal, KvError, NodeId, TicketId};
+use crate::error::{are, list};
 
 /// Why an operation on the cluster failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -97,15 +98,6 @@ pub enum ClusterError {
         /// The id that was asked for.
         id: TicketId,
     },
-}
-
-fn list(nodes: &BTreeSet<NodeId>) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-/// "node 1 is", or "nodes 1 and 2 are".
-pub(super) fn are(nodes: &BTreeSet<NodeId>) -> String {
-    if nodes.len() == 1 { format!("node {} is", list(nodes)) } else { format!("nodes {} are", list(nodes)) }
 }
 
 impl ClusterError {

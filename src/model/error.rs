@@ -9,8 +9,7 @@ use std::net::SocketAddr;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-use super::cluster_error::are;
-use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision, key_count};
+use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
 /// Where the leader is, as far as the answering node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -534,6 +533,24 @@ impl KvError {
     pub fn is_transient(&self) -> bool {
         Self::TRANSIENT_CODES.contains(&self.code())
     }
+}
+
+pub(super) fn bad(reason: String) -> KvError {
+    KvError::BadRequest { reason }
+}
+
+/// A number of keys in words: "1 key", "2 keys".
+pub fn key_count(count: u64) -> String {
+    if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
+}
+
+pub(crate) fn list(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// "node 1 is", or "nodes 1 and 2 are".
+pub(super) fn are(nodes: &BTreeSet<NodeId>) -> String {
+    if nodes.len() == 1 { format!("node {} is", list(nodes)) } else { format!("nodes {} are", list(nodes)) }
 }
 
 #[cfg(test)]

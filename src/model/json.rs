@@ -12,7 +12,6 @@ mod lease;
 mod read;
 mod restore;
 #[cfg(test)]
-#[path = "../../tests/units/model/json.rs"]
 mod tests;
 mod write;
 mod write_reply;

@@ -6,42 +6,46 @@ mod activity;
 mod agent;
 mod audit;
 mod auth;
+mod auth_error;
+mod bootstrap;
 mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
 mod error;
-mod founding;
+mod join;
 pub mod json;
 pub mod limits;
-mod member;
 pub mod messages;
 mod node;
 mod range;
 mod requests;
 mod restore;
+mod restore_id;
 mod revision;
 mod size;
 mod version;
 mod written;
 
+pub use self::auth_error::{AuthError, AuthNoun, CLIENTS_MAX_COUNT};
+pub use self::bootstrap::{Founders, Founding};
+pub use self::error::key_count;
+pub use self::join::{
+    Admitted, JoinCall, JoinRefusal, Joiner, OutstandingTicket, ParseTicketIdError, SecretHash, TicketId,
+};
+pub use self::restore_id::RestoreId;
 pub use activity::{Activity, ActivitySample};
 pub use agent::{
     AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LogFilterSet,
     NodeReport, NodeView, PathType, PeerPath, SnapshotMade,
 };
-pub use auth::{AuthError, AuthNoun, ROOT};
-pub use client::CLIENTS_MAX_COUNT;
+pub use auth::ROOT;
 pub use cluster::{
     BackendAddresses, ClusterStatus, DiskState, DiskStatus, LeaderView, Member, MemberProgress,
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
 pub use error::{KvError, LeaderHint};
-pub use founding::{Founders, Founding};
-pub use member::{
-    Admitted, JoinCall, JoinRefusal, Joiner, OutstandingTicket, ParseTicketIdError, SecretHash, TicketId,
-};
 pub use messages::aspen::{
     Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupTotals, Client,
     ClientRedemption, ClientRevocation, HistoryPurge, HistoryPurgeReply, LeaseRevocation, MemberRecord,
@@ -60,8 +64,8 @@ pub use messages::mvccpb::{Event, KeyValue, event::EventType};
 pub use node::{
     ClusterId, NodeId, NodeInfo, ParseClusterIdError, ParseNodeIdError, ParsePublicKeyError, PublicKey,
 };
-pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, key_count, next_key};
+pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, next_key};
 pub use requests::WriteReply;
-pub use restore::{BackupOrigin, RestoreId, ensure_reached};
+pub use restore::{BackupOrigin, ensure_reached};
 pub use revision::{Revision, signed};
 pub use version::ClusterVersion;

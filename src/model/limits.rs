@@ -177,3 +177,9 @@ const _: () = assert!(REQUEST_TIMEOUT_MS < CLIENT_ATTEMPT_TIMEOUT_MS);
 const _: () = assert!(MEMBERSHIP_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
 const _: () = assert!(LARGE_DELETE_TIMEOUT_MS < HTTP_REQUEST_TIMEOUT_MS);
 const _: () = assert!(RequestLimits::CEILING.json_max_bytes() <= CLIENT_REQUESTS_MAX_BYTES / 2);
+
+/// Warnings and errors that are remembered for a support bundle.
+pub const RECENT_PROBLEMS_MAX_COUNT: usize = 100;
+
+/// Bytes that are remembered of each message.
+pub const RECENT_PROBLEM_MAX_BYTES: usize = 1_024;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::requests::bad;
 use super::{KvError, RangeRequest, RangeResponse, Revision, SortOrder, SortTarget, limits};
+use crate::error::bad;
 
 /// As `range_end`: up to the last key.
 const LAST: &[u8] = b"\0";
@@ -97,11 +97,6 @@ impl KeyRange {
 /// The least key that is greater.
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
-}
-
-/// A number of keys in words: "1 key", "2 keys".
-pub fn key_count(count: u64) -> String {
-    if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
 }
 
 /// The first key behind all keys with this prefix; none if the prefix is empty or all 0xff.

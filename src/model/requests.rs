@@ -15,6 +15,7 @@ use super::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, Reply, ReplyShare, Request, RequestOp,
     ResponseOp, Revision, Session, TxnRequest, limits,
 };
+use crate::error::bad;
 
 impl Session {
     /// Starts a session with its first write. `since` is a revision that the client has seen.
@@ -154,10 +155,6 @@ impl Request {
             Some(Op::Admission(_)) => Err(KvError::NotForClients),
         }
     }
-}
-
-pub(super) fn bad(reason: String) -> KvError {
-    KvError::BadRequest { reason }
 }
 
 impl PutRequest {

@@ -5,30 +5,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::request::Op;
-use super::requests::bad;
 use super::restore_step::Step;
 use super::{
     BackupTotals, ClusterId, KvError, NodeId, RestoreAbort, RestoreBegin, RestoreChunk, RestoreStep,
     Revision, RevisionRaise, limits,
 };
-
-/// Names one restore, so that a step which is sent again is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct RestoreId(pub Uuid);
-
-impl RestoreId {
-    /// Draws a new id.
-    pub fn random() -> Self {
-        Self(Uuid::new_v4())
-    }
-}
-
-impl std::fmt::Display for RestoreId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
-}
+use crate::error::bad;
+use crate::restore_id::RestoreId;
 
 impl RestoreStep {
     fn of(id: RestoreId, step: Step) -> Self {

@@ -23,33 +23,30 @@ use figment::Figment;
 use figment::value::Value;
 use serde::{Deserialize, Deserializer};
 
-use crate::telemetry::LogFormat;
+use crate::logging::LogFormat;
 
-mod backend;
-mod check;
 mod client;
-mod client_url;
 mod error;
 pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
-#[path = "../../tests/units/node/config/fuzzing.rs"]
-pub(crate) mod fuzzing;
-mod keys;
+pub(crate) mod fuzz;
+mod hiqlite;
 mod layers;
 mod peer;
 mod print;
+mod schema;
 pub mod secret_file;
 #[cfg(test)]
-#[path = "../../tests/units/node/config.rs"]
 mod tests;
 mod text_or;
+mod validate;
 
-pub use backend::{HiqliteConfig, HiqliteMode, HiqliteTls};
+pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
+use self::schema::{KEYS, Key};
+pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use client::ClientSetting;
-pub use client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use error::{ConfigError, Origin};
 pub use flags::Flags;
-use keys::{KEYS, Key};
 use layers::Layer;
 pub use peer::PeerSetting;
 use secret_file::{Secret, SecretFileError};
@@ -328,7 +325,7 @@ impl Config {
         config.join = sources.flags.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
         let loaded = Loaded { config, values, unknown_variables: environment.unknown };
-        check::check(&loaded, sources.validate_peer)?;
+        validate::check(&loaded, sources.validate_peer)?;
         Ok(loaded)
     }
 
@@ -410,7 +407,7 @@ fn set_value(figment: &Figment, key: &Key) -> Option<(Value, Origin)> {
 /// Turns an error of a typed read into one that names key, layer and what is allowed.
 fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let path = error.path.join(".");
-    let key = keys::find(&path).or_else(|| keys::find_parent(&path));
+    let key = schema::find(&path).or_else(|| schema::find_parent(&path));
     let Some(key) = key else {
         // A whole table was given as something else: blame its first key, whose value is the table's.
         let table = error.path.first().cloned().unwrap_or_default();

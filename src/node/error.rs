@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 
 use aspen_client::token::HttpTokenError;
 use aspen_model::{ClusterError, NodeId};
-use aspen_raft::construct::RaftStartError;
+use aspen_raft::consensus::start::RaftStartError;
 use aspen_store::StorageError;
-use aspen_store::damage::WHAT_TO_DO;
+use aspen_store::corruption::WHAT_TO_DO;
 use aspen_store::legacy::MigrationError;
-use aspen_store::log_disk::OpenLogError;
 use aspen_store::metadata::MetadataError;
-use aspen_store::tables::StateError;
+use aspen_store::mvcc::error::StateError;
+use aspen_store::wal::OpenLogError;
 
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
-use super::join::ComeInError;
 use super::medium::MediumError;
+use crate::bootstrap::join::ComeInError;
 use crate::config::secret_file::SecretFileError;
-use crate::transport::BindError;
-use crate::transport::peers::DeclareError;
-use crate::transport::ticket::ParseTicketError;
+use aspen_transport::BindError;
+use aspen_transport::address_book::DeclareError;
+use aspen_transport::ticket::node::ParseTicketError;
 
 /// Why a node did not start, or ended.
 #[derive(Debug, thiserror::Error)]

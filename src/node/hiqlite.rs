@@ -16,10 +16,10 @@ use aspen_model::json::KnownPeer;
 use aspen_model::{
     AgentError, AgentReply, AgentRequest, NodeId, NodeInfo, NodeView, Peer, SecretHash, limits,
 };
-use aspen_raft::interface::{ClusterController, NodeAgents};
-use aspen_store::log_disk::LOG_DIR;
-use aspen_store::metadata::METADATA_FILE;
-use aspen_store::state_disk::STATE_FILE;
+use aspen_raft::backend::{ClusterController, NodeAgents};
+use aspen_store::disk::METADATA_FILE;
+use aspen_store::state::store::STATE_FILE;
+use aspen_store::wal::LOG_DIR;
 use async_trait::async_trait;
 use hiqlite::{Client, LogSync, Node, NodeConfig, RaftConfig};
 use tokio::sync::Notify;
@@ -28,16 +28,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
-use super::ground::{configured_access, listen_for_metrics, load_tls};
-use super::parts::Parts;
 use super::supervisor::{Part, PartResult, Supervision};
-use super::systemd::Systemd;
-use super::{Banner, Surroundings, stop_timeout, systemd};
-use crate::access::Access;
-use crate::api::ClientPort;
-use crate::api::{self, ApiState, PeerError, PeerExchange};
+use super::{Banner, Surroundings, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
-use crate::transport;
+use crate::os::systemd;
+use crate::os::systemd::Systemd;
+use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
+use crate::tasks::Parts;
+use aspen_access::Access;
+use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 
 /// Size of one file of Hiqlite's log. An entry must fit into one file: a request, and the statement around
 /// it.
@@ -90,7 +89,7 @@ pub(super) async fn run(
     let home = data_dir.path().join(HIQLITE_DIR);
     refuse_other_backend(data_dir.path(), &home, config.hiqlite.mode)?;
     let (access, port_tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
-    transport::tls::choose_provider();
+    aspen_transport::crypto_provider::choose_provider();
     let secret_api = config.read_hiqlite_secret_api()?.expose().to_owned();
     let tls = config.hiqlite.tls;
     let is_verified = tls == HiqliteTls::Verified;
@@ -151,7 +150,7 @@ pub(super) async fn run(
         host_names: config.host_names(),
         client_urls: Arc::default(),
     };
-    let api = api::Api::new(state);
+    let api = aspen_api::Api::new(state);
     parts.metrics_port(metrics, api.clone());
     parts.http(ClientPort::new(listener, port_tls).0, api, drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));

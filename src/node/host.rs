@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cluster::agent::Host;
-use crate::cluster::messages::ANSWER_MAX_BYTES;
 use crate::config::Loaded;
+use crate::logging::{LogControl, TelemetryError};
 use crate::metrics::Metrics;
-use crate::telemetry::recent::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
-use crate::telemetry::{LogControl, TelemetryError};
+use aspen_cluster::agent::Host;
+use aspen_cluster::messages::ANSWER_MAX_BYTES;
+use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 
 /// Files that a support bundle lists. A data directory has some ten.
 const FILES_MAX_COUNT: usize = 1_000;

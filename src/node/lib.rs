@@ -3,90 +3,74 @@
 //! Nothing opens before the configuration is valid, no port before the data directory is this node's
 //! alone. A part that fails for good ends the node with the reason.
 
-pub mod access;
-pub mod api;
-pub mod arenas;
-mod banner;
-pub mod care;
-pub mod cluster;
+pub mod bootstrap;
 pub mod config;
 pub mod data_dir;
 mod error;
-mod founder;
-mod free_space;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
-#[path = "../../tests/units/node/fuzzing/mod.rs"]
-pub mod fuzzing;
-mod ground;
+pub mod fuzz;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod host;
 pub mod identity;
-pub mod join;
+pub mod logging;
 mod medium;
 pub mod metrics;
-mod migration;
-pub mod open_files;
-mod owner;
-mod parts;
-mod peers;
-mod raft_start;
+pub mod offline;
+pub mod os;
+mod peer_api;
 mod reload;
-mod static_start;
-mod strangers;
+mod startup;
 pub mod supervisor;
-mod systemd;
-pub mod telemetry;
-pub mod transport;
+mod tasks;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::start::RaftStartError;
+use aspen_store::metadata::Metadata;
 use futures::future::LocalBoxFuture;
 use ractor::Actor;
 use tokio_util::sync::CancellationToken;
 
-pub use self::banner::Banner;
+use self::bootstrap::static_cluster::StaticStart;
 use self::data_dir::{DataDir, DataDirError, Presence};
 pub use self::error::NodeError;
-use self::ground::Ground;
-pub use self::ground::check_secrets;
 use self::host::ProcessHost;
+use self::logging::LogControl;
 use self::medium::Medium;
 pub use self::medium::MediumError;
-use self::parts::Parts;
-use self::peers::Exchange;
+use self::os::systemd::Systemd;
+use self::peer_api::Exchange;
 use self::reload::Reload;
 pub use self::reload::SettingsSource;
-use self::static_start::StaticStart;
+pub use self::startup::banner::Banner;
+use self::startup::resources::Ground;
+pub use self::startup::resources::check_secrets;
 use self::supervisor::Supervision;
-use self::systemd::Systemd;
-use crate::api::ApiState;
-use crate::cluster::agent::Agent;
-use crate::cluster::agents::Agents;
-use crate::cluster::connections::Connections;
-use crate::cluster::control_plane::ActorCluster;
-use crate::cluster::legacy::Forwarded;
+use self::tasks::Parts;
 use crate::config::{Bootstrap, Config, Loaded, Storage};
 use crate::metrics::Metrics;
-use crate::telemetry::LogControl;
-use crate::transport::Transport;
-use crate::transport::server::Handlers;
-use crate::transport::ticket::NodeTicket;
-use crate::transport::tunnel::Tunnels;
+use aspen_api::ApiState;
+use aspen_cluster::agent::Agent;
+use aspen_cluster::agents::Agents;
+use aspen_cluster::connections::Connections;
+use aspen_cluster::control_plane::ActorCluster;
+use aspen_cluster::legacy::Forwarded;
 use aspen_model::limits;
 use aspen_raft::actor::RaftActor;
-use aspen_raft::interface::ClusterController;
-use aspen_raft::service::cluster::RaftCluster;
-use aspen_raft::service::founding::FoundingProgress;
+use aspen_raft::backend::ClusterController;
+use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::membership::bootstrap_status::FoundingProgress;
 use aspen_raft::service::{KvService, ServiceParts};
-use aspen_store::metadata::METADATA_FILE;
-
-/// Pause after a failed accept. It fails for want of file descriptors or memory, so the next one would fail
-/// as well.
-pub(crate) const ACCEPT_RETRY_MS: u64 = 100;
+use aspen_store::disk::METADATA_FILE;
+use aspen_transport::Transport;
+use aspen_transport::handlers::Handlers;
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::tunnel::Tunnels;
 
 /// What a node shares with the rest of its process.
 pub struct Surroundings {
@@ -127,16 +111,16 @@ async fn run_on_raft(
     let parts_stop = CancellationToken::new();
     let node = Node::start(around, &stop, parts_stop.clone()).await?;
     announce(&node.banner());
-    systemd::ready(&node.cluster.status());
+    os::systemd::ready(&node.cluster.status());
     tokio::select! {
         () = stop.cancelled() => {
-            systemd::stopping();
+            os::systemd::stopping();
             tokio::select! {
                 () = node.service.leave() => {}
                 () = parts_stop.cancelled() => {}
             }
         }
-        () = parts_stop.cancelled() => systemd::stopping(),
+        () = parts_stop.cancelled() => os::systemd::stopping(),
     }
     node.stop(&parts_stop).await
 }
@@ -196,8 +180,9 @@ impl Node {
             relay,
         } = ground;
         let Surroundings { figures, logs, settings, source } = around;
-        let timings = raft_start::timings(&config);
-        let started = raft_start::start(&config, &medium, &data_dir, &metadata, &transport, timings).await?;
+        let timings = startup::raft::timings(&config);
+        let started =
+            startup::raft::start(&config, &medium, &data_dir, &metadata, &transport, timings).await?;
         let supervision = Supervision::start(stop.clone()).await?;
         let (actor, _) = Actor::spawn(None, RaftActor, started.raft.clone()).await?;
         supervision.adopt(actor.get_cell(), "raft");
@@ -264,7 +249,7 @@ impl Node {
         // Of its own: clients get their answers while the other parts, which answer them, still run.
         let http_stop = stop.child_token();
         let parts = Parts { supervision: &supervision, stop: &stop, http_stop: &http_stop };
-        let (port, connections) = api::ClientPort::new(listener, tls.clone());
+        let (port, connections) = aspen_api::ClientPort::new(listener, tls.clone());
         let handlers = Handlers {
             raft: started.raft.clone(),
             inbox: started.inbox,
@@ -356,12 +341,12 @@ impl Node {
             parts.systemd(systemd);
         }
 
-        if founder::founds_by_itself(&config, joins) {
+        if bootstrap::auto::founds_by_itself(&config, joins) {
             parts.founder(started.raft.clone());
-            founder::found_if_new(&started.raft, &metadata, &cluster).await?;
+            found_if_new(&started.raft, &metadata, &cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to found a cluster.
-        let api = api::Api::new(state);
+        let api = aspen_api::Api::new(state);
         parts.metrics_port(metrics, api.clone());
         parts.http(port, api, drained.clone());
 
@@ -416,4 +401,18 @@ impl Node {
 /// How long each step of a stop may take.
 fn stop_timeout() -> Duration {
     Duration::from_millis(limits::STOP_TIMEOUT_MS)
+}
+
+/// Founds a cluster of one, if this node belongs to none and knows no other node.
+pub(crate) async fn found_if_new(
+    raft: &RaftHandle,
+    metadata: &Metadata,
+    cluster: &RaftCluster,
+) -> Result<(), NodeError> {
+    // Raft's metrics do not tell this yet right after a start.
+    let is_new = !raft.is_initialized().await.map_err(RaftStartError::from)?;
+    if is_new && metadata.peers().is_empty() {
+        cluster.init().await.map_err(NodeError::Bootstrap)?;
+    }
+    Ok(())
 }

@@ -16,17 +16,17 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_store::disk::{Disk, MemoryDisk, RealDisk};
-use aspen_store::metadata::{METADATA_FILE, Metadata, MetadataError};
-use aspen_store::space::Probe;
+use aspen_store::disk::{Disk, METADATA_FILE, MemoryDisk, RealDisk};
+use aspen_store::disk_space::Probe;
+use aspen_store::metadata::{Metadata, MetadataError};
 use bytesize::ByteSize;
 use openraft::async_runtime::WatchReceiver;
 use tokio_util::sync::CancellationToken;
 
 use self::record::{RECORD_FILE, Record};
 use super::data_dir::DataDirError;
-use super::free_space;
 use crate::config::{Config, Storage};
+use crate::os::statvfs;
 
 /// Pause between two reads of the memory limit. It can be raised while the node runs, and a restart would lose the data.
 const LIMIT_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -144,7 +144,7 @@ impl Medium {
     /// Asks for its free space.
     pub(super) fn probe(&self, dir: &Path) -> Probe {
         match self.clone() {
-            Self::DataDir => free_space::probe(dir),
+            Self::DataDir => statvfs::probe(dir),
             Self::Memory(disk) => Box::new(move || Ok(disk.room())),
         }
     }

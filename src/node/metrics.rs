@@ -11,18 +11,16 @@
 
 mod etcd_names;
 pub(crate) mod gauges;
-mod load;
-mod meter;
 mod process;
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use aspen_raft::traffic::{self, Traffic};
+use aspen_raft::consensus::rpc_metrics::{self, Traffic};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
-pub use self::load::Load;
 use self::process::Process;
+pub use aspen_api::metrics::activity::Load;
 
 /// From a local read to the longest request. A write on a fast disk takes about a millisecond.
 const SECONDS_BUCKETS: &[f64] = &[
@@ -117,7 +115,7 @@ const FIGURES: &[(&str, Kind, &str)] = &[
         Kind::Gauge,
         "Newest cluster version that this node's program supports",
     ),
-    (traffic::DIALS_TOTAL, Kind::Counters, "Connections dialed, by result"),
+    (rpc_metrics::DIALS_TOTAL, Kind::Counters, "Connections dialed, by result"),
     ("aspen_relay_connections", Kind::Gauge, "Connections to the relay that this node serves"),
     ("aspen_relay_rejected_total", Kind::Counter, "Connections of unknown keys that the relay turned away"),
     ("aspen_transport_handshakes_dropped_total", Kind::Counter, "Handshakes dropped for too many at a time"),
@@ -126,7 +124,7 @@ const FIGURES: &[(&str, Kind, &str)] = &[
     ("aspen_transport_hellos_refused_total", Kind::Counter, "Hellos refused, for another node or cluster"),
     ("aspen_transport_panics_total", Kind::Counter, "Answers to peers that failed unexpectedly"),
     ("aspen_transport_rejected_total", Kind::Counter, "Connections of unknown keys turned away"),
-    (traffic::RPCS_TOTAL, Kind::Counters, "Answers of peers to Raft's messages, by kind and result"),
+    (rpc_metrics::RPCS_TOTAL, Kind::Counters, "Answers of peers to Raft's messages, by kind and result"),
 ];
 
 /// What the names of the transport's figures begin with. Must stay stable.

@@ -6,18 +6,18 @@
 
 use std::sync::{Arc, Mutex};
 
-use aspen_raft::interface::ClusterController;
+use aspen_raft::backend::ClusterController;
 use aspen_raft::service::KvService;
-use aspen_raft::service::cluster::RaftCluster;
+use aspen_raft::service::membership::RaftCluster;
 use tokio::sync::Notify;
 
-use super::ground::configured_access;
-use super::systemd;
-use crate::access::{Access, Configured};
-use crate::api::Tls;
 use crate::config::Loaded;
-use crate::telemetry::LogControl;
-use crate::transport::peers::{DeclareError, PeerBook};
+use crate::logging::LogControl;
+use crate::os::systemd;
+use crate::startup::resources::configured_access;
+use aspen_access::{Access, Configured};
+use aspen_api::Tls;
+use aspen_transport::address_book::{DeclareError, PeerBook};
 
 /// The settings that take effect without a restart.
 const RELOADED: [&str; 4] = ["log_filter", "peers", "client_keys", "http_token_file"];
@@ -81,7 +81,7 @@ impl Reload {
             tracing::info!("the log filter is '{filter}' now, and was '{before}'");
         }
         for setting in &loaded.config.peers {
-            match self.book.declare_configured(super::ground::peer(setting)?) {
+            match self.book.declare_configured(crate::startup::resources::peer(setting)?) {
                 Ok(()) | Err(DeclareError::Own(_)) => {}
                 Err(error) => tracing::warn!("a peer is left out: {error}"),
             }

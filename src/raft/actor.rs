@@ -13,7 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use ractor::{Actor, ActorProcessingErr, ActorRef, MessagingErr};
 
 use super::RaftHandle;
-use crate::operations::{Operation, OperationReply, Operations, Sequencer};
+use crate::consensus::operations::{Operation, OperationReply, Operations, Sequencer};
 
 /// What the actor receives.
 pub enum RaftMessage {

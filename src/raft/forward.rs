@@ -9,8 +9,8 @@ use aspen_model::{
     ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
     NodeId, Peer, PublicKey, Reply, SecretHash, TicketId,
 };
-use aspen_store::lease_clock::LeaseTime;
-use aspen_store::rollback::Process;
+use aspen_store::apply::lease_clock::LeaseTime;
+use aspen_store::metadata::rollback::Process;
 use aspen_store::types::{Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};

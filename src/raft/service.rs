@@ -12,28 +12,19 @@
 //! - A forwarded request is never forwarded again.
 
 pub mod answer;
-mod attempt;
 pub mod audit;
 mod backup;
-pub mod cluster;
-pub mod defragment;
+mod coalesce;
+pub mod compactor;
 pub mod disk;
-mod disk_room;
-pub mod founding;
-pub mod history;
-pub mod join;
 mod keys;
-mod lead;
+mod leader;
 mod leader_view;
 pub mod leases;
+pub mod membership;
 mod proposals;
-pub mod removal;
-pub mod room;
-mod rounds;
-mod status;
-mod transfer;
-mod version;
-pub mod whereabouts;
+pub mod reply_memory;
+mod retry;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -42,28 +33,28 @@ use std::time::Duration;
 use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
 use aspen_model::{ClusterError, ClusterVersion, KvError, NodeId, Reply, Request, limits};
-use aspen_store::encoding::encode_request;
-use aspen_store::pressure::Pressure;
+use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::Pressure;
 use aspen_store::types::Vote;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use self::attempt::{Attempt, Retry};
+use self::coalesce::Rounds;
 use self::leader_view::millis;
 use self::leases::LeaseTerm;
 use self::proposals::Proposals;
-use self::rounds::Rounds;
+use self::reply_memory::ReplyMemory;
+use self::retry::{Attempt, Retry};
 use crate::RaftHandle;
-use crate::construct::RaftTimings;
+use crate::consensus::disk_reports::DiskReports;
+use crate::consensus::observe::{self, Route};
+use crate::consensus::operations::Operations;
+use crate::consensus::read_quorum::Voters;
+use crate::consensus::staleness::Freshness;
+use crate::consensus::timings::RaftTimings;
 use crate::forward::{ControlPlane, ForwardError, ForwardReply, ForwardRequest, Forwarder};
-use crate::freshness::Freshness;
-use crate::handover::DiskReports;
-use crate::observe::{self, Route};
-use crate::operations::Operations;
-use crate::reply_memory::ReplyMemory;
 use crate::service::backup::BACKUPS_MAX_COUNT;
-use crate::voters::Voters;
 
 /// Pause before a request is tried again while there is no leader.
 const REQUEST_RETRY_INTERVAL_MS: u64 = 20;
@@ -130,7 +121,7 @@ impl KvService {
     pub fn new(parts: ServiceParts) -> Self {
         let service = Self(Arc::new_cyclic(|weak: &Weak<Inner>| {
             let (for_reads, for_leases, for_leadership) = (weak.clone(), weak.clone(), weak.clone());
-            let leadership = Rounds::start(move |asked| lead::confirm(for_leadership.clone(), asked));
+            let leadership = Rounds::start(move |asked| leader::confirm(for_leadership.clone(), asked));
             let read_index = Rounds::start(move |reads| confirm_read_index(for_reads.clone(), reads));
             let renewals = Rounds::start(move |ids| leases::renew(for_leases.clone(), ids));
             let news = parts.freshness.commit_news.clone();
@@ -367,7 +358,7 @@ impl KvService {
     /// Waits until this node has applied all that was committed when the call began.
     async fn await_linearizable(&self, until: Instant) -> Result<(), KvError> {
         #[cfg(madsim)]
-        if aspen_store::planted::has(aspen_store::planted::Bug::StaleReadAsLinearizable) {
+        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
             return Ok(());
         }
         let index = self.confirmed_index(until).await?;
@@ -395,7 +386,7 @@ impl KvService {
         }
         self.ensure_member()?;
         if !self.is_recovered() {
-            return Err(self.with_own_cause(status::not_recovered(self)));
+            return Err(self.with_own_cause(membership::status::not_recovered(self)));
         }
         Ok(())
     }

@@ -15,11 +15,13 @@
 use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
 
-use super::audit;
+use self::lease_clock::LeaseChange;
 use super::backup::RowLimits;
-use super::head::Head;
-use super::lease_clock::LeaseChange;
-use super::tables::{Savepoint, StateError, TableWriter};
+use crate::mvcc::audit;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::sessions::Answer;
+use crate::mvcc::tables::{Savepoint, TableWriter};
 
 mod auth;
 mod budget;
@@ -27,21 +29,20 @@ mod clients;
 mod compaction;
 mod comparison;
 mod keys;
+pub mod lease_clock;
 mod leases;
 mod members;
 mod restore;
 mod sessions;
 #[cfg(test)]
-#[path = "../../tests/units/store/apply/mod.rs"]
 pub(crate) mod tests;
 mod whole_range;
 
 pub use budget::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 pub(crate) use comparison::choose_branches;
 pub(crate) use keys::Run;
-pub(crate) use leases::{Lease, keys_of_lease, lease, lease_id, lease_key, sample_lease};
 pub(crate) use restore::with_chunk;
-pub(crate) use sessions::{Answer, Seen, SessionRow};
+pub(crate) use sessions::Seen;
 
 /// How far a restore raises the revision above the newer one of the store and the backup. The cluster of the
 /// backup went on after the backup was made, and the store goes on until the restore is committed, and no

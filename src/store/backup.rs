@@ -6,12 +6,12 @@
 //! the state open, and it is read piece by piece, never as a whole.
 
 mod format;
-mod growing;
+pub(crate) mod stream;
 
+pub use self::stream::BackupPieces;
+pub(crate) use self::stream::growing;
 pub use crate::legacy::backup::{is_old_chunk, to_format_1};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use format::take_row;
 pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, VERSION, etcd_padding};
 pub(crate) use format::{BackupRow, RowLimits, take_rows, write};
-pub use growing::BackupPieces;
-pub(crate) use growing::growing;

@@ -14,11 +14,12 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use super::apply::Applier;
-use super::encoding;
-use super::head::{self, AuthMark, Head};
-use super::lease_clock::LeaseChange;
 use super::legacy;
-use super::tables::{StateError, TableWriter, Tables};
+use crate::apply::lease_clock::LeaseChange;
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, AuthMark, Head};
+use crate::mvcc::tables::{TableWriter, Tables};
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 
 /// Entries that are applied together.

@@ -13,18 +13,16 @@ use std::sync::Arc;
 use redb::StorageBackend;
 use rustix::io::Errno;
 
+mod ballast;
+pub(crate) mod locks;
 mod memory;
 pub mod real;
-#[cfg(any(test, feature = "simulated-disk"))]
-#[path = "../../tests/units/store/disk/simulated/mod.rs"]
-pub mod simulated;
-mod spare;
 
+pub use self::ballast::SPARE_ROOM_FILE;
+#[cfg(any(test, feature = "simulated-disk"))]
+pub use crate::testing::disk::SimulatedDisk;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
-#[cfg(any(test, feature = "simulated-disk"))]
-pub use simulated::SimulatedDisk;
-pub use spare::SPARE_ROOM_FILE;
 
 /// A file system. All calls block.
 pub trait Disk: fmt::Debug + Send + Sync {
@@ -263,4 +261,16 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// The directory that a name stands in.
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// The file in a data directory. Must stay stable.
+pub const METADATA_FILE: &str = "metadata.redb";
+
+/// What a file system says about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// Its size.
+    pub total_bytes: u64,
+    /// What this process may still take.
+    pub free_bytes: u64,
 }

@@ -10,7 +10,7 @@
 //! - No file of the old release changes before all new files are durable.
 //! - The structures and limits in this module are those of a release. They must never change.
 
-mod apply;
+pub(crate) mod apply;
 pub(crate) mod backup;
 mod command;
 mod directory;
@@ -23,7 +23,7 @@ mod sessions;
 mod state;
 #[cfg(test)]
 mod tests;
-mod verify;
+pub mod verify;
 
 pub(crate) use apply::apply;
 pub(crate) use command::Command;

@@ -7,70 +7,31 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-mod admissions;
 pub mod apply;
-mod audit;
-pub mod auth;
-mod backend_locks;
+mod background;
 pub mod backup;
 mod batch;
-mod blocks;
-mod checked_file;
-pub mod damage;
-pub mod database;
-#[cfg(any(test, feature = "simulated-disk"))]
-#[path = "../../tests/units/store/digest.rs"]
-pub mod digest;
+pub mod corruption;
+pub mod db;
 pub mod disk;
-pub mod encoding;
-pub mod foreign;
-pub mod found;
+pub mod disk_space;
+pub mod durability;
+pub mod format;
 #[cfg(any(test, feature = "fuzzing"))]
-#[path = "../../tests/units/store/fuzzing.rs"]
-pub mod fuzzing;
-pub mod gap;
-mod head;
-pub mod lease_clock;
+pub mod fuzz;
+pub mod integrity;
 pub mod legacy;
-pub mod listing;
-pub mod log_disk;
-#[cfg(any(test, feature = "simulated-disk"))]
-#[path = "../../tests/units/store/log_mem.rs"]
-pub mod log_mem;
-mod log_view;
+pub mod limits;
 pub mod metadata;
-mod overlay;
-mod pace;
-mod periodic;
-#[cfg(madsim)]
-#[path = "../../tests/units/store/planted.rs"]
-pub mod planted;
-pub mod pressure;
-pub mod progress;
-mod read;
-pub mod recover;
-pub mod repair;
-pub mod rollback;
+pub mod mvcc;
+pub mod offline;
 pub mod runtime;
-pub mod scrub;
-pub mod sealed;
 pub mod snapshot;
-pub mod space;
 pub mod state;
-mod state_check;
-pub mod state_disk;
-pub mod syncs;
-pub mod tables;
+#[cfg(any(test, madsim, feature = "simulated-disk"))]
+pub mod testing;
 pub mod types;
-pub mod verify;
-pub mod watch;
-
-#[cfg(test)]
-#[path = "../../tests/units/store/log_suite.rs"]
-mod log_suite;
-#[cfg(test)]
-#[path = "../../tests/units/store/power_cuts/mod.rs"]
-mod power_cuts;
+pub mod wal;
 
 /// Page cache of the state, by default.
 pub const CACHE_DEFAULT_BYTES: u64 = 128 * 1024 * 1024;
@@ -118,32 +79,32 @@ pub enum StorageError {
     },
     /// The database as such.
     #[error(transparent)]
-    Database(#[from] database::OpenDatabaseError),
+    Database(#[from] db::OpenDatabaseError),
     /// A newer Aspen wrote the state.
     #[error("{}: {source}", path.display())]
     Newer {
         /// The file.
         path: PathBuf,
         /// Its format.
-        source: tables::StateError,
+        source: mvcc::error::StateError,
     },
     /// The file is a database, but what it holds is damaged or something else.
     #[error(
         "the database {} does not hold Aspen's state: {source}. {}",
-        path.display(), damage::WHAT_TO_DO
+        path.display(), corruption::WHAT_TO_DO
     )]
     Content {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        source: tables::StateError,
+        source: mvcc::error::StateError,
     },
 }
 
 impl StorageError {
     /// Whether what is on disk is at fault, and not the way to it.
     pub fn is_damage(&self) -> bool {
-        use database::OpenDatabaseError::Damaged;
+        use self::db::OpenDatabaseError::Damaged;
         matches!(self, Self::Database(Damaged { .. }) | Self::Content { .. })
     }
 

@@ -8,6 +8,8 @@
 //! - At most `PEERS_MAX_COUNT` peers are kept.
 //! - The format's version stands here for the whole directory; a newer one is refused.
 
+pub mod rollback;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,11 +18,12 @@ use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, Table, TableDe
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::damage::{Damage, Place, WHAT_TO_DO};
-use super::database::{self, OpenDatabaseError, guarded};
+use self::rollback::Process;
 use super::disk::{Disk, RealDisk};
-use super::rollback::Process;
-use super::sealed::{self, SealError};
+use crate::corruption::{Damage, Place, WHAT_TO_DO};
+use crate::db::{self, OpenDatabaseError, guarded};
+use crate::disk::METADATA_FILE;
+use crate::format::record::{self, SealError};
 
 /// Page cache of a database that fits into a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
@@ -31,9 +34,6 @@ pub const PEERS_MAX_COUNT: usize = 1_024;
 
 /// Starts whose numbers are remembered. Each hello carries them all.
 const BOOTS_MAX_COUNT: usize = 256;
-
-/// The file in a data directory. Must stay stable.
-pub const METADATA_FILE: &str = "metadata.redb";
 
 /// The format of a data directory that this program creates or migrates.
 ///
@@ -236,7 +236,7 @@ impl Metadata {
     ) -> Result<Self, MetadataError> {
         let path = dir.join(METADATA_FILE);
         let fresh = node_id.unwrap_or(NodeId(1));
-        let database = database::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
+        let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
             initialize(transaction, fresh, public_key)
         })?;
         let inner = load(path, database)?;
@@ -258,7 +258,7 @@ impl Metadata {
         if !path.exists() {
             return Err(MetadataError::Missing { path, key: FORMAT_KEY });
         }
-        let database = database::open_or_create(&RealDisk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
+        let database = db::open_or_create(&RealDisk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
         Self::inspect(&path, database)
     }
 
@@ -280,7 +280,7 @@ impl Metadata {
         public_key: PublicKey,
     ) -> Result<Self, MetadataError> {
         let path = dir.join(METADATA_FILE);
-        let database = database::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
+        let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |transaction| {
             initialize(transaction, UNNAMED, public_key)
         })?;
         let inner = load(path, database)?;
@@ -299,7 +299,7 @@ impl Metadata {
         if !path.exists() {
             return Ok(None);
         }
-        let database = super::overlay::open(&path).map_err(|damage| OpenDatabaseError::Damaged {
+        let database = crate::db::read_only::open(&path).map_err(|damage| OpenDatabaseError::Damaged {
             path: path.clone(),
             problem: damage.to_string(),
         })?;
@@ -579,7 +579,7 @@ impl Metadata {
 /// Durably gives a directory this program's format. Programs that know only an earlier one refuse it from then on.
 pub(super) fn raise_format(disk: &dyn Disk, dir: &Path) -> Result<(), MetadataError> {
     let path = dir.join(METADATA_FILE);
-    let database = database::open_or_create(disk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
+    let database = db::open_or_create(disk, &path, METADATA_CACHE_BYTES, |_| Ok(()))?;
     Metadata::inspect(&path, database)?.save(FORMAT_KEY, &FORMAT)
 }
 
@@ -600,7 +600,7 @@ fn put<T: Serialize>(
     key: &'static str,
     value: &T,
 ) -> Result<(), redb::Error> {
-    table.insert(key, sealed::seal(value).as_slice())?;
+    table.insert(key, record::seal(value).as_slice())?;
     Ok(())
 }
 
@@ -648,7 +648,7 @@ struct Stored<'a> {
 impl Stored<'_> {
     fn optional<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, MetadataError> {
         let Some(record) = guarded(self.path, || Ok(self.table.get(key)?))? else { return Ok(None) };
-        sealed::unseal(key, record.value())
+        record::unseal(key, record.value())
             .map(Some)
             .map_err(|source| MetadataError::Record { path: self.path.to_owned(), source })
     }
@@ -659,5 +659,4 @@ impl Stored<'_> {
 }
 
 #[cfg(test)]
-#[path = "../../tests/units/store/metadata.rs"]
 mod tests;

@@ -4,13 +4,9 @@
 #[cfg(not(madsim))]
 pub type Runtime = openraft_rt_tokio::TokioRuntime;
 #[cfg(madsim)]
-pub use simulated::SimulatedRuntime as Runtime;
+pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 
 use std::io;
-
-#[cfg(madsim)]
-#[path = "../../tests/units/store/runtime/simulated/mod.rs"]
-mod simulated;
 
 /// Runs work that may block on a thread where it holds up no task.
 ///

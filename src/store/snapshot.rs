@@ -13,18 +13,17 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 
-use super::blocks::BlockError;
 use super::disk::{Disk, DiskFile};
+use crate::format::blocks::BlockError;
 use crate::runtime;
 use crate::types::SnapshotMeta;
 
 pub(crate) mod files;
 pub(crate) mod format;
 #[cfg(test)]
-#[path = "../../tests/units/store/snapshot.rs"]
 mod tests;
 
-pub use super::blocks::Part;
+pub use crate::format::blocks::Part;
 use files::{SnapshotDir, TemporaryFile};
 pub use format::SnapshotError;
 

@@ -18,35 +18,39 @@ use futures::Stream;
 use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
-use super::auth::AuthView;
+use self::query::{Found, Query};
+use self::store::{DiskState, ShrinkError, Shrunk, Turn, View};
+use self::watch::{WatchStream, WatchedState};
+use super::apply;
 use super::backup::BackupPieces;
 use super::batch::{Batch, PublishedMarks};
-use super::blocks::BlockError;
-use super::found::{Found, Query};
-use super::head::AuthMark;
-use super::lease_clock::LeaseClock;
-use super::listing::Listing;
 use super::snapshot::{SnapshotData, SnapshotError, SnapshotInbox};
-use super::space::Space;
-use super::state_disk::{DiskState, ShrinkError, Shrunk, Turn, View};
-use super::tables::StateError;
-use super::watch::{self, WatchStream};
-use super::{admissions, apply, audit, read};
+use crate::apply::lease_clock::LeaseClock;
+use crate::disk_space::Space;
+use crate::format::blocks::BlockError;
+use crate::mvcc::auth::AuthView;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::AuthMark;
+use crate::mvcc::listing::Listing;
+use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+pub mod disk_health;
 mod history;
-mod snapshots;
+pub mod query;
+mod snapshot_builder;
+pub mod store;
+pub mod watch;
 
 #[cfg(test)]
-#[path = "../../tests/units/store/state/mod.rs"]
 mod tests;
 
 pub use self::history::HistoryCursor;
-pub use self::snapshots::SnapshotBuilder;
-pub(super) use self::snapshots::make_anew;
+pub use self::snapshot_builder::SnapshotBuilder;
+pub(super) use self::snapshot_builder::make_anew;
 
-use self::snapshots::Need;
+use self::snapshot_builder::Need;
 
 /// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
 /// as much that is empty.
@@ -57,6 +61,7 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 /// The replicated state.
 pub struct StateMachine {
     state: Arc<DiskState>,
+    watched: Arc<WatchedState>,
     space: Arc<Space>,
     /// The newest cluster version whose requests may be applied here.
     supports: ClusterVersion,
@@ -64,7 +69,9 @@ pub struct StateMachine {
 
 impl StateMachine {
     pub(crate) fn new(state: DiskState) -> Self {
-        Self { state: Arc::new(state), space: Arc::new(Space::endless()), supports: ClusterVersion::NEWEST }
+        let state = Arc::new(state);
+        let watched = Arc::new(WatchedState::new(state.clone()));
+        Self { state, watched, space: Arc::new(Space::endless()), supports: ClusterVersion::NEWEST }
     }
 
     /// The same state, of which no snapshot is made that has no room.
@@ -90,7 +97,7 @@ impl StateMachine {
 
     /// A reader of this state.
     pub fn reader(&self) -> StateReader {
-        StateReader { state: self.state.clone(), space: self.space.clone() }
+        StateReader { state: self.state.clone(), watched: self.watched.clone(), space: self.space.clone() }
     }
 
     /// The last log index in the current snapshot.
@@ -125,7 +132,7 @@ impl StateMachine {
             } else {
                 self.state.apply_in_task(&entries)?
             };
-            watch::tell(&self.state);
+            watch::tell(&self.watched);
             may_wait = true;
             entries.drain(..results.len());
             for (result, responder) in results.into_iter().zip(&mut responders) {
@@ -144,6 +151,7 @@ impl StateMachine {
 #[derive(Clone)]
 pub struct StateReader {
     state: Arc<DiskState>,
+    watched: Arc<WatchedState>,
     space: Arc<Space>,
 }
 
@@ -255,7 +263,7 @@ impl StateReader {
     /// Where the state cannot be read.
     pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
         let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
-            apply::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
+            crate::mvcc::leases::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
         });
         keys.await
     }
@@ -287,7 +295,7 @@ impl StateReader {
     pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
         self.state
             .look_in_task(Turn::First, move |tables, _| {
-                apply::sample_lease(tables, id.cast_unsigned(), &ranges)
+                crate::mvcc::leases::sample_lease(tables, id.cast_unsigned(), &ranges)
             })
             .await
     }
@@ -302,12 +310,12 @@ impl StateReader {
 
     /// A stream of watches, which has none yet.
     pub fn watch(&self) -> WatchStream {
-        WatchStream::new(self.state.clone())
+        WatchStream::new(self.watched.clone())
     }
 
     /// The number of open watches on this node.
     pub fn watch_count(&self) -> u64 {
-        self.state.watches().count()
+        self.watched.watches().count()
     }
 
     /// The number of live keys.
@@ -389,7 +397,7 @@ impl StateReader {
         let (state, space, Snapshot { meta, snapshot }) =
             (self.state.clone(), self.space.clone(), snapshot.clone());
         runtime::blocking(move || {
-            snapshots::make_anew(&state, &space, &meta, &snapshot, &problem);
+            snapshot_builder::make_anew(&state, &space, &meta, &snapshot, &problem);
             Err(problem)
         })
         .await
@@ -401,7 +409,7 @@ impl StateReader {
     /// # Errors
     /// It does not, or the disk cannot be asked.
     pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
-        snapshots::fits(&self.state, &self.space).await
+        snapshot_builder::fits(&self.state, &self.space).await
     }
 
     /// Whether what the log holds up to an index would be there after a crash: in the log, or in the state.
@@ -439,7 +447,7 @@ impl StateReader {
     /// # Errors
     /// Those of the storage engine.
     #[cfg(any(test, feature = "simulated-disk"))]
-    pub fn digest(&self) -> Result<super::digest::StateDigest, StateError> {
+    pub fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
         self.state.digest()
     }
 
@@ -479,10 +487,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if force {
             return Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), Need::ToStart));
         }
-        match snapshots::fits(&self.state, &self.space).await {
+        match snapshot_builder::fits(&self.state, &self.space).await {
             Ok(()) => Some(self.get_snapshot_builder().await),
             Err(reason) => {
-                snapshots::put_off(&reason);
+                snapshot_builder::put_off(&reason);
                 None
             }
         }
@@ -495,7 +503,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let (state, meta) = (self.state.clone(), meta.clone());
         runtime::blocking(move || state.install_snapshot(&meta, &snapshot)).await??;
-        watch::tell(&self.state);
+        watch::tell(&self.watched);
         Ok(self.ensure_supported()?)
     }
 

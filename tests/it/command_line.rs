@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use aspen_model::TicketId;
-use aspen_node::transport::join_ticket::JoinTicket;
+use aspen_transport::ticket::join::JoinTicket;
 use serde_json::Value as Json;
 
 use crate::support::cluster::Cluster;

@@ -9,9 +9,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use aspen_access::open_files;
 use aspen_client::tls::{Connector, TlsFiles};
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use aspen_node::open_files;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Full};

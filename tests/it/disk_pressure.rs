@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, NodeId, Role};
-use aspen_raft::traffic::{Rpc, Traffic};
+use aspen_raft::consensus::rpc_metrics::{Rpc, Traffic};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -7,10 +7,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use aspen_access::open_files;
+use aspen_api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
 use aspen_model::limits;
-use aspen_node::api::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT};
-use aspen_node::open_files;
-use aspen_raft::reply_memory::REPLIES_MAX_BYTES;
+use aspen_raft::service::reply_memory::REPLIES_MAX_BYTES;
 use bytes::Bytes;
 use http_body_util::{Full, StreamBody};
 use hyper::Request;

@@ -32,7 +32,7 @@ const AT_ONCE: usize = 16;
 /// Requests that log a line each. They are more than a pipe or a socket and the node's queue hold.
 const LOGGED_REQUESTS: usize = 5_000;
 
-const LOG_EACH_REQUEST: [&str; 2] = ["--log-filter", "warn,aspen_node::api::guard=debug"];
+const LOG_EACH_REQUEST: [&str; 2] = ["--log-filter", "warn,aspen_api::middleware=debug"];
 
 fn write(node: &Node, key: &str, bytes: usize) -> Option<Answer> {
     let body = json!({ "put": { "key": key, "value": "x".repeat(bytes) } });

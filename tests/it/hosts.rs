@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aspen_client::{Address, KvClient};
 use aspen_model::{NodeId, PathType, RangeRequest};
-use aspen_node::transport::FOLLOWED_WITHIN_MS;
+use aspen_transport::FOLLOWED_WITHIN_MS;
 use bytes::Bytes;
 
 use crate::support::cluster::{Cluster, client_of};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use aspen_model::{KeyRange, NodeId, Role};
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_transport::ticket::node::NodeTicket;
 use bytes::Bytes;
 use iroh_relay::server::{RelayConfig, Server, ServerConfig};
 

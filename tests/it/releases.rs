@@ -11,8 +11,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use aspen_client::KvClient;
 use aspen_model::{ClusterVersion, Peer, limits};
-use aspen_node::transport::ticket::NodeTicket;
-use aspen_store::{StorageOptions, state_disk};
+use aspen_store::StorageOptions;
+use aspen_store::state::store;
+use aspen_transport::ticket::node::NodeTicket;
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
@@ -186,7 +187,7 @@ fn assert_ticket_is_listed_until_it_expires(node: &Node, expected: &Value) {
 
 /// Reads the state of a stopped node as of a time at which the ticket was valid, whatever the date is.
 fn assert_ticket_is_stored(dir: &Path, expected: &Value) {
-    let state = state_disk::open(dir, StorageOptions::default(), Arc::default()).unwrap();
+    let state = store::open(dir, StorageOptions::default(), Arc::default()).unwrap();
     let valid_at_ms = number(&expected["join_ticket"]["expires_at_ms"]) - 1;
     let stored = state.reader().outstanding_tickets(valid_at_ms).unwrap();
     assert_eq!(json!(stored), outstanding_tickets(expected));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aspen_client::KvClient;
 use aspen_model::Peer;
-use aspen_node::transport::STRANGERS_MAX_COUNT;
+use aspen_transport::STRANGERS_MAX_COUNT;
 use bytes::Bytes;
 use iroh::endpoint::{ConnectionError, PortmapperConfig, presets};
 use iroh::{Endpoint, EndpointAddr, EndpointId, RelayMode, SecretKey};

@@ -96,7 +96,7 @@ async fn a_key_that_is_written_twice_has_both_changes_in_its_history_and_watches
 
     drop(live);
     assert!(node.terminate().success(), "{}", node.log());
-    assert_eq!(aspen_store::verify::verify(&node.dir).unwrap().damage, []);
+    assert_eq!(aspen_store::offline::verify::verify(&node.dir).unwrap().damage, []);
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use aspen_model::NodeId;
-use aspen_raft::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
-use aspen_raft::traffic::{DIALS_TOTAL, RPCS_TOTAL, Rpc, Traffic};
+use aspen_raft::consensus::rpc_metrics::{DIALS_TOTAL, RPCS_TOTAL, Rpc, Traffic};
+use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::Value as Json;

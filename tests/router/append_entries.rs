@@ -1,17 +1,17 @@
 //! What a follower does with entries, and a leader with a follower's answers.
 
 use aspen_model::NodeId;
-use aspen_raft::construct::APPEND_BATCH_MAX_ENTRIES;
+use aspen_raft::consensus::start::APPEND_BATCH_MAX_ENTRIES;
 use aspen_store::types::{LogId, Vote};
 use futures::StreamExt;
 use openraft::ServerState;
 use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 
-use crate::router::by_hand::{append, blanks, membership_entry, strange, urgent_vote};
-use crate::router::faults::{Failure, Fate};
-use crate::router::rpc::{Message, RpcKind};
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, ids, index};
+use crate::support::by_hand::{append, blanks, membership_entry, strange, urgent_vote};
+use crate::support::faults::{Failure, Fate};
+use crate::support::rpc::{Message, RpcKind};
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, ids, index};
 
 on_each_storage!(
     an_empty_log_takes_entries_from_the_very_beginning,

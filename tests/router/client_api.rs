@@ -9,12 +9,12 @@ use aspen_model::{
     Admission, ClusterError, Compare, JoinCall, KeyRange, KvError, MembershipChange, NodeId, NodeState, Peer,
     PutRequest, RangeRequest, Request, Revision, SecretHash, Session, TicketId, TxnRequest, limits,
 };
+use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
-use aspen_raft::interface::{ClusterController, KeyValueStore};
-use aspen_raft::service::cluster::RaftCluster;
-use aspen_raft::service::{KvService, removal};
-use aspen_store::encoding::encode_request;
+use aspen_raft::service::KvService;
+use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_store::metadata::Metadata;
+use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Proposal, TypeConfig};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,10 +25,10 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
-use crate::router::faults::{Failure, Fate, Gate};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, RouterSettings, ids, index, info};
+use crate::support::faults::{Failure, Fate, Gate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, RouterSettings, ids, index, info};
 
 on_each_storage!(
     a_write_on_the_leader_is_read_on_every_node,

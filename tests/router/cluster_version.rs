@@ -4,17 +4,16 @@
 use std::sync::Arc;
 
 use aspen_model::{Admission, Admitted, ClusterVersion, NodeId, Peer, Request};
-use aspen_raft::interface::ClusterController;
-use aspen_raft::observe::Metrics;
-use aspen_raft::service::cluster::RaftCluster;
-use aspen_raft::service::join;
-use aspen_store::encoding::encode_request;
+use aspen_raft::backend::ClusterController;
+use aspen_raft::consensus::observe::Metrics;
+use aspen_raft::service::membership::{RaftCluster, join};
 use aspen_store::metadata::Metadata;
+use aspen_store::mvcc::encoding::encode_request;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, RouterSettings, info};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, RouterSettings, info};
 
 in_memory!(
     a_learner_with_an_old_program_keeps_the_version_down,

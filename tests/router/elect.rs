@@ -6,10 +6,10 @@ use openraft::ServerState;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use openraft::raft::VoteRequest;
 
-use crate::router::by_hand::{log_id, urgent_vote};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, RouterSettings};
+use crate::support::by_hand::{log_id, urgent_vote};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, RouterSettings};
 
 on_each_storage!(
     a_candidate_whose_log_is_shorter_gets_no_vote,

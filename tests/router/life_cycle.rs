@@ -8,10 +8,10 @@ use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::metrics::WaitError;
 use openraft::{ChangeMembers, ServerState};
 
-use crate::router::by_hand::urgent_vote;
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, PATIENCE, RouterSettings, ids, index, info};
+use crate::support::by_hand::urgent_vote;
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, PATIENCE, RouterSettings, ids, index, info};
 
 on_each_storage!(
     a_cluster_forms_from_one_call,
@@ -41,7 +41,7 @@ async fn a_fresh_node_is_passive(storage: Storage) {
     let mut router = AspenRouter::with(RouterSettings::new(storage).with_elections());
     router.add_nodes(&[1, 2, 3]).await;
     for id in [1, 2, 3] {
-        let acts = |metrics: &aspen_raft::observe::Metrics| {
+        let acts = |metrics: &aspen_raft::consensus::observe::Metrics| {
             metrics.state != ServerState::Learner
                 || metrics.current_term > 0
                 || metrics.last_log_index.is_some()

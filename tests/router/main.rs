@@ -6,8 +6,7 @@
 // All of this is test code, although clippy takes only the functions with `#[test]` for that.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/router.rs"]
-mod router;
+mod support;
 
 /// Makes two tests of each scenario: one in memory and one on disk.
 macro_rules! on_each_storage {
@@ -15,12 +14,12 @@ macro_rules! on_each_storage {
         $(mod $name {
             #[tokio::test(start_paused = true)]
             async fn memory() {
-                Box::pin(super::$name(crate::router::storage::Storage::Memory)).await;
+                Box::pin(super::$name(crate::support::storage::Storage::Memory)).await;
             }
 
             #[tokio::test]
             async fn redb() {
-                Box::pin(super::$name(crate::router::storage::Storage::Redb)).await;
+                Box::pin(super::$name(crate::support::storage::Storage::Redb)).await;
             }
         })*
     };
@@ -32,7 +31,7 @@ macro_rules! in_memory {
         $(mod $name {
             #[tokio::test(start_paused = true)]
             async fn memory() {
-                Box::pin(super::$name(crate::router::storage::Storage::Memory)).await;
+                Box::pin(super::$name(crate::support::storage::Storage::Memory)).await;
             }
         })*
     };
@@ -44,7 +43,7 @@ macro_rules! on_disk {
         $(mod $name {
             #[tokio::test]
             async fn redb() {
-                Box::pin(super::$name(crate::router::storage::Storage::Redb)).await;
+                Box::pin(super::$name(crate::support::storage::Storage::Redb)).await;
             }
         })*
     };

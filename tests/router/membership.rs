@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, MembershipChange, NodeId, Peer};
+use aspen_raft::consensus::membership;
+use aspen_raft::consensus::observe::{self, Metrics};
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
-use aspen_raft::membership;
-use aspen_raft::observe::{self, Metrics};
 use aspen_store::types::{LogId, TypeConfig};
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Precondition, ServerState};
 
-use crate::router::faults::{Failure, Fate};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, PATIENCE, RouterSettings, ids, index, info};
+use crate::support::faults::{Failure, Fate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, PATIENCE, RouterSettings, ids, index, info};
 
 on_each_storage!(
     a_learner_is_added_and_gets_all_there_is,

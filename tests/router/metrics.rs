@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_raft::observe::Metrics;
+use aspen_raft::consensus::observe::Metrics;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{Metric, WaitError};
 
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, ids, index};
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, ids, index};
 
 on_each_storage!(
     log_commit_and_apply_never_overtake_each_other,
@@ -178,7 +178,7 @@ async fn progress_can_be_watched_one_kind_at_a_time(storage: Storage) {
     let raft = router.raft(2);
     let (mut commit, mut apply) = (raft.watch_commit_progress(), raft.watch_apply_progress());
     let (mut log, mut snapshot) = (raft.watch_log_progress(), raft.watch_snapshot_progress());
-    let written = crate::router::commit(router.raft(1), router.next_command()).await;
+    let written = crate::support::commit(router.raft(1), router.next_command()).await;
     let last = Some(written);
     let progress = async {
         log.wait_until(|flushed| flushed.as_ref().and_then(|flushed| flushed.last_log_id) >= last)
@@ -187,11 +187,11 @@ async fn progress_can_be_watched_one_kind_at_a_time(storage: Storage) {
         commit.wait_until(|committed| committed.as_ref().copied() >= last).await.unwrap();
         apply.wait_until(|applied| applied.as_ref().copied() >= last).await.unwrap();
     };
-    tokio::time::timeout(crate::router::PATIENCE, progress).await.expect("node 2 follows");
+    tokio::time::timeout(crate::support::PATIENCE, progress).await.expect("node 2 follows");
     assert!(snapshot.get().is_none());
     router.snapshot(2).await;
     let made = snapshot.wait_until(|made| made.as_ref().copied() >= last);
-    tokio::time::timeout(crate::router::PATIENCE, made).await.expect("the snapshot is told").unwrap();
+    tokio::time::timeout(crate::support::PATIENCE, made).await.expect("the snapshot is told").unwrap();
 }
 
 /// Whoever follows the leadership is told of each change, once.
@@ -204,7 +204,7 @@ async fn a_change_of_the_leader_is_told_once(storage: Storage) {
         std::future::ready(())
     });
     let mut next =
-        async || tokio::time::timeout(crate::router::PATIENCE, heard.recv()).await.unwrap().unwrap();
+        async || tokio::time::timeout(crate::support::PATIENCE, heard.recv()).await.unwrap().unwrap();
     assert_eq!(next().await, 1);
     router.transfer(1, 2).await;
     assert_eq!(next().await, 2);

@@ -1,14 +1,14 @@
 //! How entries get to followers over links that fail.
 
 use aspen_model::NodeId;
-use aspen_raft::membership;
-use aspen_raft::observe::Metrics;
+use aspen_raft::consensus::membership;
+use aspen_raft::consensus::observe::Metrics;
 use aspen_store::types::LogId;
 
-use crate::router::faults::{Failure, Fate};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, RouterSettings, index};
+use crate::support::faults::{Failure, Fate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, RouterSettings, index};
 
 on_each_storage!(
     entries_arrive_everywhere_in_the_same_order,

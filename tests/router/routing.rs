@@ -3,10 +3,10 @@
 use aspen_model::NodeId;
 use aspen_store::types::Vote;
 
-use crate::router::faults::{Failure, Fate};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, index};
+use crate::support::faults::{Failure, Fate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, index};
 
 on_each_storage!(each_rpc_reaches_the_node_that_it_is_sent_to);
 in_memory!(
@@ -39,7 +39,7 @@ async fn each_rpc_reaches_the_node_that_it_is_sent_to(storage: Storage) {
     assert_eq!(asked, Vote::new(1, NodeId(1)));
     assert_eq!(router.metrics(2).vote.leader_id, asked.leader_id);
     let in_the_name_of =
-        |delivery: &crate::router::rpc::Delivery| delivery.rpc.vote().map(|vote| vote.leader_id);
+        |delivery: &crate::support::rpc::Delivery| delivery.rpc.vote().map(|vote| vote.leader_id);
     assert!(router.delivered_to(4).iter().all(|delivery| in_the_name_of(delivery) == Some(asked.leader_id)));
 }
 
@@ -119,7 +119,7 @@ async fn chance_repeats_itself_under_the_same_seed(_storage: Storage) {
     let mut runs = Vec::new();
     for seed in [7, 7, 8] {
         let settings =
-            crate::router::RouterSettings { seed, ..crate::router::RouterSettings::new(Storage::Memory) };
+            crate::support::RouterSettings { seed, ..crate::support::RouterSettings::new(Storage::Memory) };
         let router = AspenRouter::with(settings);
         router.lose(1, 2, 0.5);
         router.delay(1, 2, 1..=1_000_000);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use aspen_raft::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
-use aspen_raft::log_bounds::snapshot_up_to;
+use aspen_raft::consensus::snapshot_policy::snapshot_up_to;
+use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use openraft::ServerState;
 
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, RouterSettings, ids, index};
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, RouterSettings, ids, index};
 
 on_each_storage!(
     a_snapshot_is_made_after_so_many_entries,
@@ -85,7 +85,7 @@ async fn writes_go_on_while_a_snapshot_is_made(storage: Storage) {
     router.new_cluster(&[1, 2, 3], &[]).await;
     for number in 0..20 {
         let large = router.put(format!("large-{number}"), vec![b'x'; 200 * 1024]);
-        crate::router::commit(router.raft(1), large).await;
+        crate::support::commit(router.raft(1), large).await;
     }
     let began_at = index(router.metrics(1).last_applied);
     router.raft(1).trigger().snapshot().await.unwrap();
@@ -101,7 +101,7 @@ async fn a_snapshot_that_is_asked_for_during_another_one_follows_it(storage: Sto
     router.new_cluster(&[1], &[]).await;
     for number in 0..20 {
         let large = router.put(number.to_string(), vec![0; 900 * 1024]);
-        crate::router::commit(router.raft(1), large).await;
+        crate::support::commit(router.raft(1), large).await;
     }
     router.raft(1).trigger().snapshot().await.unwrap();
     let last = Some(router.write(1, 1).await);

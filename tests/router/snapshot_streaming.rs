@@ -1,15 +1,15 @@
 //! Snapshots on their way to nodes that the log cannot help any more.
 
 use aspen_model::NodeId;
-use aspen_raft::installation;
-use aspen_raft::observe::Metrics;
+use aspen_raft::consensus::install_snapshot;
+use aspen_raft::consensus::observe::Metrics;
 use aspen_store::types::Vote;
 use openraft::ServerState;
 
-use crate::router::faults::{Failure, Fate, Gate};
-use crate::router::rpc::RpcKind;
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, ids, index};
+use crate::support::faults::{Failure, Fate, Gate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, ids, index};
 
 on_each_storage!(
     a_follower_that_the_log_cannot_help_gets_a_snapshot,
@@ -81,7 +81,7 @@ async fn a_snapshot_that_breaks_off_is_sent_again_whole(storage: Storage) {
     router.isolate(3);
     for number in 0..12 {
         let large = router.put(format!("large-{number}"), vec![b'x'; 128 * 1024]);
-        crate::router::commit(router.raft(1), large).await;
+        crate::support::commit(router.raft(1), large).await;
     }
     let last = router.snapshot_and_purge(1).await.index;
     let second = Gate::default();
@@ -159,7 +159,7 @@ async fn a_snapshot_of_what_the_log_has_is_not_installed(storage: Storage) {
     let snapshot = router.snapshot(1).await;
     assert_eq!(snapshot.index, before + 4, "the rest cannot be committed yet");
     let (leader, copy) = (Vote::new_committed(1, NodeId(1)), router.copy_snapshot(1, 3).await);
-    let answer = installation::install(router.raft(3), router.reader(3), leader, copy).await.unwrap();
+    let answer = install_snapshot::install(router.raft(3), router.reader(3), leader, copy).await.unwrap();
     assert_eq!(answer.vote, leader);
     let metrics = router.metrics(3);
     assert_eq!((metrics.snapshot, metrics.last_log_index), (None, Some(before + 10)));
@@ -265,7 +265,7 @@ async fn a_learner_that_needs_a_snapshot_can_become_a_voter(storage: Storage) {
     router.snapshot_and_purge(1).await;
     router.add_node(4).await;
     let gate = router.hold(4, RpcKind::Snapshot);
-    router.raft(1).add_learner(NodeId(4), crate::router::info(4), false).await.unwrap();
+    router.raft(1).add_learner(NodeId(4), crate::support::info(4), false).await.unwrap();
     router.eventually("the transfer begins", |router| router.counts(1, 4, RpcKind::Snapshot).sent > 0).await;
     let changing = tokio::spawn({
         let raft = router.raft(1).clone();
@@ -328,7 +328,7 @@ async fn a_pending_write_ends_when_a_snapshot_replaces_its_entry(storage: Storag
     router.snapshot_and_purge(2).await;
     router.unhook();
     router.rejoin(1);
-    let ended = tokio::time::timeout(crate::router::PATIENCE, pending).await.expect("it ends").unwrap();
+    let ended = tokio::time::timeout(crate::support::PATIENCE, pending).await.expect("it ends").unwrap();
     assert!(ended.is_err(), "it was never committed");
     let last = router.write(2, 1).await;
     router.assert_same_state(&[1, 2, 3], last).await;

@@ -2,12 +2,12 @@
 
 use aspen_model::response_op::Response;
 use aspen_model::{DeleteRangeRequest, KeyRange, RangeRequest, Request, Revision, Session};
-use aspen_store::encoding::encode_request;
+use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::Applied;
 use openraft::storage::RaftStateMachine;
 
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, index};
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, index};
 
 on_each_storage!(
     all_replicas_apply_all_entries_in_one_order,
@@ -21,7 +21,7 @@ async fn all_replicas_apply_all_entries_in_one_order(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[4]).await;
     let raft = router.raft(1);
-    let writes = (0..60).map(|number| crate::router::commit(raft, router.put("raced", format!("{number}"))));
+    let writes = (0..60).map(|number| crate::support::commit(raft, router.put("raced", format!("{number}"))));
     let written = futures::future::join_all(writes).await;
     let last = written.iter().map(|log_id| log_id.index).max().unwrap();
     router.assert_same_state(&[1, 2, 3, 4], last).await;

@@ -21,8 +21,8 @@ const CHECKPOINT: Component = "checkpoints and other upkeep";
 /// rule counts.
 const RULES: [(&str, Component); 30] = [
     ("DiskState::apply", "apply"),
-    ("state_disk::reads", "read of the state"),
-    ("transport::forward", "forward"),
+    ("store::read_pool", "read of the state"),
+    ("transport::raft::forward", "forward"),
     ("noq_udp", "network: UDP"),
     ("netwatch::udp", "network: UDP"),
     ("recvmmsg", "network: UDP"),
@@ -33,14 +33,14 @@ const RULES: [(&str, Component); 30] = [
     ("iroh", "network: QUIC"),
     ("irpc", "network: frames"),
     ("postcard", "network: frames"),
-    ("aspen_node::transport", "network: frames"),
+    ("aspen_transport", "network: frames"),
     ("openraft", "raft"),
-    ("log_disk", LOG),
+    ("aspen_store::wal", LOG),
     ("aspen_raft::service", "service"),
     ("aspen_raft", "raft"),
     ("aspen_model::json", "HTTP: JSON"),
     ("serde_json", "HTTP: JSON"),
-    ("aspen_node::api", "HTTP"),
+    ("aspen_api", "HTTP"),
     ("axum", "HTTP"),
     ("tower", "HTTP"),
     ("hyper", "HTTP"),
@@ -134,7 +134,7 @@ fn component(thread: &str, stack: &[String]) -> Component {
         return CHECKPOINT;
     }
     // All that is below it serves the batch, whatever library it is in.
-    let whole = ["DiskState::apply", "state_disk::reads"];
+    let whole = ["DiskState::apply", "store::read_pool"];
     if let Some(found) = whole.iter().find(|name| stack.iter().any(|frame| frame.contains(*name))) {
         return rule_of(found).expect("the rules know it");
     }
@@ -159,11 +159,11 @@ aspen
 aspen-log
 \tffff ext4_sync_file
 \tffff fdatasync
-\tffff aspen_store::log_disk::writer::Writer::turn
+\tffff aspen_store::wal::writer::Writer::turn
 
 aspen
 \tffff redb::table::Table<K,V>::insert
-\tffff aspen_store::state_disk::DiskState::apply
+\tffff aspen_store::state::store::DiskState::apply
 \tffff openraft::core::sm::worker::Worker<C>::apply
 ";
 

@@ -7,7 +7,7 @@ use aspen_bench::Mix;
 use aspen_bench::load::CLIENTS_MAX_COUNT;
 use aspen_bench::plan::KEY_NUMBER_BYTES;
 use aspen_model::limits;
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_transport::ticket::node::NodeTicket;
 use clap::Args;
 
 use super::parse_seconds;

@@ -6,10 +6,10 @@ use aspen_bench::http::request_of;
 use aspen_bench::{Operation, OperationError, Session, Target};
 use aspen_model::Peer;
 use aspen_node::identity::Identity;
-use aspen_node::transport::ticket::NodeTicket;
-use aspen_node::transport::tunnel::{DirectConnection, DirectEndpoint};
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::tunnel::{DirectConnection, DirectEndpoint};
 
-use crate::connect::ConnectError;
+use crate::error::connect::ConnectError;
 
 /// The nodes under load. The clients are distributed over them.
 #[derive(Clone)]

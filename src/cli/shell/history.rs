@@ -4,8 +4,8 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use aspen_node::access::CLIENT_TOKEN_PREFIX;
-use aspen_node::transport::join_ticket::JoinTicket;
+use aspen_access::CLIENT_TOKEN_PREFIX;
+use aspen_transport::ticket::join::JoinTicket;
 use rustyline::history::{FileHistory, History};
 
 use crate::output::Terminal;

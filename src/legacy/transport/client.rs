@@ -5,9 +5,9 @@
 
 use aspen_model::json::{Encoding, ErrorForm, FormError, ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
 use aspen_model::{ClusterId, NodeId, Request, Session, signed};
-use aspen_node::transport::ticket::NodeTicket;
-use aspen_node::transport::tunnel::{DirectConnection, DirectEndpoint, PostError, TunnelError};
 use aspen_raft::forward::ForwardError;
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::tunnel::{DirectConnection, DirectEndpoint, PostError, TunnelError};
 use iroh::SecretKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

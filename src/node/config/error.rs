@@ -9,7 +9,6 @@ use bytesize::ByteSize;
 
 use super::NetworkProfile;
 use super::secret_file::SecretFileError;
-use crate::config::backend::HIQLITE_SECRET_MIN_BYTES;
 
 /// The layer that set a value, as a person finds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,3 +189,6 @@ pub enum ConfigError {
 fn did_you_mean(nearest: &Option<String>) -> String {
     nearest.as_ref().map_or_else(String::new, |name| format!(" Did you mean '{name}'?"))
 }
+
+/// Shortest secret that Hiqlite accepts.
+pub(super) const HIQLITE_SECRET_MIN_BYTES: usize = 16;

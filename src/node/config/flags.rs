@@ -308,8 +308,8 @@ impl Flags {
 mod tests {
     use clap::CommandFactory;
 
-    use super::super::keys::{self, KEYS};
     use super::*;
+    use crate::config::schema::{self, KEYS};
 
     #[test]
     fn the_definition_is_sound() {
@@ -325,8 +325,9 @@ mod tests {
         }
         let not_settings = ["config", "join", "peer", "client-key", "check-config", "print-config"];
         for flag in flags.iter().filter(|flag| !not_settings.contains(flag)) {
-            let sets =
-                |key: &keys::Key| Flags::name_of(key.name).split(' ').any(|name| name == format!("--{flag}"));
+            let sets = |key: &schema::Key| {
+                Flags::name_of(key.name).split(' ').any(|name| name == format!("--{flag}"))
+            };
             assert!(KEYS.iter().any(sets), "--{flag} sets no key");
         }
     }
@@ -335,7 +336,7 @@ mod tests {
     fn help_names_the_default_of_every_flag_that_has_one() {
         let help = Flags::command().render_long_help().to_string();
         for key in KEYS.iter().filter(|key| !key.name.contains('.') && key.name != "log_filter") {
-            if let keys::Default::Text(default) = key.default {
+            if let schema::Default::Text(default) = key.default {
                 assert!(help.contains(&format!("[default: {default}")), "{}: {default}", key.name);
             }
         }

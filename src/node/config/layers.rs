@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use aspen_raft::construct::{
+use aspen_raft::consensus::start::{
     ELECTION_LAN_TIMEOUT_MS, ELECTION_WAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS, HEARTBEAT_WAN_INTERVAL_MS,
 };
 use figment::value::{Dict, Map, Value};
@@ -13,7 +13,7 @@ use figment::{Metadata, Profile, Provider};
 
 use super::error::{ConfigError, Origin};
 use super::flags::Flags;
-use super::keys::{self, Default, KEYS, Key, Kind};
+use super::schema::{self, Default, KEYS, Key, Kind};
 use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile};
 
 /// What the names of all variables begin with.
@@ -143,16 +143,16 @@ pub(super) fn environment(variables: &[(OsString, OsString)]) -> Result<Environm
 }
 
 fn is_other(name: &OsStr) -> bool {
-    keys::OTHER_VARIABLES.iter().any(|other| name == *other)
+    schema::OTHER_VARIABLES.iter().any(|other| name == *other)
 }
 
 /// The known variable that an unknown one was likely meant to be.
 fn nearest_variable(variable: &str) -> Option<String> {
     // All names begin alike, which must not count.
     let own = |name: &str| name.trim_start_matches(PREFIX).to_owned();
-    let others = keys::OTHER_VARIABLES.iter().map(|&name| own(name));
+    let others = schema::OTHER_VARIABLES.iter().map(|&name| own(name));
     let known: Vec<String> = KEYS.iter().map(|key| own(&key.variable())).chain(others).collect();
-    keys::nearest(&own(variable), &known).map(|name| format!("{PREFIX}{name}"))
+    schema::nearest(&own(variable), &known).map(|name| format!("{PREFIX}{name}"))
 }
 
 /// Text as a value of the key's type. Text that is no number stays text, and is refused as such later.
@@ -196,17 +196,17 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
 fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
     for (name, value) in values {
         match value {
-            Value::Dict(_, table) if keys::is_table(name) => {
+            Value::Dict(_, table) if schema::is_table(name) => {
                 for key in table.keys() {
                     let full = format!("{name}.{key}");
-                    if keys::find(&full).is_none() {
+                    if schema::find(&full).is_none() {
                         return Err(unknown_in_file(path, full));
                     }
                 }
             }
-            _ if keys::find(name).is_some() => {}
+            _ if schema::find(name).is_some() => {}
             // Not a table, though it should be one: refused with its type when it is read.
-            _ if keys::is_table(name) => {}
+            _ if schema::is_table(name) => {}
             _ => return Err(unknown_in_file(path, name.clone())),
         }
     }
@@ -216,7 +216,7 @@ fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {
 fn unknown_in_file(path: &Path, key: String) -> ConfigError {
     let known: Vec<String> = KEYS.iter().map(|key| key.name.to_owned()).collect();
     ConfigError::UnknownKey {
-        nearest: keys::nearest(&key, &known),
+        nearest: schema::nearest(&key, &known),
         key,
         origin: Origin::File(path.to_owned()),
         allowed: known.join(", "),
@@ -227,7 +227,7 @@ fn unknown_in_file(path: &Path, key: String) -> ConfigError {
 pub(super) fn flags(flags: &Flags) -> Layer {
     let mut layer = Layer::new(FLAGS);
     for (name, text) in flags.settings() {
-        let key = keys::find(name).expect("every flag sets a key");
+        let key = schema::find(name).expect("every flag sets a key");
         layer.set(name, typed(key, text));
     }
     for (name, pieces) in flags.lists().filter(|(_, pieces)| !pieces.is_empty()) {

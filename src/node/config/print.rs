@@ -5,8 +5,8 @@ use std::fmt::Write;
 use figment::value::Value;
 
 use super::Loaded;
-use super::keys::KEYS;
-use crate::transport::join_ticket::JoinTicket;
+use super::schema::KEYS;
+use aspen_transport::ticket::join::JoinTicket;
 
 impl Loaded {
     /// Every setting with the layer that set it. The outcome is a configuration file with the same

@@ -1,7 +1,8 @@
 //! The gauges that show the state of Raft and of the store.
 
 use aspen_model::{ClusterStatus, ClusterVersion, NodeState, Role};
-use aspen_raft::{RaftHandle, observe};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
 use aspen_store::state::StateReader;
 
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.

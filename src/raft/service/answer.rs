@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use aspen_model::response_op::Response;
 use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
-use aspen_store::found::{self, Found};
-use aspen_store::listing::Listing;
-use aspen_store::state_disk::View;
+use aspen_store::mvcc::listing::Listing;
+use aspen_store::state::query::{self, Found};
+use aspen_store::state::store::View;
 use tokio::time::Instant;
 
 use super::leader_view::millis;
+use super::reply_memory::{Reserved, WORKSPACE_BYTES};
 use super::{KvService, deadline};
-use crate::reply_memory::{Reserved, WORKSPACE_BYTES};
 
 /// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -33,7 +33,7 @@ pub struct Answer {
     pub response: Response,
     /// The memory of the keys in `response`.
     pub share: ReplyShare,
-    /// The keys that `response` lacks, for each operation by its index among [`found::operations`].
+    /// The keys that `response` lacks, for each operation by its index among [`query::operations`].
     pub missing: Vec<(usize, Keys)>,
     pub effect: Effect,
 }
@@ -100,14 +100,14 @@ impl Answer {
             }
         }
         let reserved = service.0.replies.large.reserve(bytes).await?;
-        let mut operations = found::operations(&mut self.response);
+        let mut operations = query::operations(&mut self.response);
         for (operation, mut keys) in self.missing.drain(..) {
             let mut kvs = Vec::new();
             while !keys.listing().is_done() {
                 keys.reserve_workspace().await?;
                 kvs.append(&mut keys.step(keys.chunk_bytes(), |kvs| kvs).await?);
             }
-            found::complete(operations[operation], kvs, keys.listing());
+            query::complete(operations[operation], kvs, keys.listing());
         }
         Ok(Self { share: ReplyShare::new((self.share, reserved)), ..self })
     }
@@ -131,7 +131,7 @@ impl Answer {
             }
         }
         self.share = reserved.keep(held_bytes(&kvs));
-        found::complete(&mut self.response, kvs, keys.listing());
+        query::complete(&mut self.response, kvs, keys.listing());
         Ok(self)
     }
 }

@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::{KvService, deadline};
-use crate::backup::BackupStream;
+use crate::backend::BackupStream;
 
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 pub(super) const BACKUPS_MAX_COUNT: usize = 1;

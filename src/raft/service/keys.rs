@@ -8,15 +8,14 @@ use aspen_model::{
     BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Staleness,
     WriteReply, limits,
 };
-use aspen_store::found::{self, FIRST_STEP_MAX_BYTES, Query};
+use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::answer::{Answer, Effect};
 use super::leader_view::millis;
-use super::{KvService, deadline, deadline_of, history};
-use crate::backup::BackupStream;
-use crate::interface::KeyValueStore;
+use super::{KvService, compactor, deadline, deadline_of};
+use crate::backend::{BackupStream, KeyValueStore};
 
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
@@ -79,7 +78,7 @@ impl KvService {
             (_, other) => panic!("a write of keys was answered with {other:?}"),
         };
         let revision = reply.revision.into();
-        if !found::has_deferred_keys(&response) {
+        if !query::has_deferred_keys(&response) {
             return Ok(Answer { revision, response, share, missing: Vec::new(), effect });
         }
         drop(share);
@@ -196,7 +195,7 @@ impl KeyValueStore for KvService {
         }
         let (_, written) = self.write_logged(&mut request).await?;
         if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {
-            history::await_purge(self).await;
+            compactor::await_purge(self).await;
         }
         Ok(written)
     }

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
 use openraft::ServerState;
 
-use super::attempt::Attempt;
+use super::retry::Attempt;
 use super::{Inner, KvService};
+use crate::consensus::check_quorum::Silence;
+use crate::consensus::membership;
+use crate::consensus::observe::{self, Metrics, Route};
 use crate::forward::{ForwardReply, ForwardRequest};
-use crate::membership;
-use crate::observe::{self, Metrics, Route};
-use crate::silence::Silence;
 
 /// The last answer of a leader, and when it was asked for.
 pub(super) type LastView = Option<(Instant, LeaderView)>;
@@ -109,7 +109,7 @@ impl KvService {
             parts.freshness.quorum.confirmed_at(metrics)
         })?;
         #[cfg(madsim)]
-        if aspen_store::planted::has(aspen_store::planted::Bug::UnconfirmedTakenForFresh) {
+        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
             return Some((parts.reader.applied_index()?, Instant::now()));
         }
         // Every write that this leader has acknowledged by now is applied here.

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use aspen_model::{
     KeyRange, KvError, LeaseRevocation, LeaseRevokeRequest, Reply, ReplyShare, Request, limits, reply,
 };
-use aspen_store::encoding::encode_request;
-use aspen_store::lease_clock::{LeaseClock, LeaseTime};
+use aspen_store::apply::lease_clock::{LeaseClock, LeaseTime};
+use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Applied, LogId};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -21,12 +21,12 @@ use openraft::ServerState;
 use openraft::impls::ProgressResponder;
 use tokio::time::MissedTickBehavior;
 
-use super::attempt::Attempt;
 use super::leader_view::millis;
+use super::reply_memory::WORKSPACE_BYTES;
+use super::retry::Attempt;
 use super::{Inner, KvService, deadline, kv_error, left, unreadable};
+use crate::consensus::observe;
 use crate::forward::{ForwardReply, ForwardRequest};
-use crate::observe;
-use crate::reply_memory::WORKSPACE_BYTES;
 
 /// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 250;
@@ -60,7 +60,10 @@ pub async fn expire(service: KvService) {
         let Some(last_applied) = service.leads_leases() else { continue };
         let expired = service.leases_clock().expired();
         #[cfg(madsim)]
-        let expired = aspen_store::planted::lost_by(aspen_store::planted::Bug::LeaseNeverExpires, expired);
+        let expired = aspen_store::testing::planted::lost_by(
+            aspen_store::testing::planted::Bug::LeaseNeverExpires,
+            expired,
+        );
         let end = |id| {
             let service = &service;
             async move {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::RaftHandle;
-use crate::commit_news::{self, CommitNews};
+use crate::consensus::commit_notify::{self, CommitNews};
 
 /// Writes in one batch, and in the queue for the next one.
 const BATCH_MAX_COUNT: usize = 1_024;
@@ -53,7 +53,7 @@ async fn run(
     let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {
         // After a pause, the next write is unlikely to come in time to carry this commit to the followers' watches.
-        if idle_since.elapsed() > commit_news::HELD {
+        if idle_since.elapsed() > commit_notify::HELD {
             news.expect_reader();
         }
         // This is the batch's last index unless other entries are under way. A lower one only ends the wait early.

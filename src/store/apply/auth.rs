@@ -6,9 +6,9 @@ use aspen_model::{AuthChange, AuthError, AuthNoun, AuthReply, KeyRange, ROOT};
 use prost::Message;
 
 use super::{Applier, Failure};
-use crate::auth::{self, TOKEN_KEY, role_key, user_key};
-use crate::encoding;
-use crate::tables::Table;
+use crate::mvcc::auth::{self, TOKEN_KEY, role_key, user_key};
+use crate::mvcc::encoding;
+use crate::mvcc::table::Table;
 
 impl Applier<'_> {
     pub(super) fn change_auth(&mut self, change: &AuthChange, now_ms: u64) -> Result<AuthReply, Failure> {

@@ -5,8 +5,8 @@ use prost::Message;
 
 use super::auth::refused;
 use super::{Applier, Failure};
-use crate::auth::{all_clients, client_key};
-use crate::tables::Table;
+use crate::mvcc::auth::{all_clients, client_key};
+use crate::mvcc::table::Table;
 
 impl Applier<'_> {
     pub(super) fn add_client(&mut self, client: &Client) -> Result<(), Failure> {

@@ -9,9 +9,10 @@ use aspen_model::{HistoryPurgeReply, KvError, Revision};
 use bytes::Bytes;
 
 use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
-use crate::encoding::{self, Change, Changed, Previous};
-use crate::head;
-use crate::tables::{StateError, Table};
+use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head;
+use crate::mvcc::table::Table;
 
 /// A change that is compacted, and what goes with it.
 struct ToPurge {

@@ -10,9 +10,9 @@ use aspen_model::{Compare, KvError, TxnRequest};
 
 use super::Failure;
 use super::budget::Budget;
-use crate::encoding::Live;
-use crate::read;
-use crate::tables::Tables;
+use crate::mvcc::encoding::Live;
+use crate::mvcc::read;
+use crate::mvcc::tables::Tables;
 
 /// Decides the branches of a transaction that only reads. It may compare as much as a write.
 pub(crate) fn choose_branches(

@@ -2,7 +2,7 @@
 //!
 //! A request with `may_defer_keys` gets the keys that it reads in its reply only while they are few. Otherwise the
 //! operation's response gets a header instead, and the member that accepted the request reads the keys from its history
-//! ([`crate::found`]). The size of a reply therefore neither delays other writes nor decides whether the write takes effect.
+//! ([`crate::state::query`]). The size of a reply therefore neither delays other writes nor decides whether the write takes effect.
 
 use std::vec;
 
@@ -17,10 +17,11 @@ use bytes::Bytes;
 
 use super::budget::Budget;
 use super::{Applier, Failure, comparison, whole_range};
-use crate::encoding::{self, Change, Changed, Live, Previous};
-use crate::listing::{Allowance, Listing, Source};
-use crate::read;
-use crate::tables::{StateError, Table};
+use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::listing::{Allowance, Listing, Source};
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
 
 /// What the reads of a write may take before their keys are deferred. Thousands of such replies are in flight at a time.
 const INLINE: Allowance =

@@ -1,6 +1,6 @@
 //! Leases: the keys that are attached to one are deleted when it ends.
 //!
-//! No clock has a part in it. The leader counts the time ([`crate::lease_clock`]) and revokes a lease that has expired, as
+//! No clock has a part in it. The leader counts the time ([`super::lease_clock`]) and revokes a lease that has expired, as
 //! a client could.
 //!
 //! # Invariants
@@ -8,98 +8,21 @@
 //! - A lease that ends takes its keys along at one revision, unless they are more than one request deletes. Then further
 //!   requests delete the rest, and no key is attached to the lease any more.
 
-use std::collections::BTreeSet;
-use std::ops::Bound;
-
-use aspen_model::{KeyRange, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use aspen_model::{KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
 
 use super::keys::Run;
+use super::lease_clock::LeaseChange;
 use super::{Applier, Failure};
-use crate::auth;
-use crate::encoding;
-use crate::lease_clock::LeaseChange;
-use crate::read;
-use crate::tables::{StateError, Table, Tables};
+use crate::mvcc::error::StateError;
+use crate::mvcc::leases::{Lease, keys_of_lease, lease, lease_key};
+use crate::mvcc::table::Table;
+use crate::mvcc::{encoding, read};
 
 /// Shortest time to live, as etcd has it. A leader that fails is replaced within it.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
 
 /// Leases of a cluster. Each member has all of them in memory.
 pub(super) const LEASES_MAX_COUNT: u64 = 500_000;
-
-/// A lease's row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lease {
-    /// Its time to live.
-    pub(crate) ttl_s: u64,
-    /// It was revoked, and further requests delete the rest of its keys.
-    pub(crate) is_ending: bool,
-}
-
-/// A lease's key in [`Table::Leases`], with which those of its keys in [`Table::LeaseKeys`] begin.
-pub(crate) fn lease_key(id: u64) -> [u8; 8] {
-    id.to_be_bytes()
-}
-
-/// The id in such a key.
-pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
-    let malformed = || StateError::Malformed {
-        table: Table::Leases,
-        key: Bytes::copy_from_slice(key),
-        reason: "the key has not 8 bytes".to_owned(),
-    };
-    Ok(i64::from_be_bytes(key.try_into().map_err(|_| malformed())?))
-}
-
-/// A lease; none if it does not exist, and for the id 0.
-pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateError> {
-    if id == 0 {
-        return Ok(None);
-    }
-    let key = lease_key(id);
-    let Some(sealed) = tables.get(Table::Leases, &key)? else { return Ok(None) };
-    Ok(Some(encoding::unseal_open(Table::Leases, &key, &sealed)?.0))
-}
-
-/// The first keys of a lease, and whether there are more.
-pub(crate) fn keys_of_lease(
-    tables: &Tables,
-    id: u64,
-    max_count: usize,
-    max_bytes: usize,
-) -> Result<(Vec<Bytes>, bool), StateError> {
-    let (from, mut keys, mut bytes) = (lease_key(id), Vec::new(), 0);
-    for row in tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))? {
-        let (row, _) = row?;
-        let Some(key) = row.strip_prefix(&from[..]) else { break };
-        bytes += key.len();
-        if keys.len() == max_count || bytes > max_bytes {
-            return Ok((keys, true));
-        }
-        keys.push(Bytes::copy_from_slice(key));
-    }
-    Ok((keys, false))
-}
-
-/// One key of a lease for each part into which the starts and ends of some ranges divide all keys.
-pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
-    let spans = ranges.iter().map(auth::span);
-    let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();
-    let (prefix, mut keys) = (lease_key(id), Vec::new());
-    let mut from = prefix.to_vec();
-    while let Some(row) =
-        tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.next()
-    {
-        let (row, _) = row?;
-        let Some(key) = row.strip_prefix(&prefix[..]) else { break };
-        keys.push(Bytes::copy_from_slice(key));
-        let Some(border) = borders.iter().find(|border| **border > key) else { break };
-        from = [&prefix[..], border].concat();
-    }
-    Ok(keys)
-}
 
 impl Applier<'_> {
     pub(super) fn grant_lease(&mut self, grant: &LeaseGrantRequest) -> Result<LeaseGrantResponse, Failure> {
@@ -125,7 +48,7 @@ impl Applier<'_> {
         let (max_count, max_bytes) = (run.budget.deleted_keys.max, run.budget.deleted_bytes.max);
         let (keys, more) = keys_of_lease(self.tables, id.cast_unsigned(), max_count, max_bytes)?;
         #[cfg(madsim)]
-        let keys = crate::planted::lost_by(crate::planted::Bug::LeaseLeavesKeys, keys);
+        let keys = crate::testing::planted::lost_by(crate::testing::planted::Bug::LeaseLeavesKeys, keys);
         for key in keys {
             let live = read::live(self.tables, &key)?.ok_or_else(|| StateError::Malformed {
                 table: Table::LeaseKeys,

@@ -18,10 +18,11 @@ use aspen_model::{
 use serde::Serialize;
 
 use super::{Applier, Failure};
-use crate::admissions::{self, FormerMember, IssuedTicket};
-use crate::head;
 use crate::metadata::PEERS_MAX_COUNT;
-use crate::tables::{StateError, Table};
+use crate::mvcc::admissions::{self, FormerMember, IssuedTicket};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head;
+use crate::mvcc::table::Table;
 use crate::types::StoredMembership;
 
 /// Join tickets that have not expired. Each is a row in the state of every member.
@@ -281,7 +282,7 @@ mod tests {
 
     use super::*;
     use crate::apply::tests::apply;
-    use crate::tables::TableWriter;
+    use crate::mvcc::tables::TableWriter;
     use crate::types::TypeConfig;
 
     const HOUR_MS: u64 = 60 * 60 * 1_000;

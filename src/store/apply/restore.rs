@@ -29,14 +29,17 @@ use aspen_model::{
 
 use bytes::Bytes;
 
-use super::{Answer, Applier, Lease, RESTORE_REVISION_GAP, lease_key};
+use super::lease_clock::LeaseChange;
+use super::{Applier, RESTORE_REVISION_GAP};
 use crate::backup::{BackupRow, RowLimits, take_rows};
-use crate::blocks::Totals;
-use crate::encoding::{self, Change, Changed, Live, Previous};
-use crate::head::{self, Restored, Restoring};
-use crate::lease_clock::LeaseChange;
+use crate::format::blocks::Totals;
 use crate::legacy;
-use crate::tables::{StateError, Table};
+use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Restored, Restoring};
+use crate::mvcc::leases::{Lease, lease_key};
+use crate::mvcc::sessions::Answer;
+use crate::mvcc::table::Table;
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
 /// beyond it is damaged or forged. The writes that follow have as many revisions again below
@@ -296,5 +299,4 @@ pub(crate) fn with_chunk(staged: BackupTotals, keys: u64, chunk_checksum: u32) -
 }
 
 #[cfg(test)]
-#[path = "../../../tests/units/store/apply/restore.rs"]
 mod tests;

@@ -20,27 +20,14 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-use aspen_model::{KvError, Reply, Request, Revision, Session, limits};
+use aspen_model::{KvError, Request, Revision, Session, limits};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::Applier;
-use crate::encoding;
-use crate::tables::{StateError, Table};
-
-/// Header of a session, in front of its last reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SessionRow {
-    /// The last sequence applied.
-    pub(crate) sequence: u64,
-    /// Its place in the order of use.
-    pub(crate) stamp: u64,
-    /// The store's revision before the last write.
-    pub(crate) revision_before: Revision,
-}
-
-/// What a write was answered; it stands behind the header.
-pub(crate) type Answer = Result<Reply, KvError>;
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::mvcc::sessions::{Answer, SessionRow};
+use crate::mvcc::table::Table;
 
 /// What the table says about a write that carries a session.
 pub(crate) enum Seen {
@@ -56,7 +43,7 @@ impl Applier<'_> {
     /// Runs an operation, unless the session shows that it ran before or may have.
     pub(super) fn run_once(&mut self, session: &Session, request: &Request) -> Result<Answer, StateError> {
         #[cfg(madsim)]
-        if crate::planted::has(crate::planted::Bug::RetryAppliedTwice) {
+        if crate::testing::planted::has(crate::testing::planted::Bug::RetryAppliedTwice) {
             return self.run(request);
         }
         let id = &*session.id;

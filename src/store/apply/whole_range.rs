@@ -8,10 +8,11 @@ use bytes::Bytes;
 
 use super::Failure;
 use super::budget::Budget;
-use crate::encoding::Live;
-use crate::listing::{Order, Pause, Scan, Source, is_within};
-use crate::read::{cost, key_value, value};
-use crate::tables::{StateError, Tables};
+use crate::mvcc::encoding::Live;
+use crate::mvcc::error::StateError;
+use crate::mvcc::listing::{Order, Pause, Scan, Source, is_within};
+use crate::mvcc::read::{cost, key_value, value};
+use crate::mvcc::tables::Tables;
 
 /// Reads all that a request asks for, or fails, or cuts the range if the budget says so.
 pub(super) fn read(

@@ -15,14 +15,17 @@ use aspen_model::{BackupOrigin, BackupTotals, Request, Revision, ensure_reached,
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::blocks::{
+use crate::format::blocks::{
     self, BLOCK_HEAD_BYTES, BlockError, ChunkWriter, Magic, Part, SNAPSHOT_CHUNK_MAX_BYTES,
     SNAPSHOT_CHUNK_READ_MAX_BYTES, Totals,
 };
-use crate::encoding::{self, Live};
-use crate::head::Head;
-use crate::tables::{StateError, Table, Tables};
-use crate::{apply, legacy, read};
+use crate::legacy;
+use crate::mvcc::encoding::{self, Live};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 
 /// Bytes of a step of a restore beside the rows of its chunk: ids, numbers, framing.
 const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
@@ -121,7 +124,7 @@ pub(crate) fn write(tables: &Tables, origin: BackupOrigin, out: &mut impl Write)
             mod_revision: live.changed.revision,
             version: live.version,
             lease: live.lease,
-            lease_ttl_s: apply::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s),
+            lease_ttl_s: crate::mvcc::leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s),
             value: &value,
         };
         chunks.push(row.bytes(), |chunk| row.encode(chunk))?;
@@ -402,5 +405,4 @@ fn read_header(mut part: &[u8]) -> Result<BackupHeader, BackupError> {
 }
 
 #[cfg(test)]
-#[path = "../../../tests/units/store/backup/format.rs"]
 mod tests;

@@ -16,8 +16,7 @@ use std::{fmt, io};
 
 use redb::StorageBackend;
 
-use super::{DirLock, Disk, DiskFile, parent};
-use crate::space::Room;
+use super::{DirLock, Disk, DiskFile, Room, parent};
 
 /// The unit in which files take memory. A gigabyte has few enough blocks to be freed in a millisecond.
 const BLOCK_BYTES: usize = 64 * 1024;

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use redb::StorageBackend;
 use tracing::warn;
 
-use super::spare::{self, SparedFile};
+use super::ballast::{self, SparedFile};
 use super::{DirLock, Disk, DiskFile};
-use crate::disk;
-use crate::runtime;
+use crate::{disk, runtime};
 
 /// The real thing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,11 +75,11 @@ impl Disk for RealDisk {
     }
 
     fn keep_spare_room(&self, dir: &Path) -> io::Result<()> {
-        spare::keep(dir, self.free_bytes(dir)?)
+        ballast::keep(dir, self.free_bytes(dir)?)
     }
 
     fn take_spare_room(&self, dir: &Path) -> bool {
-        spare::take(dir)
+        ballast::take(dir)
     }
 
     fn create_database(&self, path: &Path) -> io::Result<Box<dyn StorageBackend>> {

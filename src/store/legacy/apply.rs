@@ -16,11 +16,14 @@ use super::command::{
     Command, Compare, CompareOp, CompareTarget, MemberOp, OpResult, Pair, Txn, TxnOp, WriteOp, WriteReply,
 };
 use super::{history, restore, sessions};
-use crate::admissions::VERSION_KEY;
-use crate::apply::{Answer, Applier, Failure, Run};
-use crate::encoding::{Change, Live};
-use crate::read;
-use crate::tables::{StateError, Table, Tables};
+use crate::apply::{Applier, Failure, Run};
+use crate::mvcc::admissions::VERSION_KEY;
+use crate::mvcc::encoding::{Change, Live};
+use crate::mvcc::error::StateError;
+use crate::mvcc::read;
+use crate::mvcc::sessions::Answer;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 
 /// The version of a migrated cluster. Every program that can apply the old commands supports it.
 pub(super) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;

@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 
-use crate::blocks::{self, Magic};
+use crate::format::blocks::{self, Magic};
 
 /// The number in the backups of both releases.
 pub(crate) const VERSION: u32 = 1;

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::encoding::DecodeRequestError;
-use crate::sealed;
+use crate::format::record;
+use crate::mvcc::error::DecodeRequestError;
 use crate::types::Proposal;
 
 const COMMAND_VERSION: u8 = 1;
@@ -39,7 +39,7 @@ impl Command {
     /// Decodes a log entry of that release. Returns `None` for an entry of a later one.
     pub(crate) fn decode(proposal: &Proposal) -> Result<Option<Self>, DecodeRequestError> {
         let Some((&COMMAND_VERSION, encoded)) = proposal.0.split_first() else { return Ok(None) };
-        sealed::decode(encoded)
+        record::decode(encoded)
             .map(Some)
             .map_err(|problem| DecodeRequestError { bytes: proposal.0.len(), reason: problem.to_string() })
     }

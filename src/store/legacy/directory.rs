@@ -20,14 +20,16 @@ use super::log::{OLD_LOG_FILE, OldLog, next_index};
 use super::progress::Progress;
 use super::state::OldState;
 use crate::StorageOptions;
-use crate::damage::{Damage, Place, looking_at};
+use crate::corruption::{Damage, Place, looking_at};
+use crate::db::read_only;
+use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk};
-use crate::log_disk::LOG_DIR;
-use crate::log_disk::import::LogImport;
-use crate::metadata::{self, METADATA_FILE, Metadata};
-use crate::state_disk::{Rebuild, SNAPSHOT_DIR, STATE_FILE};
+use crate::metadata::{self, Metadata};
+use crate::offline::verify;
+use crate::state::store::{Rebuild, SNAPSHOT_DIR, STATE_FILE};
 use crate::types::LogId;
-use crate::{overlay, verify};
+use crate::wal::LOG_DIR;
+use crate::wal::import::LogImport;
 
 /// The new state until it replaces the old one. Must stay stable.
 pub(super) const MIGRATED_STATE_FILE: &str = "state.redb.migrated";
@@ -87,7 +89,7 @@ pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Met
         return Ok(None);
     }
     let path = dir.join(METADATA_FILE);
-    let metadata = match Metadata::inspect(&path, overlay::open_on(disk, &path, 0)?) {
+    let metadata = match Metadata::inspect(&path, read_only::open_on(disk, &path, 0)?) {
         Ok(metadata) => metadata,
         // Whoever opens the directory next reports it.
         Err(metadata::MetadataError::NewerFormat { .. }) => return Ok(None),

@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::io;
 
-use crate::damage::Damage;
+use crate::corruption::Damage;
 use crate::disk;
-use crate::tables::StateError;
+use crate::mvcc::error::StateError;
 
 /// What to do about corruption in a directory that is not migrated yet.
 pub const IF_CORRUPT: &str = "Keep the directory as it is. Run `aspen-node repair` of release 9a7cb37 on it, which \

@@ -13,9 +13,11 @@ use aspen_model::{KvError, Revision};
 
 use super::command::WriteReply;
 use crate::apply::{Applier, Failure};
-use crate::encoding::{self, Change, Changed, Previous};
-use crate::head;
-use crate::tables::{StateError, Table, Tables};
+use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 
 /// Undo records that one command dropped.
 const STEP_MAX_RECORDS: usize = 1_000;

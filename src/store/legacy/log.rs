@@ -12,10 +12,11 @@ use serde::de::DeserializeOwned;
 use super::command::Command;
 use super::error::MigrationError;
 use super::progress::Progress;
-use crate::damage::{Damage, Place};
+use crate::corruption::{Damage, Place};
+use crate::db::read_only;
 use crate::disk::Disk;
+use crate::format::record;
 use crate::types::{Entry, LogId, Vote};
-use crate::{overlay, sealed};
 
 /// The file in a data directory.
 pub(super) const OLD_LOG_FILE: &str = "raft.redb";
@@ -45,7 +46,7 @@ pub(super) struct OldLog {
 impl OldLog {
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, Damage> {
         let path = dir.join(OLD_LOG_FILE);
-        let database = overlay::open_on(disk, &path, CACHE_BYTES)?;
+        let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
         let transaction = database.begin_read().map_err(|error| unreadable(&path, error))?;
         let entries = transaction.open_table(ENTRIES).map_err(|error| unreadable(&path, error))?;
         let facts = transaction.open_table(FACTS).map_err(|error| unreadable(&path, error))?;
@@ -137,7 +138,7 @@ fn fact<T: DeserializeOwned>(
     name: &'static str,
 ) -> Result<Option<T>, Damage> {
     let Some(record) = facts.get(name).map_err(|error| unreadable(path, error))? else { return Ok(None) };
-    sealed::unseal(name, record.value())
+    record::unseal(name, record.value())
         .map(Some)
         .map_err(|error| Damage::of_record(path, Place::row("meta", name.as_bytes()), &error.problem))
 }
@@ -145,7 +146,7 @@ fn fact<T: DeserializeOwned>(
 fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, Damage> {
     let place = || Place::Part(format!("entry {index}"));
     let entry: Entry =
-        sealed::unseal("entry", record).map_err(|error| Damage::of_record(path, place(), &error.problem))?;
+        record::unseal("entry", record).map_err(|error| Damage::of_record(path, place(), &error.problem))?;
     if entry.log_id.index != index {
         return Err(Damage::new(path, place(), format!("it holds entry {}", entry.log_id)));
     }

@@ -10,8 +10,9 @@ use super::command::{RestoreOp, WriteReply};
 use super::history;
 use crate::apply::{Applier, Failure, with_chunk};
 use crate::backup::BackupRow;
-use crate::encoding::Change;
-use crate::{blocks, head};
+use crate::format::blocks;
+use crate::mvcc::encoding::Change;
+use crate::mvcc::head;
 
 // The limits of a row.
 const KEY_MAX_BYTES: usize = 4 * 1024;

@@ -8,9 +8,12 @@ use std::ops::Bound;
 use aspen_model::{Session, signed};
 
 use super::command::{SessionTag, WriteReply};
-use crate::apply::{Answer, Applier, Seen, SessionRow};
-use crate::tables::{StateError, Table, Tables};
-use crate::{encoding, head};
+use crate::apply::{Applier, Seen};
+use crate::mvcc::error::StateError;
+use crate::mvcc::sessions::{Answer, SessionRow};
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::{encoding, head};
 
 /// The fact that holds the length of all stored replies in the old encoding. It is absent until a session is stored.
 pub(super) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";

@@ -29,15 +29,15 @@ use super::command::{Totals, WriteReply};
 use super::error::MigrationError;
 use super::progress::Progress;
 use super::{history, sessions};
-use crate::admissions::VERSION_KEY;
-use crate::apply::{Answer, SessionRow};
-use crate::damage::{Damage, Place};
+use crate::corruption::{Damage, Place};
+use crate::db::read_only;
 use crate::disk::Disk;
-use crate::encoding::{self, Change, Changed, Live, Previous};
-use crate::head::{self, Head, Restoring, Revisions, SessionTotals};
-use crate::overlay;
-use crate::state_disk::STATE_FILE;
-use crate::tables::Table;
+use crate::mvcc::admissions::VERSION_KEY;
+use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
+use crate::mvcc::head::{self, Head, Restoring, Revisions, SessionTotals};
+use crate::mvcc::sessions::{Answer, SessionRow};
+use crate::mvcc::table::Table;
+use crate::state::store::STATE_FILE;
 use crate::types::LogId;
 
 /// Each key takes one look-up in the history.
@@ -124,7 +124,7 @@ impl OldState {
         if disk.exists(&path).is_ok_and(|exists| !exists) {
             return Err(Damage::new(&path, Place::File, "it is missing"));
         }
-        let database = overlay::open_on(disk, &path, CACHE_BYTES)?;
+        let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
         let transaction =
             database.begin_read().map_err(|error| Damage::of_database(&path, Place::File, &error.into()))?;
         let state = Self { path, transaction, _database: database };

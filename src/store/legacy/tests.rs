@@ -16,14 +16,17 @@ use super::log::{OLD_LOG_FILE, OldLog, next_index};
 use super::progress::Progress;
 use super::state::OldState;
 use super::{MigrationError, migrate, sessions, verify};
+use crate::StorageOptions;
 use crate::batch::{self, Batch};
-use crate::disk::{Disk, RealDisk, SimulatedDisk};
-use crate::log_disk::{DiskLog, LOG_DIR};
-use crate::metadata::{METADATA_FILE, Metadata};
-use crate::state_disk::{self, SNAPSHOT_DIR, STATE_FILE};
-use crate::tables::{DiskTables, Row, TableWriter, Tables, dump};
+use crate::db::read_only;
+use crate::disk::{Disk, METADATA_FILE, RealDisk, SimulatedDisk};
+use crate::format::record;
+use crate::metadata::Metadata;
+use crate::mvcc::tables::{DiskTables, Row, TableWriter, Tables, dump};
+use crate::mvcc::{admissions, head};
+use crate::state::store::{self, SNAPSHOT_DIR, STATE_FILE};
 use crate::types::{Entry, LogId, Vote};
-use crate::{StorageOptions, admissions, head, overlay, sealed};
+use crate::wal::{DiskLog, LOG_DIR};
 
 const DIR: &str = "/node";
 const SNAPSHOT: &str = "snapshots/00000000000000000131.snapshot";
@@ -120,7 +123,7 @@ fn edit_log(dir: &Path, fact: &str, index: u64, end: u64) {
     let database = Database::open(dir.join(OLD_LOG_FILE)).unwrap();
     let transaction = database.begin_write().unwrap();
     let mut facts = transaction.open_table(TableDefinition::<&str, &[u8]>::new("meta")).unwrap();
-    facts.insert(fact, &sealed::seal(&id)[..]).unwrap();
+    facts.insert(fact, &record::seal(&id)[..]).unwrap();
     let mut entries = transaction.open_table(TableDefinition::<u64, &[u8]>::new("log")).unwrap();
     entries.retain(|index, _| index < end).unwrap();
     drop((facts, entries));
@@ -151,7 +154,7 @@ fn old_disk(files: &Path, seed: u64) -> SimulatedDisk {
 
 fn format_of(disk: &dyn Disk) -> u32 {
     let path = Path::new(DIR).join(METADATA_FILE);
-    Metadata::inspect(&path, overlay::open_on(disk, &path, 0).unwrap()).unwrap().format()
+    Metadata::inspect(&path, read_only::open_on(disk, &path, 0).unwrap()).unwrap().format()
 }
 
 fn assert_old_data_is_unchanged(disk: &SimulatedDisk, files: &Path) {
@@ -176,7 +179,7 @@ async fn content(disk: Arc<dyn Disk>) -> Content {
     let dir = Path::new(DIR);
     assert_eq!(format_of(&*disk), 2, "both earlier releases refuse this format");
     assert!(!disk.exists(&dir.join(OLD_LOG_FILE)).unwrap() && !disk.exists(&dir.join(SNAPSHOT)).unwrap());
-    let database = Arc::new(overlay::open_on(&*disk, &dir.join(STATE_FILE), 1 << 20).unwrap());
+    let database = Arc::new(read_only::open_on(&*disk, &dir.join(STATE_FILE), 1 << 20).unwrap());
     let tables = Tables::on(DiskTables::open(&database, database.clone()).unwrap());
     assert_eq!(admissions::cluster_version(&tables).unwrap(), ClusterVersion::SECOND);
     let mut log = DiskLog::open_on(disk, &dir.join(LOG_DIR), Arc::default()).unwrap();
@@ -330,7 +333,7 @@ fn a_state_ahead_of_its_log_is_migrated_only_if_a_snapshot_brought_it() {
     let installed = dir.path().join("snapshots/00000000000000000147.snapshot");
     fs::rename(dir.path().join(SNAPSHOT), installed).unwrap();
     assert!(run(&real_disk(), dir.path()).unwrap());
-    let report = crate::verify::verify(dir.path()).unwrap();
+    let report = crate::offline::verify::verify(dir.path()).unwrap();
     assert_eq!((report.damage, report.applied_index, report.keys), (vec![], Some(146), Some(289)));
 }
 
@@ -340,7 +343,7 @@ fn a_stray_old_log_does_not_replace_the_log_of_a_later_release() {
     for name in [METADATA_FILE, OLD_LOG_FILE] {
         fs::copy(old.path().join(name), dir.path().join(name)).unwrap();
     }
-    drop(state_disk::open(dir.path(), StorageOptions::default(), Arc::default()).unwrap());
+    drop(store::open(dir.path(), StorageOptions::default(), Arc::default()).unwrap());
     assert!(!run(&real_disk(), dir.path()).unwrap());
     assert!(verify(dir.path()).is_none());
 }

@@ -14,8 +14,8 @@ use tracing::warn;
 use super::SnapshotData;
 use super::format::{self, SnapshotError};
 use crate::StorageError;
-use crate::blocks::BlockError;
 use crate::disk::{Appender, Disk, DiskFile};
+use crate::format::blocks::BlockError;
 use crate::types::SnapshotMeta;
 
 pub(crate) const FINISHED: &str = "snapshot";

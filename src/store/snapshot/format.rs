@@ -10,14 +10,16 @@ use std::io::{self, Read, Write};
 
 use aspen_model::ClusterVersion;
 
-pub(crate) use crate::blocks::TRAILER_BYTES;
-use crate::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
+pub(crate) use crate::format::blocks::TRAILER_BYTES;
+use crate::format::blocks::{self, BlockError, ChunkWriter, Magic, Part, Totals};
+use crate::mvcc::check::RowOrder;
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::{admissions, encoding, head};
 #[cfg(madsim)]
-use crate::planted::{Bug, has};
-use crate::state_check::RowOrder;
-use crate::tables::{StateError, Table, Tables};
+use crate::testing::planted::{Bug, has};
 use crate::types::SnapshotMeta;
-use crate::{admissions, encoding, head};
 
 // On disk and on the wire: they must stay stable.
 const MAGIC: Magic = *b"ASPENSNP";

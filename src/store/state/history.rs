@@ -8,11 +8,13 @@ use std::ops::Bound;
 use aspen_model::Revision;
 
 use super::StateReader;
+use super::store::Turn;
 use crate::apply::COMPACT_STEP_MAX_RECORDS;
-use crate::encoding::{self, Change, Changed, Previous};
-use crate::head::{self, Head};
-use crate::state_disk::Turn;
-use crate::tables::{StateError, Table, Tables};
+use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Head};
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
 
 /// Changes that one measurement reads. It takes a few milliseconds.
 const MEASURE_MAX_COUNT: usize = 1_000;

@@ -129,7 +129,7 @@ async fn a_stranger_without_a_whole_hello_is_closed_and_none_of_its_streams_is_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_tunnel_says_so_and_serves_again_when_connections_close() {
-    aspen_node::open_files::raise_limit();
+    aspen_access::open_files::raise_limit();
     let cluster = Cluster::start(1, &[]).await;
     let tunnel = Tunnel::open(cluster.dir(), &[&cluster.nodes[0].aspen("client add app")]);
     let silent: Vec<_> = (0..1_023).map(|_| connect(tunnel.addr)).collect();

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use aspen_cli::Cli;
 use aspen_node::config::{Config, ConfigError, Flags, Loaded, Sources};
-use aspen_node::{metrics, telemetry};
+use aspen_node::{logging, metrics};
 use clap::{Command, CommandFactory};
 
 use super::of_each_release;
@@ -257,7 +257,7 @@ fn modules() -> BTreeSet<String> {
 fn log_targets_select_modules_that_exist() {
     let modules = modules();
     assert_each("log-target", |target| {
-        let filter = telemetry::parse_filter(&format!("{target}=debug")).unwrap().to_string();
+        let filter = logging::parse_filter(&format!("{target}=debug")).unwrap().to_string();
         filter
             .split(',')
             .filter_map(|directive| directive.strip_suffix("=debug"))

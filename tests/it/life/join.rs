@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aspen_model::limits::MEMBERSHIP_TIMEOUT_MS;
-use aspen_node::transport::join_ticket::JoinTicket;
+use aspen_transport::ticket::join::JoinTicket;
 use serde_json::json;
 
 use super::{cluster, cluster_id, ids, temporary_directory, voters, wait_for_log};

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use aspen_node::identity::Identity;
-use aspen_raft::construct::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
+use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use futures::StreamExt;
 use serde_json::{Value, json};
 

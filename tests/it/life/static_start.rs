@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo, Peer};
 use aspen_node::identity::{self, SECRET_KEY_FILE_NAME};
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_transport::ticket::node::NodeTicket;
 use serde_json::json;
 
 use super::{cluster, cluster_id, temporary_directory, voters, wait_for_log};

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use aspen_model::Peer;
-use aspen_node::transport::ticket::NodeTicket;
+use aspen_transport::ticket::node::NodeTicket;
 
 use super::PATIENCE;
 use super::hosts::Door;

@@ -2,13 +2,13 @@
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_raft::observe::Metrics;
+use aspen_raft::consensus::observe::Metrics;
 use openraft::errors::ChangeMembershipError;
 
 use super::{Written, lose_appends, parts, refusal};
-use crate::router::faults::{Failure, Fate};
-use crate::router::storage::Storage;
-use crate::router::{AspenRouter, ids, index};
+use crate::support::faults::{Failure, Fate};
+use crate::support::storage::Storage;
+use crate::support::{AspenRouter, ids, index};
 
 on_each_storage!(a_change_passes_through_a_joint_membership);
 in_memory!(

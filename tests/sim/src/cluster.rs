@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::{ClusterError, KeyRange, MembershipChange, NodeId};
-use aspen_raft::interface::ClusterController;
+use aspen_raft::backend::ClusterController;
 use aspen_store::types::StoredMembership;
 use madsim::runtime::{Handle, NodeHandle};
 

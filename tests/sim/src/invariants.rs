@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aspen_model::{KeyValue, NodeId, Revision};
-use aspen_store::digest::StateDigest;
+use aspen_store::testing::digest::StateDigest;
 use aspen_store::types::{Entry, LogId, SnapshotMeta, StoredMembership, Vote};
 
 pub use self::known::{Known, Mark};

@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
-use aspen_raft::construct::{self, RaftSettings, Started};
-use aspen_raft::operations::Operations;
-use aspen_raft::service::cluster::RaftCluster;
-use aspen_raft::service::{KvService, ServiceParts, history, leases};
+use aspen_raft::consensus::operations::Operations;
+use aspen_raft::consensus::start::{self, RaftSettings, Started};
+use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::{KvService, ServiceParts, compactor, leases};
+use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
-use aspen_store::log_disk::{DiskLog, DiskLogReader, LOG_DIR};
+use aspen_store::disk_space::Space;
+use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
-use aspen_store::pressure::Pressure;
-use aspen_store::progress::Progress;
-use aspen_store::rollback::Reached;
-use aspen_store::space::Space;
-use aspen_store::state::StateReader;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::{StateReader, store};
 use aspen_store::types::StoredMembership;
-use aspen_store::{StorageOptions, state_disk};
+use aspen_store::wal::{DiskLog, DiskLogReader, LOG_DIR};
 use madsim::runtime::Handle;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -260,7 +260,7 @@ impl Machine {
             cache_bytes: CACHE_BYTES as u64,
             checkpoint_interval: millis(self.settings.checkpoint_ms),
         };
-        let mut state = state_disk::open_on(disk, &dir, options, progress.clone())?;
+        let mut state = store::open_on(disk, &dir, options, progress.clone())?;
         self.check_progress(&Reached::found_in(&log, &mut state).await?);
         let (reader, inbox) = (state.reader(), state.inbox());
         let found = found(&mut log, &reader).await?;
@@ -277,7 +277,7 @@ impl Machine {
         let network = SimulatedNetwork::new(self.id, self.network.clone());
         let log_reader = log.reader();
         let log = ObservedLog::new(log, self.id, self.world.clone());
-        let Started { raft, freshness, voters } = construct::start(&settings, network, log, state).await?;
+        let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
         let service = KvService::new(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
@@ -312,7 +312,7 @@ impl Machine {
         let recovering = service.clone();
         tokio::spawn(async move { recovering.recover().await });
         tokio::spawn(leases::expire(service.clone()));
-        tokio::spawn(history::keep_bounded(service, self.settings.keep_revisions));
+        tokio::spawn(compactor::keep_bounded(service, self.settings.keep_revisions));
         self.follow(life, raft, station).await;
         Ok(())
     }

@@ -10,7 +10,7 @@ use aspen_sim::many::{self, Plan};
 use aspen_sim::runner::{self, Report};
 use aspen_sim::scenario::Scenario;
 use aspen_sim::{planted, scenarios};
-use aspen_store::planted::Bug;
+use aspen_store::testing::planted::Bug;
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 

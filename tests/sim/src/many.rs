@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use aspen_store::planted::Bug;
+use aspen_store::testing::planted::Bug;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_raft::observe;
-use aspen_store::planted::{self, Bug};
+use aspen_raft::consensus::observe;
+use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::LogId;
 use madsim::runtime::{Handle, NodeHandle};
 use openraft::async_runtime::WatchReceiver;

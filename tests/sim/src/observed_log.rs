@@ -3,8 +3,8 @@
 use std::io;
 
 use aspen_model::NodeId;
-use aspen_store::log_disk::{DiskLog, DiskLogReader};
 use aspen_store::types::{Entry, LogId, TypeConfig, Vote};
+use aspen_store::wal::{DiskLog, DiskLogReader};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use aspen_store::planted::Bug;
+use aspen_store::testing::planted::Bug;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 

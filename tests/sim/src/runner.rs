@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
-use aspen_store::planted::{self, Bug};
+use aspen_store::testing::planted::{self, Bug};
 use madsim::runtime::Runtime;
 use real_tokio::runtime::RngSeed;
 use real_tokio::task::unconstrained;

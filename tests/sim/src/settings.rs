@@ -1,6 +1,6 @@
 //! What one run is made of, drawn from its seed by its scenario.
 
-use aspen_raft::construct::RaftTimings;
+use aspen_raft::consensus::timings::RaftTimings;
 use serde::{Deserialize, Serialize};
 
 use crate::nemesis::Fault;

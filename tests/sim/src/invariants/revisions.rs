@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use aspen_model::NodeId;
-use aspen_store::digest::StateDigest;
+use aspen_store::testing::digest::StateDigest;
 
 use super::{Event, Invariant, Known};
 use crate::world::Violation;

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use aspen_model::{Event, KeyRange, KvError, NodeId, RangeRequest, ReadReply, Reply, Request, Revision};
-use aspen_raft::interface::KeyValueStore;
-use aspen_store::watch::{News, Watched};
+use aspen_raft::backend::KeyValueStore;
+use aspen_store::state::watch::{News, Watched};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -1,7 +1,7 @@
 //! The figures of the transport, under the names that the real one exports.
 
 use aspen_model::NodeId;
-use aspen_raft::traffic::{Rpc, Traffic};
+use aspen_raft::consensus::rpc_metrics::{Rpc, Traffic};
 
 use super::Network;
 

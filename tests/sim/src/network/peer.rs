@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo};
-use aspen_raft::traffic::Rpc;
+use aspen_raft::consensus::rpc_metrics::Rpc;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
 use futures::future::BoxFuture;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_raft::installation;
+use aspen_raft::consensus::install_snapshot;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use bytes::Bytes;
@@ -100,5 +100,5 @@ async fn receive(
     world.count("snapshots received");
     world.saw(&Event::SnapshotArrived { node: own, meta: &meta });
     let snapshot = Snapshot { meta, snapshot };
-    installation::install(&handlers.raft, &handlers.reader, vote, snapshot).await
+    install_snapshot::install(&handlers.raft, &handlers.reader, vote, snapshot).await
 }

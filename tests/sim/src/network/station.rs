@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_raft::freshness::Freshness;
+use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::service::KvService;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use aspen_model::{NodeId, limits};
-use aspen_raft::observe;
+use aspen_raft::consensus::observe;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use madsim::runtime::Handle;

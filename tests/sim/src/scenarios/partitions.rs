@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::NodeId;
-use aspen_raft::construct::{ELECTION_LAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS};
+use aspen_raft::consensus::start::{ELECTION_LAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS};
 use aspen_store::types::LogId;
 use futures::FutureExt;
 use futures::future::BoxFuture;

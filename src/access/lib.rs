@@ -1,0 +1,164 @@
+//! Which tokens and keys this node admits: those of its settings, and the clients of the cluster.
+//!
+//! # Invariants
+//! A node that started with a token keeps asking for one. No reload opens it to everybody.
+
+pub mod connection_limit;
+pub mod log_throttle;
+pub mod open_files;
+pub mod tunneled;
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use aspen_client::token::HttpToken;
+use aspen_model::clock::now_ms;
+use aspen_model::{Client, PublicKey, SecretHash};
+use aspen_store::state::StateReader;
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use sha2::{Digest, Sha256};
+
+/// Begins the token of a client, which tells it from that of a user. Must stay stable.
+pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
+
+/// The tokens and keys of a node's settings.
+#[derive(Clone, Debug, Default)]
+pub struct Configured {
+    /// The node's own token, and a second one while it is replaced.
+    pub tokens: Vec<HttpToken>,
+    /// The clients of `client_keys`.
+    pub clients: Vec<Arc<Client>>,
+}
+
+/// Looks up tokens and keys. Clones share it.
+#[derive(Clone, Default)]
+pub struct Access(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    needs_token: bool,
+    configured: Mutex<Configured>,
+    reader: OnceLock<StateReader>,
+    /// The clients of the cluster, with the revision of users and roles at which they were read.
+    replicated: Mutex<(u64, Arc<[Arc<Client>]>)>,
+}
+
+/// A reload that would switch tokens on or off.
+#[derive(Debug, thiserror::Error)]
+#[error("whether the node asks for a token changes only with a restart")]
+pub struct TokenSwitched;
+
+impl Access {
+    /// Admits what the settings name.
+    pub fn new(configured: Configured) -> Self {
+        let needs_token = !configured.tokens.is_empty();
+        Self(Arc::new(Inner { needs_token, configured: Mutex::new(configured), ..Inner::default() }))
+    }
+
+    /// Also admits the clients in this state, from now on.
+    pub fn follow(&self, reader: StateReader) {
+        // A second reader would read the same state.
+        self.0.reader.set(reader).ok();
+    }
+
+    /// Replaces what the settings name. Returns each change in words, without any secret.
+    pub fn reload(&self, new: Configured) -> Result<Vec<String>, TokenSwitched> {
+        if new.tokens.is_empty() == self.0.needs_token {
+            return Err(TokenSwitched);
+        }
+        let mut old = lock(&self.0.configured);
+        let removed = old.without(&new).map(|what| format!("removed {what}"));
+        let changes = removed.chain(new.without(&old).map(|what| format!("added {what}"))).collect();
+        *old = new;
+        Ok(changes)
+    }
+
+    /// Whether the node has a token of its own.
+    pub fn needs_token(&self) -> bool {
+        self.0.needs_token
+    }
+
+    pub fn is_node_token(&self, sent: &[u8]) -> bool {
+        lock(&self.0.configured).tokens.iter().any(|token| token.matches(sent))
+    }
+
+    pub fn client_with_token(&self, sent: &[u8]) -> Option<Arc<Client>> {
+        // The time that it takes to compare hashes tells nothing about a token.
+        let hash = token_hash(sent);
+        self.replicated().iter().find(|client| client.token_hash == hash).cloned()
+    }
+
+    /// The client of a key. The node's settings come before the cluster's list.
+    pub fn client_with_key(&self, key: &PublicKey) -> Option<Arc<Client>> {
+        let find =
+            |clients: &[Arc<Client>]| clients.iter().find(|client| *client.public_key == key.0).cloned();
+        let configured = find(&lock(&self.0.configured).clients);
+        configured.or_else(|| find(&self.replicated()))
+    }
+
+    pub fn client_with_ticket(&self, hash: &SecretHash) -> Option<Arc<Client>> {
+        self.replicated().iter().find(|client| *client.ticket_hash == hash.0).cloned()
+    }
+
+    /// The hashes of the tickets that have not expired. Used ones count, so that their holders can be told what happened.
+    pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
+        let (clients, now_ms) = (self.replicated(), now_ms());
+        let invited = clients.iter().filter(|client| now_ms < client.ticket_expires_at_ms);
+        invited.filter_map(|client| client.ticket_hash[..].try_into().ok().map(SecretHash)).collect()
+    }
+
+    /// The clients of this node's settings.
+    pub fn configured(&self) -> Vec<Arc<Client>> {
+        lock(&self.0.configured).clients.clone()
+    }
+
+    /// The clients of the cluster, as of the newest applied state. A state that cannot be read admits nobody.
+    pub fn replicated(&self) -> Arc<[Arc<Client>]> {
+        let Some(reader) = self.0.reader.get() else { return Arc::default() };
+        let mut known = lock(&self.0.replicated);
+        // The revision is published after the rows, so the rows are at least as new.
+        let revision = reader.auth_mark().revision;
+        if known.0 != revision {
+            let clients = reader.auth().clients();
+            let clients = clients.inspect_err(|error| tracing::error!("no client is admitted: {error}"));
+            *known = (revision, clients.unwrap_or_default().into_iter().map(Arc::new).collect());
+        }
+        known.1.clone()
+    }
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Access")
+    }
+}
+
+impl Configured {
+    /// Names the tokens and clients that `other` lacks.
+    fn without(&self, other: &Self) -> impl Iterator<Item = String> {
+        let tokens = self.tokens.iter().filter(|token| !other.tokens.contains(token));
+        let clients = self.clients.iter().filter(|client| !other.clients.contains(client));
+        tokens
+            .map(|_| "a node token".to_owned())
+            .chain(clients.map(|client| format!("client {}", client.name)))
+    }
+}
+
+/// Draws a token for a client, and returns it with the hash that the cluster keeps.
+pub fn draw_client_token() -> (String, Bytes) {
+    let token = format!("{CLIENT_TOKEN_PREFIX}{}", HEXLOWER.encode(&rand::random::<[u8; 32]>()));
+    let hash = token_hash(token.as_bytes());
+    (token, hash)
+}
+
+pub fn looks_like_client_token(sent: &[u8]) -> bool {
+    sent.starts_with(CLIENT_TOKEN_PREFIX.as_bytes())
+}
+
+fn token_hash(token: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&Sha256::digest(token))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}

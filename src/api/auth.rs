@@ -1,0 +1,6 @@
+//! Who sends a request, and what the sender may do.
+
+pub(crate) mod audit;
+pub(crate) mod authenticate;
+mod permissions;
+pub(crate) mod user_token;

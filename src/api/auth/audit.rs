@@ -1,0 +1,102 @@
+//! Records who administers the cluster, and what each one does.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use aspen_model::auth_change::Change;
+use aspen_model::json::ClientForm;
+use aspen_raft::service::KvService;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+
+use super::authenticate::{Caller, Who};
+use crate::Shared;
+use crate::error::ApiError;
+
+/// Records the operations of one sender.
+pub(crate) struct Audit {
+    /// Absent with the backend hiqlite, which has no audit log.
+    service: Option<KvService>,
+    user: String,
+}
+
+impl Shared {
+    /// The audit of a caller who was authorized as an administrator.
+    pub(crate) fn audit(&self, caller: &Caller) -> Audit {
+        let mut user = match (&caller.who, caller.credentials().connection.caller.user.get()) {
+            (Who::Operator, _) => "node token".to_owned(),
+            (Who::Client(client), _) => format!("client {}", client.name),
+            (Who::User(user), _) => format!("user {}", user.name.escape_ascii()),
+            (Who::Anyone | Who::Nobody(_), Some(uid)) => format!("uid {uid}"),
+            (Who::Anyone | Who::Nobody(_), None) => "a revoked sender".to_owned(),
+        };
+        if let Some(client) = &caller.through {
+            user += &format!(" through client {}", client.name);
+        }
+        Audit { service: self.api.service.clone(), user }
+    }
+}
+
+impl FromRequestParts<Arc<Shared>> for Audit {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
+        Ok(shared.audit(&shared.caller(head.extensions.get().expect("each request has its credentials"))?))
+    }
+}
+
+impl Audit {
+    /// Runs an operation and records it.
+    pub(crate) async fn run<T, E: Display>(
+        self,
+        action: &str,
+        detail: &str,
+        operation: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        match &self.service {
+            Some(service) => service.audited(&self.user, action, detail, Box::pin(operation)).await,
+            None => operation.await,
+        }
+    }
+}
+
+/// The action and the detail of a change, without any secret.
+pub(crate) fn describe(change: &Change) -> (&'static str, String) {
+    let keys = |key: &[u8], end: &[u8]| match end {
+        [] => format!("key {}", key.escape_ascii()),
+        _ => format!("from {} to {}", key.escape_ascii(), end.escape_ascii()),
+    };
+    match change {
+        Change::Enable(_) => ("auth enable", String::new()),
+        Change::Disable(_) => ("auth disable", String::new()),
+        Change::AddUser(add) => ("user add", add.name.clone()),
+        Change::DeleteUser(delete) => ("user delete", delete.name.clone()),
+        Change::ChangePassword(change) => ("user passwd", change.name.clone()),
+        Change::GrantRole(grant) => ("user grant-role", format!("{}: {}", grant.user, grant.role)),
+        Change::RevokeRole(revoke) => ("user revoke-role", format!("{}: {}", revoke.name, revoke.role)),
+        Change::AddRole(add) => ("role add", add.name.clone()),
+        Change::DeleteRole(delete) => ("role delete", delete.role.clone()),
+        Change::GrantPermission(grant) => {
+            let permission = grant.perm.clone().unwrap_or_default();
+            let access = permission.perm_type().as_str_name().to_lowercase();
+            (
+                "role grant-permission",
+                format!("{}: {access} {}", grant.name, keys(&permission.key, &permission.range_end)),
+            )
+        }
+        Change::RevokePermission(revoke) => {
+            ("role revoke-permission", format!("{}: {}", revoke.role, keys(&revoke.key, &revoke.range_end)))
+        }
+        Change::AddClient(client) => {
+            let ClientForm { name, rights, public_key, ticket_expires_at_ms } = client.into();
+            let credential = match (public_key, ticket_expires_at_ms) {
+                (Some(key), _) => format!("key {}", key.short()),
+                (None, Some(_)) => "a ticket".to_owned(),
+                (None, None) => "a token".to_owned(),
+            };
+            ("client add", format!("{name} with {credential}: {rights}"))
+        }
+        Change::RevokeClient(revoke) => ("client revoke", revoke.name.clone()),
+        Change::RedeemClientTicket(_) => unreachable!("only the transport redeems tickets"),
+    }
+}

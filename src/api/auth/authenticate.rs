@@ -1,0 +1,150 @@
+//! Identifies the sender of a request by its token, and otherwise by the key or the certificate of its connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_model::messages::authpb::User;
+use aspen_model::{AuthError, Client};
+use axum::http::{HeaderMap, header};
+
+use super::user_token;
+use crate::Shared;
+use crate::refusal::Refusal;
+use crate::server::connection::{Channel, Connection};
+use aspen_access::looks_like_client_token;
+
+/// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+
+/// Pause between two checks of the token of a stream or of a request that waits.
+const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// The evidence that a request carries about its sender, and its demands on the node.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    token: Option<Vec<u8>>,
+    /// When the request arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
+    /// their sender again after each change of users, and outlive the token.
+    arrived_at_ms: u64,
+    pub(crate) connection: Arc<Connection>,
+    /// The header by which a proxy shows.
+    pub(crate) proxy: Option<&'static str>,
+    /// The client wants to be told where there is no leader, and not the state of a node that is cut off.
+    pub(crate) needs_leader: bool,
+}
+
+impl Credentials {
+    /// Reads them where clients of etcd put them, and where those of Aspen do.
+    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>) -> Self {
+        let sent = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+        let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
+            _ => sent.to_vec(),
+        };
+        // The JSON gateway takes gRPC's metadata under a prefix.
+        let has_leader = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
+        let needs_leader = has_leader.is_some_and(|value| value == "true");
+        let token = sent.map(|sent| bare(sent.as_bytes()));
+        Self {
+            token,
+            arrived_at_ms: now_ms(),
+            connection,
+            proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
+            needs_leader,
+        }
+    }
+
+    pub(crate) fn token(&self) -> Option<&[u8]> {
+        self.token.as_deref()
+    }
+}
+
+/// The sender of a request.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) who: Who,
+    /// The client whose `aspen connect` carries the request. Its rights limit those of any token.
+    pub(crate) through: Option<Arc<Client>>,
+    /// The revision of users and roles by which the sender was identified.
+    pub(crate) auth_revision: u64,
+    credentials: Credentials,
+}
+
+#[derive(Clone)]
+pub(crate) enum Who {
+    /// Authentication is off, and the node asks for nothing that the sender has not shown.
+    Anyone,
+    /// The bearer of the node's token.
+    Operator,
+    User(User),
+    Client(Arc<Client>),
+    /// A sender without rights, for this reason.
+    Nobody(AuthError),
+}
+
+impl Caller {
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The user who sends the request, if a user does.
+    pub(crate) fn user(&self) -> Option<&User> {
+        match &self.who {
+            Who::User(user) => Some(user),
+            _ => None,
+        }
+    }
+
+    /// The clients whose rights the request needs: that of its token, and that of its connection.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
+        let own = if let Who::Client(client) = &self.who { Some(client) } else { None };
+        own.into_iter().chain(&self.through)
+    }
+}
+
+impl Shared {
+    /// Identifies the sender of a request.
+    pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
+        let (access, channel) = (&self.api.access, &credentials.connection.channel);
+        let reader = self.api.service.as_ref().map(|service| service.reader());
+        let mark = reader.map(|reader| reader.auth_mark()).unwrap_or_default();
+        let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
+        let mut through = match channel {
+            Channel::Tunnel { key, .. } => access.client_with_key(key),
+            Channel::Plain | Channel::Tls(_) => None,
+        };
+        let not_admitted = Who::Nobody(AuthError::NotAdmitted);
+        let who = match (credentials.token(), channel, &users) {
+            (_, Channel::Tunnel { .. }, _) if through.is_none() => not_admitted,
+            (Some(token), ..) if access.is_node_token(token) => Who::Operator,
+            (Some(token), ..) if looks_like_client_token(token) => {
+                access.client_with_token(token).map_or(not_admitted, Who::Client)
+            }
+            (Some(token), _, Some(users)) => user_token::user_of(users, token, credentials.arrived_at_ms)?
+                .map_or(Who::Nobody(AuthError::BadToken), Who::User),
+            (_, Channel::Tunnel { .. }, _) => through.take().map_or(not_admitted, Who::Client),
+            (None, Channel::Tls(Some(certificate)), Some(users)) => {
+                users.user(&certificate.name)?.map_or(Who::Nobody(AuthError::Denied), Who::User)
+            }
+            (None, _, Some(_)) => Who::Nobody(AuthError::NoUser),
+            (_, Channel::Plain | Channel::Tls(None), None) if access.needs_token() => not_admitted,
+            (_, _, None) => Who::Anyone,
+        };
+        Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })
+    }
+
+    /// Returns a future that ends once the node's or client's token of a request is revoked. Streams check the token of a
+    /// user by themselves, when users or roles change.
+    pub(crate) fn revocation(&self, credentials: &Credentials) -> impl Future<Output = ()> + use<> {
+        let access = self.api.access.clone();
+        let token = credentials.token.clone();
+        let token = token.filter(|token| access.is_node_token(token) || looks_like_client_token(token));
+        async move {
+            let Some(token) = token else { return std::future::pending().await };
+            while access.is_node_token(&token) || access.client_with_token(&token).is_some() {
+                tokio::time::sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
+            }
+        }
+    }
+}

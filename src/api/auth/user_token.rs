@@ -1,0 +1,76 @@
+//! The tokens that users get when they log in.
+//!
+//! Any member can check a token: it is authenticated with a key that members share. It ends after a day, and with the
+//! user or the password. Its parts are the time of the login, the user's name and the code that authenticates both, each
+//! in hexadecimal digits and with a dot between them.
+
+use aspen_model::clock::now_ms;
+use aspen_model::messages::authpb::User;
+use aspen_store::mvcc::auth::AuthView;
+use aspen_store::mvcc::error::StateError;
+use data_encoding::HEXLOWER;
+
+/// Life of a token. A client logs in again when its token has ended.
+const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// A new token for a user.
+pub(crate) fn issue(key: &[u8], user: &User) -> String {
+    let issued_at_ms = now_ms();
+    let mac = mac_of(key, issued_at_ms, user);
+    let parts = [&issued_at_ms.to_be_bytes()[..], &user.name, mac.as_bytes()];
+    parts.map(|part| HEXLOWER.encode(part)).join(".")
+}
+
+/// The user of a token that arrived at `arrived_at_ms`; none if the token had expired by then, or is not valid.
+pub(crate) fn user_of(view: &AuthView, token: &[u8], arrived_at_ms: u64) -> Result<Option<User>, StateError> {
+    let mut parts = token.split(|byte| *byte == b'.').map(|part| HEXLOWER.decode(part).ok());
+    let (Some(Some(issued_at)), Some(Some(name)), Some(Some(mac)), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
+    else {
+        return Ok(None);
+    };
+    let (Ok(issued_at), Ok(name), Ok(mac)) =
+        (<[u8; 8]>::try_from(&*issued_at), String::from_utf8(name), <[u8; 32]>::try_from(&*mac))
+    else {
+        return Ok(None);
+    };
+    let (Some(user), Some(key)) = (view.user(&name)?, view.token_key()?) else { return Ok(None) };
+    let issued_at_ms = u64::from_be_bytes(issued_at);
+    // In both directions: a token that was issued by a clock far ahead must not live until that date.
+    let lives = arrived_at_ms.abs_diff(issued_at_ms) < TOKEN_TTL_MS;
+    // The comparison takes the same time wherever the two differ.
+    Ok((lives && mac_of(&key, issued_at_ms, &user) == blake3::Hash::from(mac)).then_some(user))
+}
+
+fn mac_of(key: &[u8], issued_at_ms: u64, user: &User) -> blake3::Hash {
+    let key = key.try_into().expect("a key for tokens has 32 bytes");
+    let mut hasher = blake3::Hasher::new_keyed(key);
+    for part in [&issued_at_ms.to_be_bytes()[..], &user.name, &user.password] {
+        hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+    }
+    hasher.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_of_one_user_with_one_password() {
+        let user = |name: &'static str, password: &'static str| User {
+            name: name.into(),
+            password: password.into(),
+            ..User::default()
+        };
+        let key = [7; 32];
+        let mac = mac_of(&key, 1, &user("ann", "x"));
+        assert_eq!(mac, mac_of(&key, 1, &user("ann", "x")));
+        let others = [
+            mac_of(&[8; 32], 1, &user("ann", "x")),
+            mac_of(&key, 2, &user("ann", "x")),
+            mac_of(&key, 1, &user("ann", "y")),
+            mac_of(&key, 1, &user("an", "nx")),
+        ];
+        assert!(others.iter().all(|other| *other != mac));
+    }
+}

@@ -1,0 +1,180 @@
+//! etcd's API, version 3: as gRPC, and as JSON under `/v3/`.
+//!
+//! Each method is one function, from a message to a message. [`grpc`] and [`gateway`] serve it. Names, error codes and
+//! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
+
+mod auth;
+mod cluster;
+mod election;
+mod framing;
+mod gateway;
+mod grpc;
+mod health;
+mod json;
+mod kv;
+mod lease;
+mod lock;
+mod long_reply;
+mod long_watch_response;
+mod maintenance;
+mod messages_in;
+mod method;
+mod outgoing;
+mod routes;
+mod waiters;
+mod watch;
+mod wildcard;
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::messages::etcdserverpb::{ResponseHeader, WatchResponse};
+use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
+use aspen_raft::service::KvService;
+use tokio::time::Instant;
+
+pub(crate) use self::method::run;
+pub(crate) use self::routes::Methods;
+use super::Shared;
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::middleware::Kind;
+use crate::refusal::Refusal;
+
+/// The version of etcd whose API this is. Clients choose by it what they ask for: kubeadm refuses less than 3.5.24, and
+/// a Kubernetes API server requests watch progress from 3.5.13 on. 3.6 would promise downgrades and further status fields.
+pub(crate) const ETCD_VERSION: &str = "3.5.24";
+
+/// Time that a client which wants a leader waits for one. An election takes less.
+const LEADER_WAIT_MS: u64 = 3_000;
+
+/// Pause between two looks for a leader.
+const LEADER_POLL_INTERVAL_MS: u64 = 20;
+
+/// What all methods work with.
+#[derive(Clone)]
+pub(crate) struct Etcd(pub(crate) Arc<Shared>);
+
+impl Deref for Etcd {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl Shared {
+    /// The service of this node. A backend without one serves nothing of this API.
+    pub(crate) fn service(&self) -> Result<&KvService, Refusal> {
+        self.service_for("API of etcd")
+    }
+
+    /// The service of this node, for something that the backend hiqlite lacks.
+    pub(crate) fn service_for(&self, operation: &str) -> Result<&KvService, Refusal> {
+        self.api.service.as_ref().ok_or_else(|| {
+            let backend = "hiqlite".to_owned();
+            KvError::UnsupportedByBackend { backend, operation: operation.to_owned() }.into()
+        })
+    }
+}
+
+impl Etcd {
+    /// Identifies the sender of a request. A client that wants a leader waits for one: a node that was just started finds
+    /// its leader in a moment, and some clients take a refusal for the end.
+    async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
+        let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
+        while credentials.needs_leader && !self.service()?.has_leader() {
+            if Instant::now() >= until {
+                let reason = "this node hears no leader".to_owned();
+                return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());
+            }
+            tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
+        }
+        self.caller(credentials)
+    }
+
+    /// Waits until this node has applied what the others have.
+    async fn catch_up(&self) -> Result<(), Refusal> {
+        Ok(self.service()?.catch_up().await?)
+    }
+
+    /// The head of a response at a revision.
+    fn header(&self, revision: impl Into<i64>) -> Result<Option<ResponseHeader>, Refusal> {
+        let (member_id, raft_term) = self.service()?.member_and_term();
+        let cluster_id = self.own_cluster.number(&*self.api.cluster);
+        Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
+    }
+
+    /// The same at the newest revision that this node has applied.
+    fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
+        let revision: Revision = self.service()?.reader().revision();
+        self.header(revision)
+    }
+}
+
+/// All methods.
+pub(crate) fn methods() -> Methods {
+    Methods::default()
+        .keys::<_, RangeResponse, _>("etcdserverpb.KV/Range", "kv/range", kv::range)
+        .chunked("etcdserverpb.KV/RangeStream", kv::range_stream)
+        .keys::<_, PutResponse, _>("etcdserverpb.KV/Put", "kv/put", kv::put)
+        .keys::<_, DeleteRangeResponse, _>("etcdserverpb.KV/DeleteRange", "kv/deleterange", kv::delete_range)
+        .keys::<_, TxnResponse, _>("etcdserverpb.KV/Txn", "kv/txn", kv::txn)
+        .unary("etcdserverpb.KV/Compact", &["kv/compaction"], kv::compact)
+        .encoded_stream::<_, WatchResponse, _>("etcdserverpb.Watch/Watch", "watch", watch::watch)
+        .unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], lease::grant)
+        .unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], lease::revoke)
+        .stream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", lease::keep_alive)
+        .unary_held(
+            "etcdserverpb.Lease/LeaseTimeToLive",
+            &["lease/timetolive", "kv/lease/timetolive"],
+            lease::time_to_live,
+        )
+        .unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], lease::leases)
+        .unary_as(Kind::Waits, "v3lockpb.Lock/Lock", &["lock/lock"], lock::lock)
+        .unary("v3lockpb.Lock/Unlock", &["lock/unlock"], lock::unlock)
+        .unary_as(Kind::Waits, "v3electionpb.Election/Campaign", &["election/campaign"], election::campaign)
+        .unary("v3electionpb.Election/Proclaim", &["election/proclaim"], election::proclaim)
+        .unary("v3electionpb.Election/Leader", &["election/leader"], election::leader)
+        .stream("v3electionpb.Election/Observe", "election/observe", election::observe)
+        .unary("v3electionpb.Election/Resign", &["election/resign"], election::resign)
+        .unary("etcdserverpb.Cluster/MemberAdd", &["cluster/member/add"], cluster::add)
+        .unary("etcdserverpb.Cluster/MemberRemove", &["cluster/member/remove"], cluster::remove)
+        .unary("etcdserverpb.Cluster/MemberUpdate", &["cluster/member/update"], cluster::update)
+        .unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], cluster::list)
+        .unary("etcdserverpb.Cluster/MemberPromote", &["cluster/member/promote"], cluster::promote)
+        .unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], maintenance::alarm)
+        .unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], maintenance::status)
+        .unary_as(
+            Kind::Waits,
+            "etcdserverpb.Maintenance/Defragment",
+            &["maintenance/defragment"],
+            maintenance::defragment,
+        )
+        .unary("etcdserverpb.Maintenance/Hash", &["maintenance/hash"], maintenance::hash)
+        .unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"], maintenance::hash_kv)
+        .stream("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", maintenance::snapshot)
+        .unary(
+            "etcdserverpb.Maintenance/MoveLeader",
+            &["maintenance/transfer-leadership"],
+            maintenance::move_leader,
+        )
+        .unary("etcdserverpb.Auth/AuthEnable", &["auth/enable"], auth::enable)
+        .unary("etcdserverpb.Auth/AuthDisable", &["auth/disable"], auth::disable)
+        .unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], auth::status)
+        .unary_as(Kind::LogsIn, "etcdserverpb.Auth/Authenticate", &["auth/authenticate"], auth::authenticate)
+        .unary("etcdserverpb.Auth/UserAdd", &["auth/user/add"], auth::add_user)
+        .unary("etcdserverpb.Auth/UserGet", &["auth/user/get"], auth::get_user)
+        .unary("etcdserverpb.Auth/UserList", &["auth/user/list"], auth::list_users)
+        .unary("etcdserverpb.Auth/UserDelete", &["auth/user/delete"], auth::delete_user)
+        .unary("etcdserverpb.Auth/UserChangePassword", &["auth/user/changepw"], auth::change_password)
+        .unary("etcdserverpb.Auth/UserGrantRole", &["auth/user/grant"], auth::grant_role)
+        .unary("etcdserverpb.Auth/UserRevokeRole", &["auth/user/revoke"], auth::revoke_role)
+        .unary("etcdserverpb.Auth/RoleAdd", &["auth/role/add"], auth::add_role)
+        .unary("etcdserverpb.Auth/RoleGet", &["auth/role/get"], auth::get_role)
+        .unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], auth::list_roles)
+        .unary("etcdserverpb.Auth/RoleDelete", &["auth/role/delete"], auth::delete_role)
+        .unary("etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"], auth::grant_permission)
+        .unary("etcdserverpb.Auth/RoleRevokePermission", &["auth/role/revoke"], auth::revoke_permission)
+        .unary("grpc.health.v1.Health/Check", &[], health::check)
+}

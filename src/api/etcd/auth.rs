@@ -1,0 +1,262 @@
+//! Users and roles: how they log in, and how they are changed.
+//!
+//! # Invariants
+//! No password leaves this module, and none is logged: members log its hash.
+
+use argon2::Argon2;
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{PasswordHasher, PasswordVerifier};
+use aspen_model::auth_change::Change;
+use aspen_model::messages::etcdserverpb::{
+    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
+    AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest,
+    AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse,
+    AuthRoleListRequest, AuthRoleListResponse, AuthRoleRevokePermissionRequest,
+    AuthRoleRevokePermissionResponse, AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest,
+    AuthUserAddResponse, AuthUserChangePasswordRequest, AuthUserChangePasswordResponse,
+    AuthUserDeleteRequest, AuthUserDeleteResponse, AuthUserGetRequest, AuthUserGetResponse,
+    AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse,
+    AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse,
+};
+use aspen_model::request::Op;
+use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, KvError, ROOT};
+use aspen_store::mvcc::auth::AuthView;
+use aspen_store::runtime;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::{Caller, Etcd};
+use crate::auth::user_token;
+use crate::middleware;
+use crate::refusal::Refusal;
+use aspen_access::looks_like_client_token;
+
+/// Passwords that are hashed at a time. Each takes 19 MiB and a processor for a moment, and strangers may ask for it.
+static HASHINGS: Semaphore = Semaphore::const_new(2);
+
+/// Longest password.
+const PASSWORD_MAX_BYTES: usize = 1024;
+
+impl Etcd {
+    /// Changes users or roles, as an administrator.
+    async fn change(&self, caller: &Caller, change: Change) -> Result<i64, Refusal> {
+        self.ensure_administrator(caller).await?;
+        let (action, detail) = crate::auth::audit::describe(&change);
+        let written = self.write(caller, Op::Auth(AuthChange::new(change)));
+        Ok(self.audit(caller).run(action, &detail, written).await?.revision)
+    }
+}
+
+/// Does work with a password where it holds up nobody.
+async fn hashing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
+    let _turn = HASHINGS.acquire().await.expect("nobody closes the semaphore");
+    Ok(runtime::blocking(work).await.map_err(|error| Status::internal(error.to_string()))?)
+}
+
+/// The hash of a new password. Clients may not send one: it could be of a kind that is easily guessed.
+async fn hash(password: String, hashed: &str) -> Result<String, Refusal> {
+    if !hashed.is_empty() {
+        return Err(Status::invalid_argument("a hashed password is not taken: send the password").into());
+    }
+    if password.len() > PASSWORD_MAX_BYTES {
+        return Err(Status::invalid_argument(format!(
+            "the password has more than {PASSWORD_MAX_BYTES} bytes"
+        ))
+        .into());
+    }
+    let hashed =
+        hashing(move || Argon2::default().hash_password(password.as_bytes()).map(|hash| hash.to_string()));
+    Ok(hashed.await?.map_err(|error| Status::internal(error.to_string()))?)
+}
+
+pub(super) async fn authenticate(
+    etcd: Etcd,
+    _: Caller,
+    AuthenticateRequest { name, password }: AuthenticateRequest,
+) -> Result<AuthenticateResponse, Refusal> {
+    // Programs that can send nothing but a name and a password can bear a token as well.
+    let (access, token) = (&etcd.api.access, password.as_bytes());
+    middleware::learn_of_client(&etcd, token).await;
+    if name == ROOT && access.is_node_token(token)
+        || access.client_with_token(token).is_some_and(|client| client.name == name)
+    {
+        return Ok(AuthenticateResponse { header: etcd.header_now()?, token: password });
+    }
+    if looks_like_client_token(token) {
+        return Err(AuthError::BadPassword.into());
+    }
+    let reader = etcd.service()?.reader();
+    if !reader.auth_mark().is_enabled {
+        etcd.catch_up().await?;
+    }
+    if !reader.auth_mark().is_enabled {
+        return Err(AuthError::NotEnabled.into());
+    }
+    if password.len() > PASSWORD_MAX_BYTES {
+        return Err(AuthError::BadPassword.into());
+    }
+    let known = |view: &AuthView| view.user(&name);
+    let mut view = reader.auth();
+    if known(&view)?.is_none() {
+        // It may have been added on another member a moment ago.
+        etcd.catch_up().await?;
+        view = reader.auth();
+    }
+    let user = known(&view)?;
+    let hash = user.as_ref().map(|user| String::from_utf8_lossy(&user.password).into_owned());
+    let is_right = hashing(move || match hash.as_deref().map(PasswordHash::new) {
+        Some(Ok(hash)) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
+        _ => {
+            // As long as for a user that exists, so that nobody learns which ones do.
+            Argon2::default().hash_password(password.as_bytes()).ok();
+            false
+        }
+    });
+    let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };
+    let key = view.token_key()?;
+    let key = key.ok_or(AuthError::NotEnabled)?;
+    Ok(AuthenticateResponse { header: etcd.header_now()?, token: user_token::issue(&key, &user) })
+}
+
+pub(super) async fn enable(
+    etcd: Etcd,
+    caller: Caller,
+    _: AuthEnableRequest,
+) -> Result<AuthEnableResponse, Refusal> {
+    let token_key = rand::random::<[u8; 32]>().to_vec().into();
+    let revision = etcd.change(&caller, Change::Enable(AuthEnabling { token_key })).await?;
+    Ok(AuthEnableResponse { header: etcd.header(revision)? })
+}
+
+pub(super) async fn disable(
+    etcd: Etcd,
+    caller: Caller,
+    request: AuthDisableRequest,
+) -> Result<AuthDisableResponse, Refusal> {
+    let revision = etcd.change(&caller, Change::Disable(request)).await?;
+    Ok(AuthDisableResponse { header: etcd.header(revision)? })
+}
+
+pub(super) async fn status(
+    etcd: Etcd,
+    caller: Caller,
+    _: AuthStatusRequest,
+) -> Result<AuthStatusResponse, Refusal> {
+    caller.ensure_root()?;
+    etcd.catch_up().await?;
+    let mark = etcd.service()?.reader().auth_mark();
+    // etcd counts from 1.
+    let auth_revision = mark.revision + 1;
+    Ok(AuthStatusResponse { header: etcd.header_now()?, enabled: mark.is_enabled, auth_revision })
+}
+
+pub(super) async fn add_user(
+    etcd: Etcd,
+    caller: Caller,
+    mut request: AuthUserAddRequest,
+) -> Result<AuthUserAddResponse, Refusal> {
+    caller.ensure_root()?;
+    let password = std::mem::take(&mut request.password);
+    if !request.options.is_some_and(|options| options.no_password) {
+        request.hashed_password = hash(password, &request.hashed_password).await?;
+    }
+    let revision = etcd.change(&caller, Change::AddUser(request)).await?;
+    Ok(AuthUserAddResponse { header: etcd.header(revision)? })
+}
+
+pub(super) async fn change_password(
+    etcd: Etcd,
+    caller: Caller,
+    mut request: AuthUserChangePasswordRequest,
+) -> Result<AuthUserChangePasswordResponse, Refusal> {
+    caller.ensure_root()?;
+    let password = std::mem::take(&mut request.password);
+    request.hashed_password = hash(password, &request.hashed_password).await?;
+    let revision = etcd.change(&caller, Change::ChangePassword(request)).await?;
+    Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
+}
+
+pub(super) async fn grant_permission(
+    etcd: Etcd,
+    caller: Caller,
+    request: AuthRoleGrantPermissionRequest,
+) -> Result<AuthRoleGrantPermissionResponse, Refusal> {
+    let is_empty = request.perm.as_ref().is_some_and(|permission| permission.range().is_empty());
+    match etcd.change(&caller, Change::GrantPermission(request)).await {
+        Ok(revision) => Ok(AuthRoleGrantPermissionResponse { header: etcd.header(revision)? }),
+        // Clients compare etcd's text for a range that holds no key.
+        Err(Refusal::Kv(KvError::BadRequest { .. })) if is_empty => {
+            Err(Status::invalid_argument("etcdserver: invalid auth management").into())
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// Methods that only pass a change on.
+macro_rules! changes {
+    ($($method:ident: $request:ident => $change:ident -> $response:ident;)*) => {$(
+        pub(super) async fn $method(etcd: Etcd, caller: Caller, request: $request) -> Result<$response, Refusal> {
+            let revision = etcd.change(&caller, Change::$change(request)).await?;
+            Ok($response { header: etcd.header(revision)? })
+        }
+    )*};
+}
+
+changes! {
+    delete_user: AuthUserDeleteRequest => DeleteUser -> AuthUserDeleteResponse;
+    grant_role: AuthUserGrantRoleRequest => GrantRole -> AuthUserGrantRoleResponse;
+    revoke_role: AuthUserRevokeRoleRequest => RevokeRole -> AuthUserRevokeRoleResponse;
+    add_role: AuthRoleAddRequest => AddRole -> AuthRoleAddResponse;
+    delete_role: AuthRoleDeleteRequest => DeleteRole -> AuthRoleDeleteResponse;
+    revoke_permission: AuthRoleRevokePermissionRequest => RevokePermission -> AuthRoleRevokePermissionResponse;
+}
+
+pub(super) async fn get_user(
+    etcd: Etcd,
+    caller: Caller,
+    AuthUserGetRequest { name }: AuthUserGetRequest,
+) -> Result<AuthUserGetResponse, Refusal> {
+    if caller.user().is_none_or(|user| *user.name != *name.as_bytes()) {
+        caller.ensure_root()?;
+    }
+    etcd.catch_up().await?;
+    let user = etcd.service()?.reader().auth().user(&name)?;
+    let missing = || AuthError::NotFound { what: AuthNoun::User, name: name.clone() };
+    Ok(AuthUserGetResponse { header: etcd.header_now()?, roles: user.ok_or_else(missing)?.roles })
+}
+
+pub(super) async fn get_role(
+    etcd: Etcd,
+    caller: Caller,
+    AuthRoleGetRequest { role: name }: AuthRoleGetRequest,
+) -> Result<AuthRoleGetResponse, Refusal> {
+    if caller.user().is_none_or(|user| !user.roles.contains(&name)) {
+        caller.ensure_root()?;
+    }
+    etcd.catch_up().await?;
+    let role = etcd.service()?.reader().auth().role(&name)?;
+    let missing = || AuthError::NotFound { what: AuthNoun::Role, name: name.clone() };
+    Ok(AuthRoleGetResponse { header: etcd.header_now()?, perm: role.ok_or_else(missing)?.key_permission })
+}
+
+pub(super) async fn list_users(
+    etcd: Etcd,
+    caller: Caller,
+    _: AuthUserListRequest,
+) -> Result<AuthUserListResponse, Refusal> {
+    caller.ensure_root()?;
+    etcd.catch_up().await?;
+    let users = etcd.service()?.reader().auth().users()?;
+    Ok(AuthUserListResponse { header: etcd.header_now()?, users })
+}
+
+pub(super) async fn list_roles(
+    etcd: Etcd,
+    caller: Caller,
+    _: AuthRoleListRequest,
+) -> Result<AuthRoleListResponse, Refusal> {
+    caller.ensure_root()?;
+    etcd.catch_up().await?;
+    let roles = etcd.service()?.reader().auth().roles()?;
+    Ok(AuthRoleListResponse { header: etcd.header_now()?, roles })
+}

@@ -1,0 +1,128 @@
+//! Members, as clients of etcd see them. They come and go by tickets, and not by this API.
+
+use std::time::Duration;
+
+use aspen_model::messages::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse,
+};
+use aspen_model::{ClusterError, MembershipChange, NodeId, Role};
+use tonic::Status;
+
+use super::{Caller, Etcd, wildcard};
+use crate::refusal::Refusal;
+use crate::server::connection::Channel;
+
+/// Age at which a member list asks a member for its URLs again. A restart with other URLs takes longer.
+const CLIENT_URLS_MAX_AGE_MS: u64 = 250;
+
+impl Etcd {
+    fn members(&self, caller: &Caller) -> Vec<Member> {
+        let status = self.api.cluster.status();
+        let url = |addr: std::net::SocketAddr| format!("http://{addr}");
+        let connection = &caller.credentials().connection;
+        let own = status.members.iter().find(|member| member.node_id == status.node_id);
+        // Programs that discover members must be told an address that works from where they are.
+        let client_urls = |member: &aspen_model::Member| {
+            let advertised = self.api.client_urls.of(member.node_id);
+            let addr = wildcard::client_addr(member, own, connection.caller.local_ip());
+            let derived = match &connection.channel {
+                // A tunnel leads to this member only; under another's name it would make a dead member look healthy. But clients
+                // skip learners, so the tunnel of a learner must stand for the voters too.
+                Channel::Tunnel { listen, .. } => {
+                    (member.node_id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
+                }
+                _ if !advertised.is_empty() => return advertised,
+                Channel::Plain => addr.map(url),
+                Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
+            };
+            derived.into_iter().collect()
+        };
+        let members = status.members.iter().map(|member| Member {
+            id: member.node_id.0,
+            name: format!("node-{}", member.node_id),
+            peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
+            client_ur_ls: client_urls(member),
+            is_learner: member.role == Role::Learner,
+        });
+        members.collect()
+    }
+
+    async fn change_members(
+        &self,
+        caller: &Caller,
+        change: MembershipChange,
+    ) -> Result<Vec<Member>, Refusal> {
+        self.audit(caller)
+            .run("member change", &change.to_string(), self.api.cluster.change_membership(change))
+            .await?;
+        Ok(self.members(caller))
+    }
+
+    fn member(&self, caller: &Caller, id: u64) -> Result<Member, Refusal> {
+        let member = self.members(caller).into_iter().find(|member| member.id == id);
+        member.ok_or_else(|| ClusterError::UnknownNode { node_id: NodeId(id) }.into())
+    }
+}
+
+pub(super) async fn list(
+    etcd: Etcd,
+    caller: Caller,
+    request: MemberListRequest,
+) -> Result<MemberListResponse, Refusal> {
+    caller.ensure_user()?;
+    if request.linearizable {
+        etcd.catch_up().await?;
+    }
+    let max_age = Duration::from_millis(CLIENT_URLS_MAX_AGE_MS);
+    etcd.api.client_urls.refresh(&*etcd.api.agents, &etcd.api.cluster.status(), max_age).await;
+    Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
+}
+
+pub(super) async fn add(
+    etcd: Etcd,
+    caller: Caller,
+    _: MemberAddRequest,
+) -> Result<MemberAddResponse, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    Err(Status::unimplemented(
+        "a node joins Aspen with a ticket, and needs no address: run `aspen ticket new` on a member, and `aspen-node --join TICKET` on the new node",
+    ).into())
+}
+
+pub(super) async fn update(
+    etcd: Etcd,
+    caller: Caller,
+    _: MemberUpdateRequest,
+) -> Result<MemberUpdateResponse, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    Err(Status::unimplemented("members of Aspen tell each other their addresses: there is nothing to update")
+        .into())
+}
+
+pub(super) async fn remove(
+    etcd: Etcd,
+    caller: Caller,
+    MemberRemoveRequest { id }: MemberRemoveRequest,
+) -> Result<MemberRemoveResponse, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    etcd.member(&caller, id)?;
+    let change = MembershipChange { remove: [NodeId(id)].into(), ..MembershipChange::default() };
+    let members = etcd.change_members(&caller, change).await?;
+    Ok(MemberRemoveResponse { header: etcd.header(0)?, members })
+}
+
+pub(super) async fn promote(
+    etcd: Etcd,
+    caller: Caller,
+    MemberPromoteRequest { id }: MemberPromoteRequest,
+) -> Result<MemberPromoteResponse, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    if !etcd.member(&caller, id)?.is_learner {
+        return Err(Status::failed_precondition("etcdserver: can only promote a learner member").into());
+    }
+    let change = MembershipChange { promote: [NodeId(id)].into(), ..MembershipChange::default() };
+    let members = etcd.change_members(&caller, change).await?;
+    Ok(MemberPromoteResponse { header: etcd.header(0)?, members })
+}

@@ -1,0 +1,177 @@
+//! Elections among clients.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aspen_model::messages::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use aspen_model::{Event, KeyRange, KeyValue, PutRequest, Revision, TxnRequest};
+use aspen_store::state::watch::{ChunkError, News, WatchStream, Watched, is_put};
+use futures::{StreamExt, stream};
+use tonic::Status;
+
+use super::framing::Messages;
+use super::kv::outcome;
+use super::lock::as_of_client;
+use super::waiters::{Place, is_created_at, keys_of};
+use super::{Caller, Etcd};
+use crate::refusal::Refusal;
+
+/// Pause after which an observer who is told nothing must still have its rights.
+const RIGHTS_CHECK_INTERVAL_MS: u64 = 5_000;
+
+pub(super) async fn campaign(
+    etcd: Etcd,
+    caller: Caller,
+    CampaignRequest { name, lease, value }: CampaignRequest,
+) -> Result<CampaignResponse, Refusal> {
+    let lease = etcd.lease_or_new(&caller, lease).await?;
+    let Place { key, created: rev } = etcd.queue(&caller, &name, lease, value).await.map_err(as_of_client)?;
+    Ok(CampaignResponse { header: etcd.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
+}
+
+fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Refusal> {
+    let missing = || Status::unknown("\"leader\" field must be provided");
+    let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(missing)?;
+    Ok((Place { key, created: rev }, lease))
+}
+
+pub(super) async fn proclaim(
+    etcd: Etcd,
+    caller: Caller,
+    ProclaimRequest { leader, value }: ProclaimRequest,
+) -> Result<ProclaimResponse, Refusal> {
+    let (place, lease) = place_of(leader)?;
+    let proclaim = TxnRequest {
+        compare: vec![is_created_at(&place.key, place.created)],
+        success: vec![PutRequest { lease, ..PutRequest::new(place.key, value) }.into()],
+        failure: Vec::new(),
+    };
+    let reply = etcd.write(&caller, proclaim).await.map_err(as_of_client)?;
+    let header = etcd.header(reply.revision)?;
+    if !outcome!(reply, Txn).succeeded {
+        return Err(Status::unknown("election: not leader").into());
+    }
+    Ok(ProclaimResponse { header })
+}
+
+pub(super) async fn resign(
+    etcd: Etcd,
+    caller: Caller,
+    ResignRequest { leader }: ResignRequest,
+) -> Result<ResignResponse, Refusal> {
+    let revision = etcd.leave(&caller, &place_of(leader)?.0).await?;
+    Ok(ResignResponse { header: etcd.header(revision)? })
+}
+
+pub(super) async fn leader(
+    etcd: Etcd,
+    caller: Caller,
+    LeaderRequest { name }: LeaderRequest,
+) -> Result<LeaderResponse, Refusal> {
+    let (leader, revision) = etcd.first(&caller, &name).await?;
+    let kv = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
+    Ok(LeaderResponse { header: etcd.header(revision)?, kv: Some(kv) })
+}
+
+/// Tells who leads, and what he proclaims.
+struct Observer {
+    etcd: Etcd,
+    caller: Caller,
+    name: bytes::Bytes,
+    range: KeyRange,
+    /// Those who stand for election, the leader first.
+    queue: Vec<KeyValue>,
+    changes: WatchStream,
+    told: Option<KeyValue>,
+    ready: VecDeque<(KeyValue, Revision)>,
+}
+
+pub(super) async fn observe(
+    etcd: Etcd,
+    caller: Caller,
+    mut requests: Messages<LeaderRequest>,
+) -> Result<Messages<LeaderResponse>, Refusal> {
+    let request =
+        requests.next().await.ok_or_else(|| Status::invalid_argument("the request is missing"))??;
+    let range = keys_of(&request.name);
+    let found = etcd.read(&caller, range.clone().into()).await?;
+    let revision: Revision = found.header.map_or(0, |header| header.revision).into();
+    let mut changes = etcd.service()?.reader().watch();
+    let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
+    changes.add(0, watched, Some(revision.next()));
+    let (told, ready) = Default::default();
+    let (name, queue) = (request.name, found.kvs);
+    let mut observer = Observer { etcd, caller, name, range, queue, changes, told, ready };
+    observer.note(revision);
+    let leaders =
+        stream::try_unfold(
+            observer,
+            |mut observer| async move { Ok(Some((observer.next().await?, observer))) },
+        );
+    Ok(leaders.boxed())
+}
+
+impl Observer {
+    async fn next(&mut self) -> Result<LeaderResponse, Refusal> {
+        loop {
+            self.etcd.ensure_may_still_read(&mut self.caller, &self.range)?;
+            if let Some((kv, revision)) = self.ready.pop_front() {
+                return Ok(LeaderResponse { header: self.etcd.header(revision)?, kv: Some(kv) });
+            }
+            let pause = Duration::from_millis(RIGHTS_CHECK_INTERVAL_MS);
+            let Ok(news) = tokio::time::timeout(pause, self.changes.next()).await else { continue };
+            match news? {
+                News::Changes { events, up_to, .. } => {
+                    let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+                    // A candidate that is deleted together with the leader never leads.
+                    for events in events.chunk_by(|left, right| revision(left) == revision(right)) {
+                        self.apply(events);
+                        self.note(up_to);
+                    }
+                }
+                News::Large { large, .. } => {
+                    let (revision, mut chunks) = (large.revision(), self.changes.chunks(large));
+                    loop {
+                        match chunks.next().await {
+                            Ok(Some(events)) => self.apply(&events),
+                            Ok(None) => break self.note(revision),
+                            Err(ChunkError::Compacted { .. }) => return Err(self.compacted()),
+                            Err(ChunkError::State(error)) => return Err(error.into()),
+                        }
+                    }
+                }
+                News::Compacted { .. } => return Err(self.compacted()),
+                News::Progress { .. } => {}
+            }
+        }
+    }
+
+    fn apply(&mut self, events: &[Event]) {
+        for event in events {
+            let kv = event.kv.as_ref().expect("an event has a key");
+            self.queue.retain(|known| known.key != kv.key);
+            if is_put(event) {
+                self.queue.push(kv.clone());
+            }
+        }
+    }
+
+    fn compacted(&self) -> Refusal {
+        let name = self.name.escape_ascii();
+        Status::unavailable(format!("the history of election {name} is compacted: observe it again")).into()
+    }
+
+    /// Has the client told who leads, unless it knows.
+    fn note(&mut self, revision: Revision) {
+        let leader = self.queue.iter().min_by_key(|kv| kv.create_revision);
+        if let Some(leader) = leader
+            && self.told.as_ref() != Some(leader)
+        {
+            self.ready.push_back((leader.clone(), revision));
+            self.told = Some(leader.clone());
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The framing of gRPC messages: a flag for compression, the length, and the message.
+
+use bytes::Buf;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::stream::BoxStream;
+use http_body_util::Full;
+use prost::Message;
+use tonic::Status;
+use tonic::codec::BufferSettings;
+use tonic::codec::CompressionEncoding;
+use tonic::codec::DecodeBuf;
+use tonic::codec::Decoder;
+
+use super::Etcd;
+use crate::refusal::Refusal;
+
+/// Bytes by which a message of a client may exceed the limit of a write, as etcd has it.
+const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
+
+/// Bytes before a message: a flag for compression, and the length.
+pub(super) const PREFIX_BYTES: usize = 5;
+
+/// First size of the buffer for a decompressed message. Most messages are short.
+const DECODE_BUFFER_BYTES: usize = 1024;
+
+/// An encoded message behind its prefix.
+pub(super) struct Framed(Vec<u8>);
+
+impl Framed {
+    pub(super) fn of(message: &impl Message) -> Self {
+        let length = message.encoded_len();
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+        bytes.extend_from_slice(&plain_prefix(length));
+        message.encode(&mut bytes).expect("a vector grows");
+        Self(bytes)
+    }
+
+    pub(super) fn message(&self) -> &[u8] {
+        &self.0[PREFIX_BYTES..]
+    }
+
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.0
+    }
+}
+
+/// The prefix of an uncompressed message.
+pub(super) fn plain_prefix(length: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = u32::try_from(length).expect("messages are bounded far below 4 GiB").to_be_bytes();
+    [0, a, b, c, d]
+}
+
+/// The length of a message with its prefix, once the prefix has arrived.
+pub(super) fn framed_bytes(begun: &[u8]) -> Option<usize> {
+    let [_, length @ ..] = begun.first_chunk::<PREFIX_BYTES>()?;
+    Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
+}
+
+/// The longest message of a client with its prefix.
+pub(super) fn framed_max_bytes(etcd: &Etcd) -> usize {
+    PREFIX_BYTES + etcd.request_limits().request_max_bytes + MESSAGE_OVERHEAD_BYTES
+}
+
+/// The error for a longer one, with the text of etcd's.
+pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
+    let (bytes, max_bytes) = (framed_bytes - PREFIX_BYTES, framed_max_bytes - PREFIX_BYTES);
+    Status::resource_exhausted(format!("grpc: received message larger than max ({bytes} vs. {max_bytes})"))
+}
+
+/// The message after a prefix, decompressed if need be.
+pub(super) async fn unframe(framed: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
+    match framed.split_first_chunk() {
+        Some((prefix, message)) if *prefix == plain_prefix(message.len()) => Ok(framed.slice(PREFIX_BYTES..)),
+        _ => decompress(framed, max_bytes).boxed().await,
+    }
+}
+
+/// Reads a body that is not one plain message. It is either compressed or malformed.
+async fn decompress(body: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
+    let gzip = Some(CompressionEncoding::Gzip);
+    let mut messages = tonic::Streaming::new_request(Encoded, Full::new(body), gzip, Some(max_bytes));
+    messages.message().await?.ok_or_else(|| Status::internal("the request has no message"))
+}
+
+/// Passes encoded messages through tonic as they are.
+struct Encoded;
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(from.copy_to_bytes(from.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(DECODE_BUFFER_BYTES, DECODE_BUFFER_BYTES)
+    }
+}
+
+/// Messages of one side of a stream.
+pub(super) type Messages<M> = BoxStream<'static, Result<M, Refusal>>;

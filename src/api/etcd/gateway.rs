@@ -1,0 +1,114 @@
+//! Serves methods as JSON, as etcd's gateway does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ReplyShare, limits};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+use tonic::Status;
+
+use super::framing::Messages;
+use super::method::{Answered, Handler, Method, begin, run_unary};
+use super::outgoing::Outgoing;
+use super::{Credentials, Etcd, json, long_reply};
+use crate::middleware::body::RawBody;
+use crate::middleware::reply_budget;
+use crate::refusal::{Refusal, error_form, http_code, refused_as_json};
+
+/// Time that a stream waits for its first message before it sends its status. A stream that fails for want of a leader
+/// does so within it, and one that is only silent must not run into the time limit of a request.
+const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
+
+const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
+
+pub(super) async fn serve(
+    etcd: Etcd,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    mut request: Request,
+) -> Response {
+    match RawBody::take(&mut request, &etcd, method.max_bytes(etcd.request_limits().json_max_bytes())).await {
+        Ok(body) => answer(etcd, method.clone(), sender, body).await.unwrap_or_else(refused_as_json),
+        Err(error) => error.into_response(),
+    }
+}
+
+async fn answer(
+    etcd: Etcd,
+    method: Arc<Method>,
+    sender: &Credentials,
+    body: RawBody,
+) -> Result<Response, Refusal> {
+    let RawBody { bytes, held } = body;
+    let messages = json::decode(&method.request, &bytes).map_err(Status::invalid_argument)?;
+    drop(bytes);
+    match &method.handler {
+        Handler::Unary(call) => {
+            let [message] = <[Bytes; 1]>::try_from(messages).map_err(|_| {
+                Status::invalid_argument("the body has several JSON messages; send one per request")
+            })?;
+            let (answer, share) = match run_unary(&etcd, sender, message, call).await? {
+                Answered::Whole(answer, share) => (answer, share),
+                Answered::Long(answer) | Answered::Chunked(answer) => {
+                    let chunks = long_reply::as_json(*answer)
+                        .inspect_err(|error| tracing::warn!("a reply in JSON was broken off: {error}"));
+                    // Each chunk holds its own memory.
+                    return Ok(
+                        (JSON, Extension(ReplyShare::default()), Body::from_stream(chunks)).into_response()
+                    );
+                }
+            };
+            drop(held);
+            let reply_bytes = answer.message().len();
+            let write = move || json::encode(&method.response, answer.message()).to_string().into_bytes();
+            Ok(reply_budget::json(reply_budget::write_out(reply_bytes, write).await?, share))
+        }
+        Handler::Streaming(call) => {
+            // The body holds all requests. Their memory is given back after the last one.
+            let requests = stream::unfold((messages.into_iter(), held), |(mut messages, held)| async move {
+                Some((Ok(messages.next()?), (messages, held)))
+            });
+            let begun = begin(etcd, sender, requests.boxed(), call).await;
+            Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method).await)
+        }
+    }
+}
+
+/// A line for each message. An error before the first one also decides the status.
+async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Response {
+    let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
+    let responses = match first {
+        Ok(Some(Err(refusal))) => {
+            let status = Status::from(refusal);
+            return (http_code(status.code()), JSON, format!("{}\n", stream_error_form(&status)))
+                .into_response();
+        }
+        Ok(Some(first)) => stream::iter([first]).chain(responses).boxed(),
+        Ok(None) => stream::empty().boxed(),
+        Err(_) => responses,
+    };
+    let lines = responses.flat_map(move |message| {
+        let line = match message {
+            Ok(Outgoing::Long(long)) => return long.into_json_line(),
+            Ok(Outgoing::Whole(message)) => json!({ "result": json::encode(&method.response, &message) }),
+            Err(refusal) => stream_error_form(&refusal.into()),
+        };
+        stream::iter([Ok(format!("{line}\n").into())]).boxed()
+    });
+    (JSON, Body::from_stream(lines)).into_response()
+}
+
+/// An error in a stream: the fields of etcd 3.5's, and the field `code` of later versions.
+fn stream_error_form(status: &Status) -> serde_json::Value {
+    let (mut error, http) = (error_form(status), http_code(status.code()));
+    error["http_code"] = http.as_u16().into();
+    error["http_status"] = http.canonical_reason().into();
+    json!({ "error": error })
+}

@@ -1,0 +1,107 @@
+//! Serves methods as gRPC.
+//!
+//! tonic only decompresses messages. They are framed here, which saves two buffers and two copies for each put and get, and
+//! lets a long reply be sent in chunks.
+
+use std::convert::Infallible;
+
+use aspen_model::ReplyShare;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use tonic::Status;
+
+use super::framing::{framed_bytes, framed_max_bytes, unframe};
+use super::long_reply::{self, Chunks};
+use super::method::{Answered, Method, Streaming, Unary, begin, run_unary};
+use super::outgoing::grpc_body;
+use super::{Credentials, Etcd, messages_in};
+use crate::middleware::body::RawBody;
+use crate::middleware::reply_budget;
+use crate::refusal;
+use crate::refusal::refused;
+
+pub(super) async fn unary(
+    etcd: Etcd,
+    method: &Method,
+    call: &Unary,
+    sender: &Credentials,
+    mut request: Request,
+) -> Response {
+    let max_bytes = method.max_bytes(framed_max_bytes(&etcd));
+    let answered = async {
+        // A compressed message may grow to any length that is allowed.
+        let length =
+            |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
+        let RawBody { bytes, mut held } =
+            RawBody::take_framed(&mut request, &etcd, max_bytes, length).await?;
+        let message = unframe(bytes, max_bytes).await?;
+        held.keep(message.len());
+        run_unary(&etcd, sender, message, call).await
+    };
+    let (body, share) = match answered.await {
+        Ok(Answered::Whole(answer, share)) => {
+            let answer = answer.into_bytes();
+            let share = reply_budget::share_of(answer.len(), share);
+            let frames = [Frame::data(Bytes::from(answer)), Frame::trailers(succeeded())];
+            (Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))), share)
+        }
+        // Each chunk holds its own memory.
+        Ok(Answered::Long(answer)) => {
+            (with_trailers(long_reply::as_grpc(*answer)), Some(ReplyShare::default()))
+        }
+        Ok(Answered::Chunked(answer)) => {
+            (with_trailers(long_reply::as_grpc_stream(*answer)), Some(ReplyShare::default()))
+        }
+        Err(refusal) => return refused(refusal),
+    };
+    let mut response = Response::new(body);
+    // The response reuses the memory of the request's headers.
+    std::mem::swap(response.headers_mut(), request.headers_mut());
+    response.headers_mut().clear();
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    if let Some(share) = share {
+        response.extensions_mut().insert(share);
+    }
+    response
+}
+
+fn succeeded() -> HeaderMap {
+    HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])
+}
+
+/// A body of chunks that ends with their status.
+fn with_trailers(chunks: Chunks) -> Body {
+    let frames = stream::unfold(Some(chunks), |chunks| async move {
+        let mut chunks = chunks?;
+        let trailers = match chunks.next().await {
+            Some(Ok(chunk)) => return Some((Frame::data(chunk), Some(chunks))),
+            Some(Err(error)) => {
+                let mut trailers = HeaderMap::new();
+                refusal::of(&error).add_header(&mut trailers).expect("a status is percent-encoded");
+                trailers
+            }
+            None => succeeded(),
+        };
+        Some((Frame::trailers(trailers), None))
+    });
+    Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
+}
+
+pub(super) async fn streaming(
+    etcd: Etcd,
+    call: &Streaming,
+    sender: &Credentials,
+    request: Request,
+) -> Response {
+    let requests = messages_in::messages(etcd.clone(), request.into_body());
+    match begin(etcd, sender, requests, call).await {
+        Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
+        Err(refusal) => refused(refusal),
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads and writes of keys.
+
+use aspen_model::response_op::Response;
+use aspen_model::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, Reply, Request, ResponseHeader, TxnRequest, request,
+};
+use aspen_raft::backend::KeyValueStore;
+use aspen_raft::service::answer::Answer;
+use tonic::Status;
+
+use super::{Caller, Etcd};
+use crate::refusal::Refusal;
+
+impl Etcd {
+    /// Runs a write that the caller may do, and whose reply is short.
+    pub(super) async fn write(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Reply, Refusal> {
+        let request = caller.stamp(Request::new(op));
+        self.ensure_allowed(caller, &request).await?;
+        let (service, timer) = (self.service()?, self.api.load.puts.begin());
+        Ok(timer.end(service.write(request).await)?.reply)
+    }
+
+    /// Reads all of a short range that the caller may read.
+    pub(super) async fn read(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+    ) -> Result<RangeResponse, Refusal> {
+        match Box::pin(self.range(caller, request).await?.into_whole()).await?.response {
+            Response::ResponseRange(range) => Ok(range),
+            other => panic!("a range was answered with {other:?}"),
+        }
+    }
+
+    /// Runs a put that the caller may do, and reads all of its response.
+    pub(super) async fn put(&self, caller: &Caller, request: PutRequest) -> Result<PutResponse, Refusal> {
+        match Box::pin(self.change_keys(caller, request).await?.into_whole()).await?.response {
+            Response::ResponsePut(put) => Ok(put),
+            other => panic!("a put was answered with {other:?}"),
+        }
+    }
+
+    async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<Answer, Refusal> {
+        self.ensure_may_read(caller, &request.range())?;
+        let (service, timer) = (self.service()?, self.api.load.gets.begin());
+        let answer = timer.end(service.range(request).await)?;
+        self.ensure_current(caller)?;
+        self.with_headers(answer)
+    }
+
+    async fn change_keys(&self, caller: &Caller, op: impl Into<request::Op>) -> Result<Answer, Refusal> {
+        let request = caller.stamp(Request::new(op));
+        self.ensure_allowed(caller, &request).await?;
+        let only_reads = matches!(&request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
+        let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
+        let (service, timer) = (self.service()?, meter.begin());
+        let answer = timer.end(service.change_keys(request).await)?;
+        // The permissions of a write are checked again when it is applied. A read is not applied.
+        if only_reads {
+            self.ensure_current(caller)?;
+        }
+        self.with_headers(answer)
+    }
+
+    fn with_headers(&self, mut answer: Answer) -> Result<Answer, Refusal> {
+        set_headers(&mut answer.response, self.header(answer.revision)?, answer.revision.into());
+        Ok(answer)
+    }
+}
+
+/// The outcome of a request, which is of the request's kind.
+macro_rules! outcome {
+    ($reply:expr, $kind:ident) => {
+        match $reply.outcome {
+            Some(aspen_model::reply::Outcome::$kind(outcome)) => outcome,
+            other => panic!("a request was answered with {other:?}"),
+        }
+    };
+}
+pub(super) use outcome;
+
+pub(super) async fn range(etcd: Etcd, caller: Caller, request: RangeRequest) -> Result<Answer, Refusal> {
+    etcd.range(&caller, request).await
+}
+
+pub(super) async fn range_stream(
+    etcd: Etcd,
+    caller: Caller,
+    request: RangeRequest,
+) -> Result<Answer, Refusal> {
+    request.validate()?;
+    // These are etcd's errors.
+    if request.is_sorted() {
+        return Err(Status::unimplemented("RangeStream does not support custom sort orders").into());
+    }
+    if request.is_filtered() {
+        return Err(Status::unimplemented("RangeStream does not support revision filters").into());
+    }
+    etcd.range(&caller, request).await
+}
+
+pub(super) async fn put(etcd: Etcd, caller: Caller, request: PutRequest) -> Result<Answer, Refusal> {
+    etcd.change_keys(&caller, request).await
+}
+
+pub(super) async fn delete_range(
+    etcd: Etcd,
+    caller: Caller,
+    request: DeleteRangeRequest,
+) -> Result<Answer, Refusal> {
+    etcd.change_keys(&caller, request).await
+}
+
+pub(super) async fn txn(etcd: Etcd, caller: Caller, request: TxnRequest) -> Result<Answer, Refusal> {
+    etcd.change_keys(&caller, request).await
+}
+
+/// Sets the header of a response. Those inside a transaction get one with the revision alone.
+fn set_headers(response: &mut Response, header: Option<ResponseHeader>, revision: i64) {
+    match response {
+        Response::ResponseRange(range) => range.header = header,
+        Response::ResponsePut(put) => put.header = header,
+        Response::ResponseDeleteRange(delete) => delete.header = header,
+        Response::ResponseTxn(txn) => {
+            txn.header = header;
+            for inner in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+                set_headers(inner, Some(ResponseHeader { revision, ..ResponseHeader::default() }), revision);
+            }
+        }
+    }
+}
+
+pub(super) async fn compact(
+    etcd: Etcd,
+    caller: Caller,
+    request: CompactionRequest,
+) -> Result<CompactionResponse, Refusal> {
+    let reply = etcd.write(&caller, request::Op::Compaction(request)).await?;
+    Ok(CompactionResponse { header: etcd.header(reply.revision)? })
+}

@@ -1,0 +1,51 @@
+//! Locks that end with a lease.
+
+use aspen_model::messages::etcdserverpb::LeaseGrantRequest;
+use aspen_model::messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use aspen_model::{DeleteRangeRequest, KeyRange};
+use bytes::Bytes;
+use tonic::{Code, Status};
+
+use super::{Caller, Etcd};
+use crate::refusal::Refusal;
+
+/// Time to live of the lease of a lock whose client brings none.
+const LOCK_TTL_S: i64 = 60;
+
+impl Etcd {
+    /// The lease that a client brings, or a new one.
+    pub(super) async fn lease_or_new(&self, caller: &Caller, lease: i64) -> Result<i64, Refusal> {
+        if lease != 0 {
+            return Ok(lease);
+        }
+        Ok(self.grant(caller, LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)
+    }
+}
+
+/// An error as the services for locks and elections report it, which run on a client of etcd: with a code of their own.
+pub(super) fn as_of_client(refusal: Refusal) -> Refusal {
+    let status = Status::from(refusal);
+    match status.code() {
+        Code::NotFound => Status::unknown(status.message()).into(),
+        _ => status.into(),
+    }
+}
+
+pub(super) async fn lock(
+    etcd: Etcd,
+    caller: Caller,
+    LockRequest { name, lease }: LockRequest,
+) -> Result<LockResponse, Refusal> {
+    let lease = etcd.lease_or_new(&caller, lease).await?;
+    let place = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(as_of_client)?;
+    Ok(LockResponse { header: etcd.header_now()?, key: place.key })
+}
+
+pub(super) async fn unlock(
+    etcd: Etcd,
+    caller: Caller,
+    UnlockRequest { key }: UnlockRequest,
+) -> Result<UnlockResponse, Refusal> {
+    let reply = etcd.write(&caller, DeleteRangeRequest::from(KeyRange::key(key))).await?;
+    Ok(UnlockResponse { header: etcd.header(reply.revision)? })
+}

@@ -1,0 +1,316 @@
+//! Sends a response whose keys are read while it is sent, so that its size costs time and not memory.
+//!
+//! A response becomes a list of parts: bytes that are known, and the keys of an operation. A protobuf message begins with
+//! its length, so its keys are measured in a first pass. JSON needs only one pass.
+//!
+//! # Invariants
+//! A reply that fails half way never looks complete: gRPC ends with an error status, and JSON with a broken connection.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write;
+
+use aspen_model::messages::etcdserverpb::RangeStreamResponse;
+use aspen_model::response_op::Response;
+use aspen_model::{KeyValue, KvError, RangeResponse, ReplyShare, TxnResponse};
+use aspen_raft::service::answer::{Answer, Keys};
+use aspen_store::state::query;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use prost::{Message, Name};
+
+use super::framing::Framed;
+use super::json;
+use crate::middleware::reply_budget::held;
+
+/// Longest message that clients of gRPC take.
+const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
+
+/// The chunks of one reply that are kept from the first pass, if the node has memory to spare. A page of small
+/// keys fits, and is read once. Large values cost less to measure than to keep.
+const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
+
+/// The bytes of a reply.
+pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
+
+/// The field that holds the keys of an operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Field {
+    Kvs,
+    PrevKv,
+    PrevKvs,
+}
+
+enum Part {
+    Bytes(Bytes),
+    Protobuf(Keys, Field),
+    /// The flag says whether a key was written.
+    Json(Keys, Field, bool),
+}
+
+/// Parts in their order, and their length together.
+#[derive(Default)]
+struct Encoded {
+    parts: VecDeque<Part>,
+    bytes: usize,
+}
+
+/// The missing keys by operation, while a response is walked through in order.
+struct Missing<T> {
+    by_operation: BTreeMap<usize, T>,
+    next: usize,
+}
+
+impl<T> Missing<T> {
+    fn of_next_operation(&mut self) -> Option<T> {
+        self.next += 1;
+        self.by_operation.remove(&(self.next - 1))
+    }
+}
+
+/// One gRPC message.
+pub(super) fn as_grpc(answer: Answer) -> Chunks {
+    let effect = answer.effect;
+    let measured = async move {
+        let Answer { mut response, share, missing, .. } = answer;
+        let (mut by_operation, mut kept_bytes_left) = (BTreeMap::new(), KEPT_MAX_BYTES);
+        let mut operations = query::operations(&mut response);
+        for (operation, keys) in missing {
+            by_operation.insert(operation, measure(keys, operations[operation], &mut kept_bytes_left).await?);
+        }
+        let mut message = protobuf(response, &mut Missing { by_operation, next: 0 });
+        if message.bytes > MESSAGE_MAX_BYTES {
+            return Err(KvError::RangeTooLarge { max_bytes: MESSAGE_MAX_BYTES });
+        }
+        message.prepend(super::framing::plain_prefix(message.bytes).to_vec());
+        Ok(send(message.parts, share))
+    };
+    stream::once(measured).try_flatten().map_err(move |error| effect.blame(error)).boxed()
+}
+
+/// The gRPC messages of `RangeStream`: chunks of keys, of which the last one has the header, `more` and `count`.
+pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer) -> Chunks {
+    let Response::ResponseRange(last) = response else { panic!("a range was answered with {response:?}") };
+    let frame = |range| Framed::of(&RangeStreamResponse { range_response: Some(range) }).into_bytes();
+    let Some((_, keys)) = missing.pop() else { return stream::iter([Ok(held(frame(last), share))]).boxed() };
+    let chunks = stream::try_unfold(Some((keys, last)), move |rest| async move {
+        let Some((mut keys, last)) = rest else { return Ok(None) };
+        loop {
+            let (kvs, share) = keys.next(|kvs| kvs).await?;
+            let listing = keys.listing();
+            if listing.is_done() {
+                let last = RangeResponse { kvs, more: listing.more(), count: listing.count(), ..last };
+                return Ok(Some((held(frame(last), share), None)));
+            }
+            if !kvs.is_empty() {
+                let chunk = RangeResponse { kvs, ..RangeResponse::default() };
+                return Ok(Some((held(frame(chunk), share), Some((keys, last)))));
+            }
+        }
+    });
+    chunks.boxed()
+}
+
+/// One JSON object.
+pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks {
+    let mut parts = VecDeque::new();
+    push_json(response, &mut Missing { by_operation: missing.into_iter().collect(), next: 0 }, &mut parts);
+    send(parts, share)
+}
+
+fn send(parts: VecDeque<Part>, share: ReplyShare) -> Chunks {
+    let chunks = stream::try_unfold((parts, share), |(mut parts, share)| async move {
+        while let Some(part) = parts.pop_front() {
+            let (chunk, rest) = part.next().await?;
+            if let Some(rest) = rest {
+                parts.push_front(rest);
+            }
+            if !chunk.is_empty() {
+                return Ok(Some((chunk, (parts, share))));
+            }
+        }
+        Ok(None)
+    });
+    chunks.boxed()
+}
+
+impl Part {
+    /// The next bytes, and what is left of the part.
+    async fn next(self) -> Result<(Bytes, Option<Self>), KvError> {
+        Ok(match self {
+            Self::Bytes(bytes) => (bytes, None),
+            Self::Protobuf(mut keys, field) => {
+                let (chunk, share) = keys.next(move |kvs| field.protobuf(&kvs)).await?;
+                (held(chunk, share), (!keys.listing().is_done()).then_some(Self::Protobuf(keys, field)))
+            }
+            Self::Json(mut keys, field, has_begun) => {
+                let (mut chunk, share) = keys.next(move |kvs| field.json(&kvs, has_begun)).await?;
+                let has_begun = has_begun || !chunk.is_empty();
+                if !keys.listing().is_done() {
+                    return Ok((held(chunk, share), Some(Self::Json(keys, field, has_begun))));
+                }
+                field.end_json(&keys, has_begun, &mut chunk);
+                (held(chunk, share), None)
+            }
+        })
+    }
+}
+
+/// Finds the encoded length of an operation's keys, and sets `more` and `count` in its response.
+async fn measure(
+    mut keys: Keys,
+    response: &mut Response,
+    kept_bytes_left: &mut usize,
+) -> Result<Encoded, KvError> {
+    let (field, mut encoded) = (Field::of(response), Encoded::default());
+    while !keys.listing().is_done()
+        && *kept_bytes_left > 0
+        && let Some((chunk, share)) = keys.next_to_keep(move |kvs| field.protobuf(&kvs)).await?
+    {
+        *kept_bytes_left = kept_bytes_left.saturating_sub(chunk.len());
+        encoded.bytes += chunk.len();
+        encoded.parts.push_back(Part::Bytes(held(chunk, share)));
+    }
+    if !keys.listing().is_done() {
+        encoded.parts.push_back(Part::Protobuf(keys.clone(), field));
+    }
+    let listing = keys.measure(MESSAGE_MAX_BYTES).await?;
+    encoded.bytes += listing.measured_bytes();
+    query::complete(response, Vec::new(), &listing);
+    Ok(encoded)
+}
+
+/// Encodes a response. The order of the fields in a message does not matter, so its keys come after the others.
+fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
+    let known = match response {
+        Response::ResponseRange(range) => range.encode_to_vec(),
+        Response::ResponsePut(put) => put.encode_to_vec(),
+        Response::ResponseDeleteRange(delete) => delete.encode_to_vec(),
+        Response::ResponseTxn(mut txn) => {
+            let mut all = Encoded::default();
+            for response in std::mem::take(&mut txn.responses).into_iter().filter_map(|op| op.response) {
+                let (number, _) = in_response_op(&response);
+                let mut op = protobuf(response, missing).into_field(number).into_field(TXN_RESPONSES_FIELD);
+                all.bytes += op.bytes;
+                all.parts.append(&mut op.parts);
+            }
+            all.prepend(txn.encode_to_vec());
+            return all;
+        }
+    };
+    let mut all = missing.of_next_operation().unwrap_or_default();
+    all.prepend(known);
+    all
+}
+
+/// The number of the field `responses` of a transaction's response.
+const TXN_RESPONSES_FIELD: u32 = 3;
+
+/// The number and the name of the field that holds a response inside a transaction's.
+fn in_response_op(response: &Response) -> (u32, &'static str) {
+    match response {
+        Response::ResponseRange(_) => (1, "response_range"),
+        Response::ResponsePut(_) => (2, "response_put"),
+        Response::ResponseDeleteRange(_) => (3, "response_delete_range"),
+        Response::ResponseTxn(_) => (4, "response_txn"),
+    }
+}
+
+impl Encoded {
+    fn prepend(&mut self, bytes: Vec<u8>) {
+        self.bytes += bytes.len();
+        self.parts.push_front(Part::Bytes(bytes.into()));
+    }
+
+    /// This message as a field of another.
+    fn into_field(mut self, number: u32) -> Self {
+        let mut head = Vec::new();
+        encode_key(number, WireType::LengthDelimited, &mut head);
+        encode_varint(self.bytes as u64, &mut head);
+        self.prepend(head);
+        self
+    }
+}
+
+/// Adds the parts of a response's JSON.
+fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeque<Part>) {
+    let text = |text: &str| Part::Bytes(Bytes::copy_from_slice(text.as_bytes()));
+    if let Response::ResponseTxn(TxnResponse { header, succeeded, responses }) = response {
+        parts.push_back(open_json(&TxnResponse { header, succeeded, responses: Vec::new() }));
+        let responses: Vec<_> = responses.into_iter().filter_map(|op| op.response).collect();
+        let end = if responses.is_empty() { "}" } else { "}]}" };
+        for (index, response) in responses.into_iter().enumerate() {
+            let (before, (_, name)) =
+                (if index == 0 { ",\"responses\":[" } else { "}," }, in_response_op(&response));
+            parts.push_back(text(&format!("{before}{{\"{name}\":")));
+            push_json(response, missing, parts);
+        }
+        return parts.push_back(text(end));
+    }
+    parts.push_back(match &response {
+        Response::ResponseRange(range) => open_json(range),
+        Response::ResponsePut(put) => open_json(put),
+        Response::ResponseDeleteRange(delete) => open_json(delete),
+        Response::ResponseTxn(_) => unreachable!("a transaction was handled above"),
+    });
+    parts.extend(missing.of_next_operation().map(|keys| Part::Json(keys, Field::of(&response), false)));
+    parts.push_back(text("}"));
+}
+
+/// The JSON of a message without its closing brace. Each response has a header, so a comma can follow.
+fn open_json<M: Message + Name>(message: &M) -> Part {
+    let mut text = json::encode(&M::full_name(), &message.encode_to_vec()).to_string();
+    text.pop();
+    Part::Bytes(text.into())
+}
+
+impl Field {
+    fn of(response: &Response) -> Self {
+        match response {
+            Response::ResponseRange(_) => Self::Kvs,
+            Response::ResponsePut(_) => Self::PrevKv,
+            Response::ResponseDeleteRange(_) => Self::PrevKvs,
+            Response::ResponseTxn(_) => panic!("a transaction has no keys of its own"),
+        }
+    }
+
+    fn number(self) -> u32 {
+        match self {
+            Self::Kvs | Self::PrevKv => 2,
+            Self::PrevKvs => 3,
+        }
+    }
+
+    fn protobuf(self, kvs: &[KeyValue]) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(message::encoded_len_repeated(self.number(), kvs));
+        message::encode_repeated(self.number(), kvs, &mut bytes);
+        bytes
+    }
+
+    fn json(self, kvs: &[KeyValue], has_begun: bool) -> Vec<u8> {
+        let mut text = Vec::new();
+        for kv in kvs {
+            text.extend_from_slice(match self {
+                _ if has_begun || !text.is_empty() => b",",
+                Self::Kvs => b",\"kvs\":[",
+                Self::PrevKv => b",\"prev_kv\":",
+                Self::PrevKvs => b",\"prev_kvs\":[",
+            });
+            json::write_key_value(kv, &mut text);
+        }
+        text
+    }
+
+    fn end_json(self, keys: &Keys, has_begun: bool, text: &mut Vec<u8>) {
+        if has_begun && self != Self::PrevKv {
+            text.push(b']');
+        }
+        if self == Self::Kvs && keys.listing().more() {
+            text.extend_from_slice(b",\"more\":true");
+        }
+        if self == Self::Kvs && keys.listing().count() > 0 {
+            write!(text, ",\"count\":\"{}\"", keys.listing().count()).expect("a vector grows");
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Watch responses that are too long to be encoded at once for each watcher.
+//!
+//! # Invariants
+//! - A protobuf message has exactly the announced length, or its stream ends with an error.
+//! - Long lines of JSON that are held whole take at most `WHOLE_LINES_MAX_BYTES` together.
+
+use std::time::Duration;
+
+use aspen_model::messages::etcdserverpb::WatchResponse;
+use aspen_model::{Event, KeyValue};
+use aspen_store::state::watch::is_put;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use prost::{Message, Name};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::Status;
+
+use super::framing::Messages;
+use super::json;
+use crate::refusal::Refusal;
+use crate::rope::{self, Events, Form, Layout, Rope};
+
+// Field numbers of `WatchResponse`, `Event` and `KeyValue`.
+const EVENTS_FIELD: u32 = 11;
+const KV_FIELD: u32 = 2;
+const PREV_KV_FIELD: u32 = 3;
+const KEY_FIELD: u32 = 1;
+const VALUE_FIELD: u32 = 5;
+
+/// Memory for lines of JSON that are sent as one HTTP chunk, as etcd sends them. Some clients parse chunk by chunk.
+const WHOLE_LINES_MAX_BYTES: u32 = 64 * 1024 * 1024;
+
+/// Length up to which a line is not counted against that memory. A connection buffers about as much.
+const UNCOUNTED_LINE_MAX_BYTES: u32 = 512 * 1024;
+
+/// Time for which a line waits for that memory. It is then sent in several chunks, so slow clients stall no other.
+const WHOLE_LINE_WAIT_MS: u64 = 5_000;
+
+/// Bytes of an event in JSON beside its keys and values, at most.
+const EVENT_JSON_OVERHEAD_BYTES: usize = 400;
+
+static WHOLE_LINES: Semaphore = Semaphore::const_new(WHOLE_LINES_MAX_BYTES as usize);
+
+/// The size of the events of a response.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    count: usize,
+    /// As protobuf.
+    pub(crate) bytes: usize,
+}
+
+impl Size {
+    pub(crate) fn plus(self, events: &[Event]) -> Self {
+        let bytes = self.bytes + message::encoded_len_repeated(EVENTS_FIELD, events);
+        Self { count: self.count + events.len(), bytes }
+    }
+}
+
+/// A response whose events are encoded as the client takes them.
+pub(crate) struct LongResponse {
+    /// The response without its events.
+    pub(crate) head: WatchResponse,
+    pub(crate) size: Size,
+    pub(crate) events: Events<Refusal>,
+}
+
+/// A line of JSON with the memory that it is counted against.
+struct WholeLine {
+    text: Vec<u8>,
+    _memory: Option<SemaphorePermit<'static>>,
+}
+
+impl AsRef<[u8]> for WholeLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+impl LongResponse {
+    /// The length of the protobuf message.
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.head.encoded_len() + self.size.bytes
+    }
+
+    /// The protobuf message in chunks.
+    pub(crate) fn into_protobuf(self) -> Messages<Bytes> {
+        let layout =
+            Layout { opening: self.head.encode_to_vec(), separator: "", closing: "", event: protobuf };
+        // A compaction at this very revision takes the previous values away, so the message can become shorter.
+        let changed =
+            || Status::unavailable("the revision was compacted while it was sent: resume the watch").into();
+        let events =
+            stream::try_unfold((self.events, self.size.bytes), move |(mut events, left)| async move {
+                let Some(chunk) = events.try_next().await? else {
+                    return if left == 0 { Ok(None) } else { Err(changed()) };
+                };
+                let left = left.checked_sub(Size::default().plus(&chunk).bytes).ok_or_else(changed)?;
+                Ok::<_, Refusal>(Some((chunk, (events, left))))
+            });
+        rope::encode(layout, events.boxed())
+    }
+
+    /// The line of the JSON gateway, in one chunk if there is memory for that.
+    pub(crate) fn into_json_line(self) -> Messages<Bytes> {
+        let max_bytes = self.size.bytes / 3 * 4 + (self.size.count + 1) * EVENT_JSON_OVERHEAD_BYTES;
+        let mut chunks = rope::encode(json_layout(&self.head), self.events);
+        let line = async move {
+            let wait = Duration::from_millis(WHOLE_LINE_WAIT_MS);
+            let memory = match u32::try_from(max_bytes) {
+                Ok(..=UNCOUNTED_LINE_MAX_BYTES) => None,
+                Ok(bytes @ ..=WHOLE_LINES_MAX_BYTES) => {
+                    let Ok(memory) = tokio::time::timeout(wait, WHOLE_LINES.acquire_many(bytes)).await else {
+                        return Ok(chunks);
+                    };
+                    Some(memory.expect("nobody closes the semaphore"))
+                }
+                _ => return Ok(chunks),
+            };
+            let mut text = Vec::with_capacity(max_bytes);
+            while let Some(chunk) = chunks.try_next().await? {
+                text.extend_from_slice(&chunk);
+            }
+            Ok::<_, Refusal>(
+                stream::iter([Ok(Bytes::from_owner(WholeLine { text, _memory: memory }))]).boxed(),
+            )
+        };
+        stream::once(line).try_flatten().boxed()
+    }
+}
+
+/// Writes an event as a field of its response. Keys and values come after the numbers, which protobuf allows.
+fn protobuf(event: &Event, rope: &mut Rope) {
+    let begin = |field, length: usize, rope: &mut Rope| {
+        encode_key(field, WireType::LengthDelimited, &mut rope.tail);
+        encode_varint(length as u64, &mut rope.tail);
+    };
+    begin(EVENTS_FIELD, event.encoded_len(), rope);
+    Event { r#type: event.r#type, kv: None, prev_kv: None }.encode(&mut rope.tail).expect("a vector grows");
+    for (field, kv) in [(KV_FIELD, &event.kv), (PREV_KV_FIELD, &event.prev_kv)] {
+        let Some(kv) = kv else { continue };
+        begin(field, kv.encoded_len(), rope);
+        let numbers = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
+        numbers.encode(&mut rope.tail).expect("a vector grows");
+        for (field, bytes) in [(KEY_FIELD, &kv.key), (VALUE_FIELD, &kv.value)] {
+            if !bytes.is_empty() {
+                begin(field, bytes.len(), rope);
+                rope.bytes(Form::Raw, bytes);
+            }
+        }
+    }
+}
+
+fn json_layout(head: &WatchResponse) -> Layout {
+    let head = json::encode(&WatchResponse::full_name(), &head.encode_to_vec()).to_string();
+    let fields = head.strip_suffix('}').expect("a response is an object");
+    let opening = format!(r#"{{"result":{fields},"events":["#).into();
+    Layout { opening, separator: ",", closing: "]}}\n", event: json_event }
+}
+
+fn json_event(event: &Event, rope: &mut Rope) {
+    rope.text(if is_put(event) { r#"{"kv":"# } else { r#"{"type":"DELETE","kv":"# });
+    json_kv(event.kv.as_ref().expect("an event has a key"), rope);
+    if let Some(previous) = &event.prev_kv {
+        rope.text(r#","prev_kv":"#);
+        json_kv(previous, rope);
+    }
+    rope.text("}");
+}
+
+fn json_kv(kv: &KeyValue, rope: &mut Rope) {
+    rope.text(r#"{"key":""#);
+    rope.bytes(Form::Base64, &kv.key);
+    if !kv.value.is_empty() {
+        rope.text(r#"","value":""#);
+        rope.bytes(Form::Base64, &kv.value);
+    }
+    let numbers = [
+        ("create_revision", kv.create_revision),
+        ("mod_revision", kv.mod_revision),
+        ("version", kv.version),
+        ("lease", kv.lease),
+    ];
+    for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
+        rope.text(&format!(r#"","{name}":"{number}"#));
+    }
+    rope.text("\"}");
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::messages::etcdserverpb::ResponseHeader;
+
+    use super::*;
+    use crate::rope::sample_events;
+
+    fn whole() -> WatchResponse {
+        let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
+        WatchResponse { header, watch_id: 4, fragment: true, events: sample_events(), ..Default::default() }
+    }
+
+    fn long(mut head: WatchResponse) -> LongResponse {
+        let events = std::mem::take(&mut head.events);
+        let chunks: Vec<_> = events.chunks(700).map(|events| Ok(events.to_vec())).collect();
+        LongResponse { head, size: Size::default().plus(&events), events: stream::iter(chunks).boxed() }
+    }
+
+    #[tokio::test]
+    async fn chunks_add_up_to_the_protobuf_message() {
+        let response = long(whole());
+        let length = response.encoded_len();
+        let message = response.into_protobuf().try_collect::<Vec<_>>().await.unwrap().concat();
+        assert_eq!(message.len(), length);
+        assert!(WatchResponse::decode(&*message).unwrap() == whole());
+    }
+
+    #[tokio::test]
+    async fn message_that_changes_its_length_ends_with_an_error() {
+        for change in [-1, 1] {
+            let mut response = long(whole());
+            response.size.bytes = response.size.bytes.checked_add_signed(change).unwrap();
+            assert!(response.into_protobuf().try_collect::<Vec<_>>().await.is_err(), "{change}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn json_is_one_chunk_while_there_is_memory_and_the_same_line_otherwise() {
+        let line = async || long(whole()).into_json_line().try_collect::<Vec<_>>().await.unwrap();
+        let one = line().await;
+        assert_eq!(one.len(), 1);
+        let expected = json::encode(&WatchResponse::full_name(), &whole().encode_to_vec());
+        let expected: serde_json::Value =
+            serde_json::from_str(&format!(r#"{{"result":{expected}}}"#)).unwrap();
+        assert!(serde_json::from_slice::<serde_json::Value>(&one[0]).unwrap() == expected);
+
+        let rest = u32::try_from(WHOLE_LINES.available_permits()).unwrap();
+        assert!(rest < WHOLE_LINES_MAX_BYTES, "the line is counted until it is dropped");
+        let _taken = WHOLE_LINES.acquire_many(rest).await.unwrap();
+        let several = line().await;
+        assert!(several.len() > 1 && several.concat() == one[0]);
+    }
+}

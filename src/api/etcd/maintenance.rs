@@ -1,0 +1,199 @@
+//! What operators ask of one member.
+
+use std::io::ErrorKind;
+
+use aspen_model::clock::now_ms;
+use aspen_model::messages::etcdserverpb::alarm_request::AlarmAction;
+use aspen_model::messages::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+};
+use aspen_model::{
+    BackupOrigin, ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision,
+    Role, next_key,
+};
+use aspen_raft::backend::KeyValueStore;
+use aspen_raft::service::disk::defragment::DefragmentError;
+use aspen_store::backup::etcd_padding;
+use aspen_store::mvcc::auth::Access;
+use aspen_store::state::store::ShrinkError;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use tonic::{Code, Status};
+
+use super::framing::Messages;
+use super::{Caller, ETCD_VERSION, Etcd};
+use crate::refusal::Refusal;
+
+pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
+    caller.ensure_root_if_user()?;
+    let status = etcd.api.cluster.status();
+    let bytes = i64::try_from(etcd.service()?.reader().last_file_bytes()).unwrap_or(i64::MAX);
+    Ok(StatusResponse {
+        header: etcd.header(status.revision)?,
+        version: ETCD_VERSION.to_owned(),
+        db_size: bytes,
+        db_size_in_use: bytes,
+        leader: status.leader.map_or(0, |leader| leader.0),
+        raft_index: status.last_log_index.unwrap_or(0),
+        raft_applied_index: status.applied_index.unwrap_or(0),
+        raft_term: status.term,
+        errors: if status.state == NodeState::Serving { Vec::new() } else { vec![status.detail] },
+        is_learner: status.role == Role::Learner,
+    })
+}
+
+/// The members whose disks are full. Nobody sets or ends these alarms: they end when there is room.
+pub(super) async fn alarm(
+    etcd: Etcd,
+    caller: Caller,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Refusal> {
+    caller.ensure_user()?;
+    let header = etcd.header_now()?;
+    if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
+        return Ok(AlarmResponse { header, alarms: Vec::new() });
+    }
+    let nodes = etcd.api.agents.overview().await.into_iter();
+    let full = nodes.filter(|node| {
+        let disk = node.report.as_ref().and_then(|report| report.disk);
+        disk.is_some_and(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted))
+    });
+    let is_meant =
+        |node: &aspen_model::NodeView| request.member_id == 0 || request.member_id == node.node_id.0;
+    let alarms = full.filter(is_meant);
+    let alarms =
+        alarms.map(|node| AlarmMember { member_id: node.node_id.0, alarm: AlarmType::Nospace.into() });
+    Ok(AlarmResponse { header, alarms: alarms.collect() })
+}
+
+/// Returns this member's unused disk space, and answers when that is done.
+pub(super) async fn defragment(
+    etcd: Etcd,
+    caller: Caller,
+    _: DefragmentRequest,
+) -> Result<DefragmentResponse, Refusal> {
+    etcd.ensure_all_keys(&caller, Access::Write)?;
+    let (service, stopping) = (etcd.service()?.clone(), etcd.api.stopping.clone());
+    let turn = etcd.defragmenting.clone().lock_owned().await;
+    // It goes on if the client gives up, as etcdctl does after 5 s by default.
+    let work = tokio::spawn(async move {
+        let _turn = turn;
+        let ended = stopping.run_until_cancelled(service.defragment()).await.ok_or_else(Refusal::stopping)?;
+        ended.inspect_err(|error| tracing::warn!("defragmentation failed: {error}")).map_err(not_defragmented)
+    });
+    work.await.map_err(|panic| Status::internal(panic.to_string()))??;
+    // As with etcd, it has no header.
+    Ok(DefragmentResponse::default())
+}
+
+fn not_defragmented(error: DefragmentError) -> Refusal {
+    let code = match &error {
+        DefragmentError::Node(error) => return error.clone().into(),
+        DefragmentError::Shrink(ShrinkError::NoRoom { .. })
+        | DefragmentError::Purge(KvError::DiskFull { .. }) => Code::ResourceExhausted,
+        DefragmentError::Snapshot(error) if error.kind() == ErrorKind::StorageFull => Code::ResourceExhausted,
+        DefragmentError::Purge(_) => Code::Unavailable,
+        DefragmentError::Shrink(ShrinkError::TooFarBehind | ShrinkError::Superseded) => Code::Aborted,
+        DefragmentError::Shrink(_) | DefragmentError::Snapshot(_) => Code::Internal,
+    };
+    Status::new(code, error.to_string()).into()
+}
+
+pub(super) async fn hash(etcd: Etcd, caller: Caller, _: HashRequest) -> Result<HashResponse, Refusal> {
+    let hashed = hash_kv(etcd, caller, HashKvRequest::default()).await?;
+    Ok(HashResponse { header: hashed.header, hash: hashed.hash })
+}
+
+/// The checksum of all keys at a revision: members that agree have the same.
+pub(super) async fn hash_kv(
+    etcd: Etcd,
+    caller: Caller,
+    HashKvRequest { revision }: HashKvRequest,
+) -> Result<HashKvResponse, Refusal> {
+    etcd.ensure_all_keys(&caller, Access::Read)?;
+    let service = etcd.service()?;
+    let compacted: Revision = service.reader().compacted_revision();
+    let at = if revision > 0 { revision.into() } else { service.reader().revision() };
+    let (mut range, mut hash) = (KeyRange::all(), 0);
+    loop {
+        let page = RangeRequest { serializable: true, ..range.clone().into() };
+        let page = service.read(page.at(at)).await?.range;
+        for kv in &page.kvs {
+            hash = crc32c::crc32c_append(hash, &kv.encode_to_vec());
+        }
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+        range.key = next_key(&last.key);
+    }
+    let header = etcd.header_now()?;
+    Ok(HashKvResponse { header, hash, compact_revision: compacted.into(), hash_revision: at.into() })
+}
+
+/// A backup, as `aspen backup` makes it, in the form in which `etcdctl snapshot save` takes one.
+pub(super) async fn snapshot(
+    etcd: Etcd,
+    caller: Caller,
+    _: Messages<SnapshotRequest>,
+) -> Result<Messages<SnapshotResponse>, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    let status = etcd.api.cluster.status();
+    let origin =
+        BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
+    let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.backup(origin)).await?;
+    let header = etcd.header_now()?;
+    let version = ETCD_VERSION.to_owned();
+    let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
+        header,
+        remaining_bytes,
+        blob,
+        version: version.clone(),
+    };
+    let begun = (Some(pieces), Sha256::new(), 0_usize);
+    let blobs = stream::try_unfold(begun, move |(pieces, mut hash, length)| {
+        let response = response.clone();
+        async move {
+            let Some(mut pieces) = pieces else { return Ok(None) };
+            match pieces.next().await {
+                Some(piece) => {
+                    let piece: Bytes = piece.map_err(|error| Status::unavailable(error.to_string()))?;
+                    hash.update(&piece);
+                    let length = length + piece.len();
+                    // What follows is not known yet, but for the hash.
+                    Ok(Some((response(piece, Sha256::output_size() as u64), (Some(pieces), hash, length))))
+                }
+                None => {
+                    let mut end = vec![0; etcd_padding(length)];
+                    hash.update(&end);
+                    end.extend_from_slice(&hash.finalize_reset());
+                    Ok(Some((response(end.into(), 0), (None, hash, length))))
+                }
+            }
+        }
+    });
+    Ok(blobs.boxed())
+}
+
+pub(super) async fn move_leader(
+    etcd: Etcd,
+    caller: Caller,
+    MoveLeaderRequest { target_id }: MoveLeaderRequest,
+) -> Result<MoveLeaderResponse, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    let status = etcd.api.cluster.status();
+    let target = NodeId(target_id);
+    if status.leader == Some(target) {
+        return Ok(MoveLeaderResponse::default());
+    }
+    let moved = etcd.api.cluster.transfer_leader(Some(target));
+    let moved = etcd.audit(&caller).run("member transfer-leader", &format!("to node {target}"), moved).await;
+    moved.map_err(|error| match error {
+        ClusterError::UnknownNode { .. } | ClusterError::NotHandedOver { .. } => {
+            Refusal::from(Status::failed_precondition("etcdserver: bad leader transferee"))
+        }
+        other => other.into(),
+    })?;
+    Ok(MoveLeaderResponse::default())
+}

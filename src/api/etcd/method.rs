@@ -1,0 +1,132 @@
+//! The table of etcd's methods.
+//!
+//! A method is written for typed messages and kept as a function of encoded ones. gRPC and the JSON gateway are therefore
+//! compiled once, and not once for each method.
+
+use std::time::Duration;
+
+use aspen_model::{KvError, ReplyShare, response_op};
+use aspen_raft::service::answer::Answer;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+
+use super::framing::{Framed, Messages};
+use super::outgoing::Outgoing;
+use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
+use crate::middleware::Kind;
+use crate::middleware::stream_limit::until;
+use crate::refusal::Refusal;
+
+/// Longest request of a user who logs in: a name and a password of a kilobyte, also if each character is escaped. It is
+/// small because anyone may send one.
+const LOGIN_MAX_BYTES: usize = 16 * 1024;
+
+/// Attempts at a request while users or roles keep changing.
+const OUTDATED_MAX_COUNT: usize = 3;
+
+type Call<Q, A> = Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
+
+pub(super) type Unary = Call<Bytes, Answered>;
+pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
+
+/// What a method with one request answers.
+pub(super) enum Answered {
+    Whole(Framed, ReplyShare),
+    /// One message, whose keys are read while it is sent.
+    Long(Box<Answer>),
+    /// Several messages, each with a chunk of the keys.
+    Chunked(Box<Answer>),
+}
+
+pub(super) struct Method {
+    pub(crate) kind: Kind,
+    /// The full name of the request's message.
+    pub(super) request: String,
+    /// The full name of the response's message.
+    pub(super) response: String,
+    pub(super) handler: Handler,
+}
+
+pub(super) enum Handler {
+    Unary(Unary),
+    Streaming(Streaming),
+}
+
+impl Method {
+    /// The limit of a request's body, given the limit of its encoding.
+    pub(super) fn max_bytes(&self, usual: usize) -> usize {
+        if self.kind == Kind::LogsIn { LOGIN_MAX_BYTES } else { usual }
+    }
+}
+
+impl From<Answer> for Answered {
+    fn from(answer: Answer) -> Self {
+        if !answer.missing.is_empty() {
+            return Self::Long(Box::new(answer));
+        }
+        let framed = match &answer.response {
+            response_op::Response::ResponseRange(range) => Framed::of(range),
+            response_op::Response::ResponsePut(put) => Framed::of(put),
+            response_op::Response::ResponseDeleteRange(delete) => Framed::of(delete),
+            response_op::Response::ResponseTxn(txn) => Framed::of(txn),
+        };
+        Self::Whole(framed, answer.share)
+    }
+}
+
+/// Calls a method, and again if users or roles were changed meanwhile.
+pub(crate) async fn run<Q: Clone, A, R>(
+    etcd: &Etcd,
+    sender: &Credentials,
+    message: Q,
+    call: impl Fn(Etcd, Caller, Q) -> R,
+) -> Result<A, Refusal>
+where
+    R: Future<Output = Result<A, Refusal>>,
+{
+    let mut attempts = 1;
+    loop {
+        let caller = etcd.caller_with_leader(sender).await?;
+        match call(etcd.clone(), caller, message.clone()).await {
+            Err(refusal) if refusal.is_outdated() && attempts < OUTDATED_MAX_COUNT => attempts += 1,
+            answer => return answer,
+        }
+        etcd.catch_up().boxed().await?;
+    }
+}
+
+/// Runs a call of an etcd client, which waits a moment for the cluster to be founded. etcd answers only once it has a
+/// cluster, so scripts send their first request right after its start.
+pub(super) async fn run_unary(
+    etcd: &Etcd,
+    sender: &Credentials,
+    message: Bytes,
+    call: &Unary,
+) -> Result<Answered, Refusal> {
+    let mut waited_ms = 0;
+    loop {
+        match run(etcd, sender, message.clone(), call).await {
+            Err(Refusal::Kv(KvError::NotInitialized)) if waited_ms < LEADER_WAIT_MS => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;
+        waited_ms += LEADER_POLL_INTERVAL_MS;
+    }
+}
+
+/// Begins a stream, which counts among the open streams until its last response is taken.
+pub(super) async fn begin(
+    etcd: Etcd,
+    sender: &Credentials,
+    requests: Messages<Bytes>,
+    call: &Streaming,
+) -> Result<Messages<Outgoing>, Refusal> {
+    let place = etcd.stream_place()?;
+    let caller = etcd.caller_with_leader(sender).await?;
+    let end = etcd.end_of_stream(sender).map(move |error| {
+        drop(place);
+        error.into()
+    });
+    Ok(until(call(etcd, caller, requests).await?, end).boxed())
+}

@@ -1,0 +1,84 @@
+//! The responses of a stream, and their framing as gRPC.
+//!
+//! tonic needs each message in one buffer, and a watch response can have gigabytes. So responses are framed here.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use tonic::Status;
+
+use super::framing::{Messages, plain_prefix};
+use super::watch::LongResponse;
+
+/// Responses of a stream that are sent together when they are ready together.
+const BATCH_MAX_BYTES: usize = 32 * 1024;
+
+/// A response of a stream on its way to the client.
+pub(super) enum Outgoing {
+    /// An encoded message.
+    Whole(Bytes),
+    Long(Box<LongResponse>),
+}
+
+/// The body of a streaming gRPC response, with its status in the trailers.
+pub(super) fn grpc_body(responses: Messages<Outgoing>) -> Body {
+    let mut frames = Frames::Open { responses, long: None };
+    let frames = stream::poll_fn(move |context| frames.poll_next(context));
+    Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
+}
+
+enum Frames {
+    /// `long` is the rest of the message that is being sent.
+    Open { responses: Messages<Outgoing>, long: Option<Messages<Bytes>> },
+    /// The status is there until it is sent.
+    Ended(Option<Status>),
+}
+
+impl Frames {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        let mut batch = Vec::new();
+        while let Self::Open { responses, long } = self
+            && batch.len() < BATCH_MAX_BYTES
+        {
+            if let Some(chunks) = long {
+                match ready!(chunks.poll_next_unpin(context)) {
+                    Some(Ok(chunk)) => return Poll::Ready(Some(Frame::data(chunk))),
+                    Some(Err(refusal)) => *self = Self::Ended(Some(refusal.into())),
+                    None => *long = None,
+                }
+                continue;
+            }
+            match responses.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(Outgoing::Whole(message)))) => {
+                    batch.extend_from_slice(&plain_prefix(message.len()));
+                    batch.extend_from_slice(&message);
+                }
+                Poll::Ready(Some(Ok(Outgoing::Long(response)))) => {
+                    batch.extend_from_slice(&plain_prefix(response.encoded_len()));
+                    *long = Some(response.into_protobuf());
+                    break;
+                }
+                Poll::Ready(Some(Err(refusal))) => *self = Self::Ended(Some(refusal.into())),
+                Poll::Ready(None) => *self = Self::Ended(Some(Status::ok(""))),
+                Poll::Pending if batch.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(match self {
+            Self::Ended(status) if batch.is_empty() => status.take().map(trailers),
+            _ => Some(Frame::data(batch.into())),
+        })
+    }
+}
+
+fn trailers(status: Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).expect("the text of a status is percent-encoded");
+    Frame::trailers(trailers)
+}

@@ -1,0 +1,211 @@
+//! The table of etcd's methods, by their paths as gRPC and as JSON.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aspen_model::messages::etcdserverpb::RangeStreamResponse;
+use aspen_model::{KvError, RangeRequest, ReplyShare, limits};
+use aspen_raft::service::answer::Answer;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use prost::Message;
+use prost::Name;
+use tonic::Status;
+
+use super::framing::{Framed, Messages};
+use super::method::{Answered, Handler, Method};
+use super::outgoing::Outgoing;
+use super::{Caller, Credentials, Etcd, gateway, grpc};
+use crate::middleware::Kind;
+use crate::refusal::Refusal;
+
+/// A message that gRPC and the gateway can carry.
+pub(super) trait Carried: Message + Name + Default + Send + 'static {}
+
+impl<M: Message + Name + Default + Send + 'static> Carried for M {}
+
+/// A method under one of its paths.
+pub(crate) struct Route {
+    method: Arc<Method>,
+    encoding: Encoding,
+}
+
+#[derive(Clone, Copy)]
+enum Encoding {
+    Grpc,
+    Json,
+}
+
+impl Route {
+    pub(crate) fn kind(&self) -> Kind {
+        self.method.kind
+    }
+
+    pub(crate) async fn serve(&self, etcd: Etcd, sender: &Credentials, request: Request) -> Response {
+        let method = &self.method;
+        // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
+        match (self.encoding, &method.handler) {
+            (Encoding::Grpc, Handler::Unary(call)) => grpc::unary(etcd, method, call, sender, request).await,
+            (Encoding::Grpc, Handler::Streaming(call)) => {
+                grpc::streaming(etcd, call, sender, request).boxed().await
+            }
+            (Encoding::Json, _) => gateway::serve(etcd, method, sender, request).boxed().await,
+        }
+    }
+}
+
+/// All routes, by their paths.
+#[derive(Default)]
+pub(crate) struct Methods(HashMap<String, Route>);
+
+impl Methods {
+    pub(crate) fn find(&self, path: &str) -> Option<(&str, &Route)> {
+        self.0.get_key_value(path).map(|(path, route)| (path.as_str(), route))
+    }
+
+    /// Adds a method with one request and one short response.
+    pub(super) fn unary<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<A, Refusal>> + Send + 'static,
+    {
+        self.unary_as(Kind::Usual, name, paths, call)
+    }
+
+    /// Adds a method of any kind, with one request and one short response.
+    pub(super) fn unary_as<Q: Carried, A: Carried, R>(
+        self,
+        kind: Kind,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<A, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            let answered = async move {
+                let answer = call(etcd, caller, decode(message)?).await?;
+                Ok(Answered::Whole(Framed::of(&answer), ReplyShare::default()))
+            };
+            answered.boxed()
+        };
+        self.add(name, paths, method::<Q, A>(kind, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method whose response may be long. Its memory is counted until the client has taken it.
+    pub(super) fn unary_held<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        paths: &[&str],
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<(A, ReplyShare), Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            let answered = async move {
+                let (answer, share) = call(etcd, caller, decode(message)?).await?;
+                Ok(Answered::Whole(Framed::of(&answer), share))
+            };
+            answered.boxed()
+        };
+        self.add(name, paths, method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method that reads or writes keys. Its response, of the type `A`, may have any size.
+    pub(super) fn keys<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Q) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            async move { Ok(Answered::from(call(etcd, caller, decode(message)?).await?)) }.boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
+    }
+
+    /// Adds a method that sends a range in several messages. As with etcd, it has no path in the gateway.
+    pub(super) fn chunked<R>(self, name: &str, call: fn(Etcd, Caller, RangeRequest) -> R) -> Self
+    where
+        R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, message| {
+            async move { Ok(Answered::Chunked(Box::new(call(etcd, caller, decode(message)?).await?))) }
+                .boxed()
+        };
+        let handler = Handler::Unary(Box::new(call));
+        self.add(name, &[], method::<RangeRequest, RangeStreamResponse>(Kind::Usual, handler))
+    }
+
+    /// Adds a method whose two sides are streams.
+    pub(super) fn stream<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Messages<Q>) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Messages<A>, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, requests: Messages<Bytes>| {
+            let begun = call(etcd, caller, requests.map(|message| decode(message?)).boxed());
+            begun
+                .map_ok(|answers| {
+                    answers.map_ok(|answer| Outgoing::Whole(answer.encode_to_vec().into())).boxed()
+                })
+                .boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+    }
+
+    /// Adds a method whose two sides are streams, and which encodes its responses of type `A` by itself.
+    pub(super) fn encoded_stream<Q: Carried, A: Carried, R>(
+        self,
+        name: &str,
+        path: &str,
+        call: fn(Etcd, Caller, Messages<Q>) -> R,
+    ) -> Self
+    where
+        R: Future<Output = Result<Messages<Outgoing>, Refusal>> + Send + 'static,
+    {
+        let call = move |etcd, caller, requests: Messages<Bytes>| {
+            call(etcd, caller, requests.map(|message| decode(message?)).boxed()).boxed()
+        };
+        self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Streaming(Box::new(call))))
+    }
+
+    fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
+        let method = Arc::new(method);
+        for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
+            self.0.insert(path, Route { method: method.clone(), encoding: Encoding::Json });
+        }
+        self.0.insert(format!("/{name}"), Route { method, encoding: Encoding::Grpc });
+        self
+    }
+}
+
+fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
+    Method { kind, request: Q::full_name(), response: A::full_name(), handler }
+}
+
+fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {
+    M::decode(message).map_err(|error| match error.to_string() {
+        reason if reason.ends_with("recursion limit reached") => {
+            let reason =
+                format!("its transactions are nested more than {} deep", limits::TXN_DEPTH_MAX_COUNT);
+            KvError::BadRequest { reason }.into()
+        }
+        reason => Status::internal(reason).into(),
+    })
+}

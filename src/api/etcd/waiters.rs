@@ -1,0 +1,177 @@
+//! Queues of clients: whoever has the oldest key under a name holds its lock, or leads.
+//!
+//! Clients of etcd build the same queues by themselves, so the form of the keys is theirs: the name, a slash, and the id of
+//! the lease in hexadecimal digits.
+
+use std::time::Duration;
+
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{
+    Compare, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, Request, Revision, SortOrder,
+    SortTarget, TxnRequest,
+};
+use aspen_raft::backend::KeyValueStore;
+use aspen_store::state::watch::{News, Watched};
+use bytes::Bytes;
+use tonic::Status;
+
+use super::method::run;
+use super::{Caller, Credentials, Etcd};
+use crate::refusal::Refusal;
+
+/// Pause before the key of a client that waits no more is deleted again, where that has failed.
+const LEAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A client's place in a queue.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    pub(super) key: Bytes,
+    /// The revision that created the key, which tells it from a later one of the same name.
+    pub(super) created: i64,
+}
+
+/// Deletes a waiting client's key when its request ends early. An abandoned key would block everyone behind it.
+struct Leaving {
+    etcd: Etcd,
+    leave: TxnRequest,
+    /// Whether the key is to be deleted.
+    is_due: bool,
+}
+
+impl Drop for Leaving {
+    fn drop(&mut self) {
+        if !self.is_due {
+            return;
+        }
+        let (etcd, leave) = (self.etcd.clone(), std::mem::take(&mut self.leave));
+        tokio::spawn(async move {
+            let Ok(service) = etcd.service() else { return };
+            // The node itself deletes the key: the client may have lost its rights while it waited. To delete it twice
+            // changes nothing.
+            while service.write(Request::new(leave.clone())).await.is_err() {
+                tokio::select! {
+                    () = etcd.api.stopping.cancelled() => return,
+                    () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}
+                }
+            }
+        });
+    }
+}
+
+/// The keys of a queue.
+pub(super) fn keys_of(name: &[u8]) -> KeyRange {
+    KeyRange::prefix([name, b"/"].concat())
+}
+
+pub(super) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare::new(key.clone(), CompareResult::Equal, TargetUnion::CreateRevision(revision))
+}
+
+/// Deletes a key if the comparison holds.
+fn delete_if(compare: Compare) -> TxnRequest {
+    let delete = DeleteRangeRequest::from(KeyRange::key(compare.key.clone()));
+    TxnRequest { compare: vec![compare], success: vec![delete.into()], failure: Vec::new() }
+}
+
+impl Etcd {
+    /// Waits for a client's turn. A client that is already in the queue keeps its place. Users and roles may change during
+    /// the wait, so rights are looked up again.
+    pub(super) async fn queue(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Place, Refusal> {
+        let credentials = caller.credentials();
+        let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
+        // In a task: the key may be written after the client has gone, and must be deleted then too.
+        let entering = tokio::spawn(self.clone().enter(credentials.clone(), key, lease, value));
+        let entered = entering.await.map_err(|error| Status::internal(error.to_string()))?;
+        let (place, mut leaving) = entered?;
+        loop {
+            let last_two = RangeRequest {
+                limit: 2,
+                sort_order: SortOrder::Descend.into(),
+                sort_target: SortTarget::Create.into(),
+                max_create_revision: place.created,
+                ..keys_of(name).into()
+            };
+            let read = |etcd: Etcd, caller, request| async move { etcd.read(&caller, request).await };
+            let found = run(self, credentials, last_two, read).await?;
+            let seen = found.header.map_or(0, |header| header.revision).into();
+            let mut last_two = found.kvs.into_iter();
+            if last_two.next().is_none_or(|own| own.key != place.key) {
+                return Err(Status::unknown("etcdserver: requested lease not found").into());
+            }
+            let Some(before) = last_two.next() else {
+                leaving.is_due = false;
+                return Ok(place);
+            };
+            leaving.is_due = true;
+            self.await_deletion(before.key, seen).await?;
+        }
+    }
+
+    /// Writes a client's key. A client that has it in the queue already keeps its place.
+    async fn enter(
+        self,
+        credentials: Credentials,
+        key: Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<(Place, Leaving), Refusal> {
+        let enter = PutRequest { lease, prev_kv: true, ..PutRequest::new(key.clone(), value) };
+        let put = |etcd: Etcd, caller, request| async move { etcd.put(&caller, request).await };
+        let entered = run(&self, &credentials, enter, put).await?;
+        let written = entered.header.map_or(0, |header| header.revision);
+        let created = entered.prev_kv.as_ref().map_or(written, |kv| kv.create_revision);
+        // A later write of the key is of a request that has taken the place over.
+        let is_ours = Compare::new(key.clone(), CompareResult::Equal, TargetUnion::ModRevision(written));
+        // A key that was there may hold the lock already.
+        let is_due = entered.prev_kv.is_none();
+        Ok((Place { key, created }, Leaving { etcd: self, leave: delete_if(is_ours), is_due }))
+    }
+
+    async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
+        let mut changes = self.service()?.reader().watch();
+        let range = KeyRange::key(key);
+        changes.add(
+            0,
+            Watched { range, puts: false, deletions: true, with_previous: false },
+            Some(seen.next()),
+        );
+        let stopping = &self.api.stopping;
+        loop {
+            let news = stopping.run_until_cancelled(changes.next()).await;
+            match news.ok_or_else(Refusal::stopping)?? {
+                // A compacted deletion is found by the next look.
+                News::Changes { .. } | News::Large { .. } | News::Compacted { .. } => return Ok(()),
+                News::Progress { .. } => {}
+            }
+        }
+    }
+
+    /// Gives a place up. Returns the revision afterwards.
+    pub(super) async fn leave(&self, caller: &Caller, place: &Place) -> Result<i64, Refusal> {
+        let leave = delete_if(is_created_at(&place.key, place.created));
+        Ok(self.write(caller, leave).await?.revision)
+    }
+
+    /// The oldest key of a queue.
+    pub(super) async fn first(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+    ) -> Result<(Option<KeyValue>, Revision), Refusal> {
+        let first = RangeRequest {
+            limit: 1,
+            sort_order: SortOrder::Ascend.into(),
+            sort_target: SortTarget::Create.into(),
+            ..keys_of(name).into()
+        };
+        let found = self.read(caller, first).await?;
+        let revision = found.header.map_or(0, |header| header.revision).into();
+        Ok((found.kvs.into_iter().next(), revision))
+    }
+}

@@ -1,0 +1,387 @@
+//! Watches: one stream carries many of them.
+//!
+//! The stream is made piece by piece as the client takes it, so a client that takes nothing costs no memory but that of
+//! its inbox ([`aspen_store::state::watch`]) and of one chunk of a response.
+//!
+//! # Invariants
+//! No other response comes between the fragments of a revision: clients join fragments that follow each other.
+
+mod response;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use aspen_model::messages::etcdserverpb::watch_create_request::FilterType;
+use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
+use aspen_model::messages::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use aspen_model::{Event, KeyRange, Revision};
+use aspen_store::state::watch::{ChunkError, LargeRevision, News, WatchStream, Watched};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tonic::Status;
+
+use self::response::Fragmented;
+use super::framing::Messages;
+pub(super) use super::long_watch_response::LongResponse;
+use super::outgoing::Outgoing;
+use super::{Caller, Etcd};
+use crate::refusal::Refusal;
+
+/// Pause between two looks whether there is a leader, whether the client still has its rights, and which watches are idle.
+const CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Looks that must find no leader before a client is told so that asked for it. An election takes less.
+const LEADERLESS_MAX_COUNT: u32 = 3;
+
+/// Looks in which a watch told nothing, after which a client that asked for it learns how far the watch has come.
+const IDLE_MAX_COUNT: u32 = 5;
+
+/// Watches of one stream. Clients put all their watches on one stream, and each takes about 600 bytes beside its keys.
+const STREAM_WATCHES_MAX_COUNT: usize = 1_000_000;
+
+/// Watches of one node. One stream cannot take all of them.
+const NODE_WATCHES_MAX_COUNT: u64 = 2_000_000;
+
+/// Longest message of gRPC.
+const RESPONSE_MAX_BYTES: usize = i32::MAX as usize;
+
+/// Time for which the creation of a watch waits for this node to reach its start. A node with a leader needs one round trip.
+const CATCH_UP_WAIT_MS: u64 = 1_000;
+
+/// Time after such a wait has failed in which a stream does not wait again. A client resumes all its watches one by one.
+const CATCH_UP_RETRY_MS: u64 = 30_000;
+
+/// The watches of a client, with what it has asked for.
+struct Session {
+    etcd: Etcd,
+    caller: Caller,
+    requests: Messages<WatchRequest>,
+    has_half_closed: bool,
+    changes: WatchStream,
+    watches: BTreeMap<i64, Options>,
+    /// For each watch that wants progress notifications, the checks since its last response.
+    idle_counts: BTreeMap<i64, u32>,
+    next_id: i64,
+    ready: VecDeque<Outgoing>,
+    /// The large revision whose fragments come after `ready`.
+    fragmented: Option<Fragmented>,
+    catch_up_failed_at: Option<Instant>,
+    checks: Interval,
+    leaderless_count: u32,
+}
+
+struct Options {
+    range: KeyRange,
+    has_fragments: bool,
+    _key_memory: OwnedSemaphorePermit,
+}
+
+pub(super) async fn watch(
+    etcd: Etcd,
+    caller: Caller,
+    requests: Messages<WatchRequest>,
+) -> Result<Messages<Outgoing>, Refusal> {
+    let mut checks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let session = Session {
+        changes: etcd.service()?.reader().watch(),
+        etcd,
+        caller,
+        requests,
+        has_half_closed: false,
+        watches: BTreeMap::new(),
+        idle_counts: BTreeMap::new(),
+        next_id: 0,
+        ready: VecDeque::new(),
+        fragmented: None,
+        catch_up_failed_at: None,
+        checks,
+        leaderless_count: 0,
+    };
+    let responses = stream::try_unfold(session, |mut session| async move {
+        Ok(session.next().await?.map(|response| (response, session)))
+    });
+    Ok(responses.boxed())
+}
+
+impl Session {
+    /// The next response; none once the client has ended its side and all watches.
+    async fn next(&mut self) -> Result<Option<Outgoing>, Refusal> {
+        loop {
+            if let Some(response) = self.ready.pop_front() {
+                return Ok(Some(response));
+            }
+            if let Some(fragmented) = self.fragmented.take() {
+                self.send_fragments(fragmented).await?;
+                continue;
+            }
+            if self.has_half_closed && self.watches.is_empty() {
+                return Ok(None);
+            }
+            tokio::select! {
+                request = self.requests.next(), if !self.has_half_closed => match request {
+                    Some(Ok(request)) => self.take(request).await?,
+                    // The connection has ended, or the request was too long.
+                    Some(Err(refusal)) => return Err(refusal),
+                    None => self.has_half_closed = true,
+                },
+                news = self.changes.next() => {
+                    let news = news?;
+                    self.check_rights()?;
+                    self.tell(news).await?;
+                }
+                _ = self.checks.tick() => self.check()?,
+            }
+        }
+    }
+
+    fn send(&mut self, response: WatchResponse) {
+        self.ready.push_back(response.into());
+    }
+
+    async fn take(&mut self, request: WatchRequest) -> Result<(), Refusal> {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => return self.create(create).await,
+            Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
+                self.end(WatchResponse { watch_id, ..Default::default() })?;
+            }
+            Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) => self.changes.ask_progress(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Refusal> {
+        // Copies, because a slice would keep all of the request.
+        let key = Bytes::copy_from_slice(if create.key.is_empty() { b"\0" } else { &create.key });
+        let range = KeyRange { key, range_end: Bytes::copy_from_slice(&create.range_end) };
+        self.check_rights()?;
+        let key_memory = match self.refusal(&create, &range)?.map_or_else(|| self.key_memory(&range), Err) {
+            Ok(key_memory) => key_memory,
+            Err(cancel_reason) => {
+                let refused =
+                    WatchResponse { watch_id: -1, created: true, canceled: true, ..Default::default() };
+                self.send(WatchResponse { header: self.etcd.header_now()?, cancel_reason, ..refused });
+                return Ok(());
+            }
+        };
+        let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
+        let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
+        let reached = self.revision_reached_by_client(from).await?;
+        let filters = |kind: FilterType| create.filters.contains(&kind.into());
+        let watched = Watched {
+            range: range.clone(),
+            puts: !filters(FilterType::Noput),
+            deletions: !filters(FilterType::Nodelete),
+            with_previous: create.prev_kv,
+        };
+        self.watches
+            .insert(watch_id, Options { range, has_fragments: create.fragment, _key_memory: key_memory });
+        self.idle_counts.extend(create.progress_notify.then_some((watch_id, 0)));
+        let newest = self.changes.add(watch_id, watched, from);
+        // A client that reconnects before it has seen an event resumes from this revision.
+        let header = self.etcd.header(newest.max(reached))?;
+        self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
+        let oldest = self.etcd.service()?.reader().compacted_revision();
+        if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
+    }
+
+    /// Takes the memory for the keys of a watch, or says why there is none.
+    fn key_memory(&self, range: &KeyRange) -> Result<OwnedSemaphorePermit, String> {
+        let bytes = u32::try_from(range.key.len() + range.range_end.len()).unwrap_or(u32::MAX);
+        self.etcd.watch_keys.clone().try_acquire_many_owned(bytes).map_err(|_| {
+            let max_mib = crate::WATCH_KEYS_MAX_BYTES >> 20;
+            format!(
+                "the keys of this node's watches take {max_mib} MiB, which is the limit: use another member"
+            )
+        })
+    }
+
+    /// Why a watch is not created, if it is not.
+    fn refusal(&self, create: &WatchCreateRequest, range: &KeyRange) -> Result<Option<String>, Refusal> {
+        let reason = if let Err(denied) = self.etcd.ensure_may_read(&self.caller, range) {
+            // Clients of Go read the error out of this text.
+            let denied = Status::from(denied);
+            format!("rpc error: code = {:?} desc = {}", denied.code(), denied.message())
+        } else if create.start_revision < 0 {
+            "etcdserver: mvcc: required revision has been compacted".to_owned()
+        } else if range.is_empty() {
+            "mvcc: watcher range is empty".to_owned()
+        } else if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
+            "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
+        } else if self.watches.len() >= STREAM_WATCHES_MAX_COUNT {
+            format!(
+                "this stream has {STREAM_WATCHES_MAX_COUNT} watches, which is the limit: open another stream"
+            )
+        } else if self.etcd.service()?.reader().watch_count() >= NODE_WATCHES_MAX_COUNT {
+            format!("this node has {NODE_WATCHES_MAX_COUNT} watches, which is the limit: use another member")
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(reason))
+    }
+
+    /// An id that this stream has not assigned before. A client can still cancel a watch that the node has ended, and
+    /// that must not hit a newer one.
+    fn unused_id(&mut self) -> i64 {
+        loop {
+            let id = self.next_id;
+            self.next_id += 1;
+            if !self.watches.contains_key(&id) {
+                return id;
+            }
+        }
+    }
+
+    /// A revision that is at least as new as any that the client of a watch from `from` has seen. If this node lags and
+    /// cannot catch up, the client is taken at its word.
+    async fn revision_reached_by_client(&mut self, from: Option<Revision>) -> Result<Revision, Refusal> {
+        let service = self.etcd.service()?;
+        let before = Revision(from.map_or(0, |from| from.0 - 1));
+        let retry = Duration::from_millis(CATCH_UP_RETRY_MS);
+        if before <= service.reader().revision()
+            || self.catch_up_failed_at.is_some_and(|at| at.elapsed() < retry)
+        {
+            return Ok(before);
+        }
+        let wait = Duration::from_millis(CATCH_UP_WAIT_MS);
+        if let Ok(Ok(())) = tokio::time::timeout(wait, Box::pin(service.catch_up())).await {
+            return Ok(service.reader().revision());
+        }
+        self.catch_up_failed_at = Some(Instant::now());
+        Ok(before)
+    }
+
+    /// Ends a watch with this response, unless it has ended already.
+    fn end(&mut self, response: WatchResponse) -> Result<(), Refusal> {
+        if self.watches.remove(&response.watch_id).is_some() {
+            self.idle_counts.remove(&response.watch_id);
+            self.changes.remove(response.watch_id);
+            self.send(WatchResponse { header: self.etcd.header_now()?, canceled: true, ..response });
+        }
+        Ok(())
+    }
+
+    fn end_compacted(&mut self, watch_id: i64, oldest: Revision) -> Result<(), Refusal> {
+        self.end(WatchResponse { watch_id, compact_revision: oldest.into(), ..Default::default() })
+    }
+
+    fn end_unread(&mut self, watch_id: i64, error: ChunkError) -> Result<(), Refusal> {
+        match error {
+            ChunkError::Compacted { oldest } => self.end_compacted(watch_id, oldest),
+            ChunkError::State(error) => Err(error.into()),
+        }
+    }
+
+    async fn tell(&mut self, news: News) -> Result<(), Refusal> {
+        match news {
+            News::Changes { id, events, up_to } => self.send_changes(id, events, up_to),
+            News::Large { id, large } => self.send_large(id, large).await,
+            News::Compacted { id, oldest } => self.end_compacted(id, oldest),
+            News::Progress { revision } => self.send_progress(-1, revision),
+        }
+    }
+
+    fn send_progress(&mut self, watch_id: i64, revision: Revision) -> Result<(), Refusal> {
+        let head = self.head(watch_id, revision)?;
+        self.send(head);
+        Ok(())
+    }
+
+    /// Begins a response of a watch, which is then not idle any more.
+    fn head(&mut self, watch_id: i64, revision: Revision) -> Result<WatchResponse, Refusal> {
+        self.idle_counts.entry(watch_id).and_modify(|count| *count = 0);
+        Ok(WatchResponse { header: self.etcd.header(revision)?, watch_id, ..Default::default() })
+    }
+
+    fn send_changes(&mut self, watch_id: i64, events: Vec<Event>, up_to: Revision) -> Result<(), Refusal> {
+        let head = self.head(watch_id, up_to)?;
+        match self.watches.get(&watch_id).map(|options| options.has_fragments) {
+            Some(true) => {
+                self.ready.extend(response::fragments(&head, events).into_iter().map(Outgoing::from));
+            }
+            Some(false) => self.send(WatchResponse { events, ..head }),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn send_large(&mut self, watch_id: i64, large: LargeRevision) -> Result<(), Refusal> {
+        let Some(has_fragments) = self.watches.get(&watch_id).map(|options| options.has_fragments) else {
+            return Ok(());
+        };
+        let revision = large.revision();
+        let (head, chunks) = (self.head(watch_id, revision)?, self.changes.chunks(large));
+        if has_fragments {
+            self.fragmented = Some(Fragmented::new(head, chunks));
+            return Ok(());
+        }
+        match response::unfragmented(head, chunks).await {
+            Ok(long) if long.encoded_len() > RESPONSE_MAX_BYTES => {
+                let cancel_reason = format!(
+                    "the events of revision {revision} take {} bytes, and a response holds 2 GiB: watch with fragment=true, or without prev_kv",
+                    long.encoded_len()
+                );
+                self.end(WatchResponse { watch_id, cancel_reason, ..Default::default() })
+            }
+            Ok(long) => {
+                self.ready.push_back(Outgoing::Long(Box::new(long)));
+                Ok(())
+            }
+            Err(error) => self.end_unread(watch_id, error),
+        }
+    }
+
+    async fn send_fragments(&mut self, mut fragmented: Fragmented) -> Result<(), Refusal> {
+        match fragmented.next().await {
+            Ok(Some(fragments)) => {
+                self.ready.extend(fragments.into_iter().map(Outgoing::from));
+                self.fragmented = Some(fragmented);
+                Ok(())
+            }
+            Ok(None) => Ok(()),
+            Err(error) => self.end_unread(fragmented.head.watch_id, error),
+        }
+    }
+
+    fn check(&mut self) -> Result<(), Refusal> {
+        if self.caller.credentials().needs_leader {
+            let has_leader = self.etcd.service()?.has_leader();
+            self.leaderless_count = if has_leader { 0 } else { self.leaderless_count + 1 };
+            if self.leaderless_count >= LEADERLESS_MAX_COUNT {
+                return Err(Status::unavailable("etcdserver: no leader").into());
+            }
+        }
+        self.check_rights()?;
+        let mut idle = Vec::new();
+        for (watch_id, count) in &mut self.idle_counts {
+            *count = count.saturating_add(1);
+            idle.extend((*count >= IDLE_MAX_COUNT).then_some(*watch_id));
+        }
+        if idle.is_empty() {
+            return Ok(());
+        }
+        let mut progress = self.changes.progress_of_each(idle.into_iter()).into_iter();
+        progress.try_for_each(|(watch_id, revision)| self.send_progress(watch_id, revision))
+    }
+
+    /// Ends the watches that the client may not have any more, if users, roles or clients were changed.
+    fn check_rights(&mut self) -> Result<(), Refusal> {
+        if self.etcd.ensure_current(&self.caller).is_ok() {
+            return Ok(());
+        }
+        self.caller = self.etcd.caller(self.caller.credentials())?;
+        let is_denied = |options: &Options| self.etcd.ensure_may_read(&self.caller, &options.range).is_err();
+        let denied: BTreeSet<i64> =
+            self.watches.iter().filter(|(_, options)| is_denied(options)).map(|(id, _)| *id).collect();
+        self.changes.remove_all(&denied);
+        denied.into_iter().try_for_each(|watch_id| {
+            let cancel_reason = "etcdserver: permission denied".to_owned();
+            self.end(WatchResponse { watch_id, cancel_reason, ..Default::default() })
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Turns the events of a watch into responses: one for all of them, or fragments if the client asked for those.
+
+use aspen_model::Event;
+use aspen_model::messages::etcdserverpb::WatchResponse;
+use aspen_store::state::watch::{ChunkError, Chunks};
+use futures::{StreamExt, stream};
+use prost::Message;
+use tonic::Status;
+
+use crate::etcd::long_watch_response::{LongResponse, Size};
+use crate::etcd::outgoing::Outgoing;
+use crate::refusal::Refusal;
+
+/// Longest events of a response that is encoded at once. Each watcher has its own copy of such a response.
+const WHOLE_MAX_BYTES: usize = 64 * 1024;
+
+/// Longest events of a fragment, unless it has only one: etcd's default limit of a request, which clients can receive.
+const FRAGMENT_MAX_BYTES: usize = 1536 * 1024;
+
+impl From<WatchResponse> for Outgoing {
+    fn from(mut response: WatchResponse) -> Self {
+        let size = Size::default().plus(&response.events);
+        if size.bytes <= WHOLE_MAX_BYTES {
+            return Self::Whole(response.encode_to_vec().into());
+        }
+        let events = stream::iter([Ok(std::mem::take(&mut response.events))]).boxed();
+        Self::Long(Box::new(LongResponse { head: response, size, events }))
+    }
+}
+
+/// Splits events into fragments. The last one has the flag `fragment` of `head`.
+pub(super) fn fragments(head: &WatchResponse, events: Vec<Event>) -> Vec<WatchResponse> {
+    let (mut fragments, mut piece, mut size) = (Vec::new(), Vec::new(), Size::default());
+    for event in events {
+        let added = std::slice::from_ref(&event);
+        if size.plus(added).bytes > FRAGMENT_MAX_BYTES && !piece.is_empty() {
+            fragments.push(WatchResponse {
+                fragment: true,
+                events: std::mem::take(&mut piece),
+                ..head.clone()
+            });
+            size = Size::default();
+        }
+        size = size.plus(added);
+        piece.push(event);
+    }
+    fragments.push(WatchResponse { events: piece, ..head.clone() });
+    fragments
+}
+
+/// A large revision that is sent in fragments.
+pub(super) struct Fragmented {
+    pub(super) head: WatchResponse,
+    chunks: Chunks,
+    /// The chunk that was read last. Only the next read shows whether it is the last one.
+    held: Option<Vec<Event>>,
+}
+
+impl Fragmented {
+    pub(super) fn new(head: WatchResponse, chunks: Chunks) -> Self {
+        Self { head, chunks, held: None }
+    }
+
+    /// The next fragments; `None` after the last.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<WatchResponse>>, ChunkError> {
+        if self.held.is_none() {
+            self.held = self.chunks.next().await?;
+        }
+        let Some(events) = self.held.take() else { return Ok(None) };
+        self.held = self.chunks.next().await?;
+        Ok(Some(fragments(&WatchResponse { fragment: self.held.is_some(), ..self.head.clone() }, events)))
+    }
+}
+
+/// Makes one response of a large revision. The events are read twice, because a gRPC message begins with its length.
+pub(super) async fn unfragmented(head: WatchResponse, chunks: Chunks) -> Result<LongResponse, ChunkError> {
+    let (mut measured, mut size) = (chunks.clone(), Size::default());
+    while let Some(events) = measured.next().await? {
+        size = size.plus(&events);
+    }
+    let events = stream::try_unfold(chunks, |mut chunks| async move {
+        match chunks.next().await {
+            Ok(events) => Ok(events.map(|events| (events, chunks))),
+            Err(ChunkError::State(error)) => Err(Refusal::from(error)),
+            // The response has begun. The client resumes the watch, and learns then that it is compacted.
+            Err(compacted) => Err(Status::unavailable(compacted.to_string()).into()),
+        }
+    });
+    Ok(LongResponse { head, size, events: events.boxed() })
+}

@@ -1,0 +1,15 @@
+//! The handlers of Aspen's own routes.
+
+pub(crate) mod audit;
+pub(crate) mod backup;
+pub(crate) mod checks;
+pub(crate) mod clients;
+pub(crate) mod cluster;
+mod extract;
+pub(crate) mod health;
+pub(crate) mod kv;
+pub(crate) mod leases;
+pub(crate) mod nodes;
+pub(crate) mod peers;
+pub(crate) mod prefixes;
+pub(crate) mod watch;

@@ -1,0 +1,36 @@
+//! Records administrative requests with their sender, and serves the audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::json::AuditForm;
+use axum::Json;
+use axum::extract::State;
+
+use super::extract::Asked;
+use crate::Shared;
+use crate::error::ApiError;
+
+/// Records in an answer that names no limit.
+const RECORDS_DEFAULT_COUNT: usize = 100;
+
+/// Time to wait for a quorum. Without one the node answers from its own state, which is when the log is needed most.
+const QUORUM_WAIT_MS: u64 = 2_000;
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Query {
+    limit: Option<usize>,
+}
+
+/// The newest records.
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Asked(query): Asked<Query>,
+) -> Result<Json<AuditForm>, ApiError> {
+    let service = shared.service_for("audit log")?;
+    let caught_up = tokio::time::timeout(Duration::from_millis(QUORUM_WAIT_MS), service.catch_up()).await;
+    let records = service.audit_log(query.limit.unwrap_or(RECORDS_DEFAULT_COUNT)).await?;
+    let records = records.into_iter().map(Into::into).collect();
+    Ok(Json(AuditForm { records, is_current: matches!(caught_up, Ok(Ok(()))) }))
+}

@@ -1,0 +1,83 @@
+//! Backups out, and back in.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aspen_model::json::{Encoding, RestoreForm, WriteReplyForm};
+use aspen_model::restore_step::Step;
+use aspen_model::{AuthError, BackupOrigin, Request, WriteReply, key_count};
+use aspen_store::backup::{VERSION, is_old_chunk, to_format_1};
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+
+use super::extract::Asked;
+use crate::Shared;
+use crate::auth::audit::Audit;
+use crate::auth::authenticate::Credentials;
+use crate::error::ApiError;
+use crate::middleware::body::JsonBody;
+use crate::middleware::stream_limit::until;
+
+#[derive(serde::Deserialize)]
+pub(crate) struct Query {
+    /// The format that the client reads. The default is 1: `aspen backup` of 7a7473f names none, and refuses any other.
+    format: Option<u32>,
+}
+
+/// Sends a backup as it is made. Its head is answered once it has begun; how long the rest takes is for
+/// those who take it, within a bound for each piece.
+pub(crate) async fn backup(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    audit: Audit,
+    Asked(query): Asked<Query>,
+) -> Result<impl IntoResponse, ApiError> {
+    let format = query.format.unwrap_or(1);
+    if !(1..=VERSION).contains(&format) {
+        return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
+    }
+    let status = shared.api.cluster.status();
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let origin = BackupOrigin {
+        cluster_id: status.cluster_id,
+        node_id: status.node_id,
+        created_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
+    };
+    let pieces = audit.run("backup", "", shared.api.kv.backup(origin)).await?;
+    let pieces = if format == VERSION { pieces } else { pieces.map_ok(to_format_1()).boxed() };
+    let revoked = shared.revocation(&sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked))))
+}
+
+/// Does one step of a restore.
+pub(crate) async fn restore(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<RestoreForm>,
+) -> Result<Json<WriteReplyForm>, ApiError> {
+    let JsonBody { value: form, held } = body;
+    let step = form.into_step()?;
+    let described = match &step.step {
+        Some(Step::Begin(begin)) => {
+            let replaces = if begin.replace { ", to replace all keys" } else { "" };
+            Some(("restore begin", format!("backup of revision {}{replaces}", begin.revision)))
+        }
+        Some(Step::Commit(totals)) => Some(("restore commit", key_count(totals.keys))),
+        Some(Step::Abort(_)) => Some(("restore abort", String::new())),
+        Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
+        Some(Step::Chunk(_)) | None => None,
+    };
+    // Members of cluster version 1 cannot apply rows of 9a7cb37, so such a chunk must not enter their log.
+    let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
+    let written = shared.api.kv.write(Request { follows_version_2, ..Request::new(step) });
+    let WriteReply { reply, .. } = match described {
+        Some((action, detail)) => audit.run(action, &detail, written).await?,
+        None => written.await?,
+    };
+    drop(held);
+    Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
+}

@@ -1,0 +1,114 @@
+//! etcd's named checks under `/livez` and `/readyz`, in etcd's text format.
+//!
+//! # Invariants
+//! They need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them
+//! wait for a read.
+
+use std::sync::atomic::Ordering;
+
+use aspen_model::{NodeState, RangeRequest, Role};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+
+use crate::Shared;
+use crate::error::ApiError;
+
+/// Checks that wait for a read at a time. Further ones repeat the result of the last read.
+pub(crate) const READS_MAX_COUNT: usize = 64;
+
+/// A check of etcd's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    /// The liveness check: a local read works, unless the node waits for something that a restart would not bring.
+    LiveRead,
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+/// The checks of `/livez`.
+pub(crate) const LIVE: &[Check] = &[Check::LiveRead];
+
+/// The checks of `/readyz`.
+pub(crate) const READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+impl Check {
+    fn name(self) -> &'static str {
+        match self {
+            Self::DataCorruption => "data_corruption",
+            Self::LiveRead | Self::SerializableRead => "serializable_read",
+            Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
+        }
+    }
+
+    async fn run(self, shared: &Shared) -> Result<(), &'static str> {
+        use NodeState::{DiskExhausted, NoLeader, Recovering, Removed, Serving, WaitingForInit};
+        let status = shared.api.cluster.status();
+        let serializable = match (self, status.state) {
+            (Self::NonLearner, _) if status.role == Role::Learner => return Err("the member is a learner"),
+            // A node that finds corruption exits.
+            (Self::NonLearner | Self::DataCorruption, _) => return Ok(()),
+            (Self::LiveRead, WaitingForInit | Recovering | NoLeader | DiskExhausted | Removed) => {
+                return Ok(());
+            }
+            (Self::LiveRead | Self::SerializableRead, Serving | NoLeader | DiskExhausted) => true,
+            (Self::LinearizableRead, Serving) => false,
+            (_, state) => return Err(state.as_str()),
+        };
+        let has_failed = &shared.has_check_read_failed[usize::from(serializable)];
+        let Ok(_slot) = shared.check_reads.try_acquire() else {
+            return if has_failed.load(Ordering::Relaxed) { Err("the last read failed") } else { Ok(()) };
+        };
+        let request = RangeRequest { serializable, count_only: true, ..RangeRequest::get("health") };
+        let read = shared.api.kv.read(request).await;
+        has_failed.store(read.is_err(), Ordering::Relaxed);
+        read.map(drop).map_err(|error| error.code())
+    }
+}
+
+/// Runs the checks of a probe if the query has `verbose` or `exclude`.
+pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -> Option<Response> {
+    let excluded: Vec<&str> = values(uri, "exclude").collect();
+    if excluded.is_empty() && values(uri, "verbose").next().is_none() {
+        return None;
+    }
+    // Learners serve all requests, so they are ready.
+    let is_wanted = |check: &&Check| **check != Check::NonLearner && !excluded.contains(&check.name());
+    let wanted: Vec<Check> = checks.iter().filter(is_wanted).copied().collect();
+    Some(answer(shared, &wanted, uri).await)
+}
+
+/// Runs the check that the path names.
+pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri) -> Response {
+    match checks.iter().find(|check| check.name() == name) {
+        Some(check) => answer(shared, &[*check], uri).await,
+        None => ApiError::UnknownPath { path: uri.path().to_owned() }.into_response(),
+    }
+}
+
+async fn answer(shared: &Shared, checks: &[Check], uri: &Uri) -> Response {
+    let (mut lines, mut passes) = (String::new(), true);
+    for check in checks {
+        let (name, result) = (check.name(), check.run(shared).await);
+        passes &= result.is_ok();
+        lines += &match result {
+            Ok(()) => format!("[+]{name} ok\n"),
+            Err(reason) => format!("[-]{name} failed: {reason}\n"),
+        };
+    }
+    match (passes, values(uri, "verbose").next()) {
+        (false, _) => (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
+        (true, Some(_)) => (lines + "ok\n").into_response(),
+        (true, None) => "ok\n".into_response(),
+    }
+}
+
+/// The values of a parameter in the query. One without `=` has an empty value.
+fn values<'u>(uri: &'u Uri, name: &'static str) -> impl Iterator<Item = &'u str> {
+    let pairs =
+        uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
+}

@@ -1,0 +1,98 @@
+//! Adds, lists and revokes clients.
+
+use std::sync::Arc;
+
+use aspen_model::auth_change::Change;
+use aspen_model::clock::now_ms;
+use aspen_model::json::{ClientsForm, NewClient, NewClientForm};
+use aspen_model::request::Op;
+use aspen_model::{AuthChange, AuthError, Client, ClientRevocation, KvError, Request, limits};
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+
+use super::extract::Named;
+use crate::Shared;
+use crate::auth::audit::{Audit, describe};
+use crate::error::ApiError;
+use crate::middleware::body::JsonBody;
+use aspen_access::draw_client_token;
+
+/// Life of a ticket by default: long enough to carry it to another machine.
+const TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
+
+pub(crate) async fn add(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<NewClientForm>,
+) -> Result<Json<NewClient>, ApiError> {
+    shared.service_for("clients")?;
+    let NewClientForm { name, rights, public_key, token, ttl_s } = body.value;
+    let mut client = rights.for_client(name);
+    let bad = |reason: &str| Err(KvError::BadRequest { reason: reason.to_owned() }.into());
+    let answer = match (public_key, token, ttl_s) {
+        (None, false, _) => {
+            let (given, max) = (ttl_s.unwrap_or(TICKET_TTL_DEFAULT_S), limits::JOIN_TICKET_TTL_MAX_S);
+            if !(1..=max).contains(&given) {
+                return Err(ApiError::OutOfBounds { name: "ttl_s", given, max });
+            }
+            let (ticket, hash) = shared.api.peers.draw_client_ticket().ok_or(KvError::NotInitialized)?;
+            (client.ticket_hash, client.ticket_expires_at_ms) =
+                (hash.0.to_vec().into(), now_ms() + given * 1_000);
+            NewClient::Ticket(ticket)
+        }
+        (Some(key), false, None) => {
+            client.public_key = key.0.to_vec().into();
+            NewClient::Ticket(shared.api.peers.cluster_ticket().ok_or(KvError::NotInitialized)?)
+        }
+        (None, true, None) => {
+            let (token, hash) = draw_client_token();
+            client.token_hash = hash;
+            NewClient::Token(token)
+        }
+        _ => return bad("public_key, token and ttl_s exclude each other"),
+    };
+    client.validate()?;
+    ensure_not_configured(&shared, |known| {
+        known.name == client.name || known.public_key == client.public_key
+    })?;
+    change(&shared, audit, Change::AddClient(client)).await?;
+    Ok(Json(answer))
+}
+
+pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Result<Json<ClientsForm>, ApiError> {
+    shared.service_for("clients")?.catch_up().await?;
+    let forms = |clients: &[Arc<Client>]| clients.iter().map(|client| client.as_ref().into()).collect();
+    let access = &shared.api.access;
+    Ok(Json(ClientsForm { clients: forms(&access.replicated()), configured: forms(&access.configured()) }))
+}
+
+pub(crate) async fn revoke(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(name): Named,
+) -> Result<Json<Value>, ApiError> {
+    shared.service_for("clients")?;
+    let key = shared
+        .api
+        .access
+        .replicated()
+        .iter()
+        .find(|client| client.name == name)
+        .map(|client| client.public_key.clone());
+    let revoked = change(&shared, audit, Change::RevokeClient(ClientRevocation { name: name.clone() })).await;
+    // A client that is declared in the settings stays admitted, whatever the cluster says.
+    ensure_not_configured(&shared, |known| known.name == name || Some(&known.public_key) == key.as_ref())?;
+    revoked.map(|()| Json(json!({ "revoked": name })))
+}
+
+async fn change(shared: &Shared, audit: Audit, change: Change) -> Result<(), ApiError> {
+    let (action, detail) = describe(&change);
+    audit.run(action, &detail, shared.api.kv.write(Request::new(Op::Auth(AuthChange::new(change))))).await?;
+    Ok(())
+}
+
+fn ensure_not_configured(shared: &Shared, is_meant: impl Fn(&Client) -> bool) -> Result<(), AuthError> {
+    let configured = shared.api.access.configured().into_iter().find(|client| is_meant(client));
+    configured.map_or(Ok(()), |client| Err(AuthError::ClientConfigured { name: client.name.clone() }))
+}

@@ -1,0 +1,125 @@
+//! Forms the cluster and changes its members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aspen_model::json::{
+    AddLearnerForm, ChangeMembershipForm, LeaderForm, NewTicket, NewTicketForm, ReplaceMemberForm,
+    RevokedForm, TicketsForm, TransferLeaderForm,
+};
+use aspen_model::{
+    ClusterError, ClusterOverview, ClusterStatus, KvError, MembershipChange, MembershipChanged, TicketId,
+    limits,
+};
+use axum::Json;
+use axum::extract::State;
+
+use super::extract::Named;
+use super::peers::name;
+use crate::Shared;
+use crate::auth::audit::Audit;
+use crate::error::ApiError;
+use crate::middleware::body::JsonBody;
+
+/// Makes a new cluster of this node. The body, if any, is not looked at.
+pub(crate) async fn init(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+) -> Result<Json<ClusterStatus>, ApiError> {
+    Ok(Json(audit.run("init", "", shared.api.cluster.init()).await?))
+}
+
+/// Adds a node by its ticket.
+pub(crate) async fn add_learner(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<AddLearnerForm>,
+) -> Result<Json<MembershipChanged>, ApiError> {
+    let peer = shared.api.peers.parse_ticket(&body.value.ticket)?;
+    Ok(Json(audit.run("member add-learner", &name(&peer), shared.api.cluster.add_learner(peer)).await?))
+}
+
+/// Makes a ticket for nodes that shall come in.
+pub(crate) async fn new_ticket(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<NewTicketForm>,
+) -> Result<Json<NewTicket>, ApiError> {
+    let NewTicketForm { ttl_s, uses } = body.value;
+    let within = |name, given: u64, max: u64| {
+        if (1..=max).contains(&given) { Ok(()) } else { Err(ApiError::OutOfBounds { name, given, max }) }
+    };
+    within("ttl_s", ttl_s, limits::JOIN_TICKET_TTL_MAX_S)?;
+    within("uses", uses.into(), limits::JOIN_TICKET_USES_MAX_COUNT.into())?;
+    let (ticket, hash) = shared.api.peers.draw_join_ticket().ok_or(KvError::NotInitialized)?;
+    let detail = format!("{} for {ttl_s} s, uses: {uses}", TicketId::of(&hash));
+    let expires_at_ms =
+        audit.run("ticket new", &detail, shared.api.cluster.issue_ticket(hash, ttl_s * 1_000, uses)).await?;
+    Ok(Json(NewTicket { id: TicketId::of(&hash), ticket, expires_at_ms, uses }))
+}
+
+/// The tickets that nodes can still come in with.
+pub(crate) async fn tickets(State(shared): State<Arc<Shared>>) -> Result<Json<TicketsForm>, ApiError> {
+    Ok(Json(TicketsForm { tickets: shared.api.cluster.tickets().await? }))
+}
+
+/// Has a ticket taken no more.
+pub(crate) async fn revoke_ticket(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(id): Named,
+) -> Result<Json<RevokedForm>, ApiError> {
+    let revoked: TicketId = id.parse()?;
+    audit.run("ticket revoke", &id, shared.api.cluster.revoke_ticket(revoked)).await?;
+    Ok(Json(RevokedForm { revoked }))
+}
+
+/// Puts a new node, by its ticket, in a member's place.
+pub(crate) async fn replace_member(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<ReplaceMemberForm>,
+) -> Result<Json<MembershipChanged>, ApiError> {
+    let new = shared.api.peers.parse_ticket(&body.value.ticket)?;
+    let detail = format!("node {} by {}", body.value.node_id, name(&new));
+    Ok(Json(audit.run("member replace", &detail, shared.api.cluster.replace(body.value.node_id, new)).await?))
+}
+
+/// Has another voter lead.
+pub(crate) async fn transfer_leader(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<TransferLeaderForm>,
+) -> Result<Json<LeaderForm>, ApiError> {
+    let detail = body.value.to.map(|to| format!("to node {to}")).unwrap_or_default();
+    let leader = audit
+        .run("member transfer-leader", &detail, shared.api.cluster.transfer_leader(body.value.to))
+        .await?;
+    Ok(Json(LeaderForm { leader }))
+}
+
+/// Sets the voters, removes members, or both.
+pub(crate) async fn change_membership(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<ChangeMembershipForm>,
+) -> Result<Json<MembershipChanged>, ApiError> {
+    let change = MembershipChange::from(body.value);
+    // An empty set would ask for a cluster that nobody can bring back; so would a change of nothing,
+    // most likely, where the caller misspelt what it meant.
+    if change.voters.as_ref().is_some_and(BTreeSet::is_empty) {
+        return Err(ClusterError::NoVoters.into());
+    }
+    if change.voters.is_none() && change.promote.is_empty() && change.remove.is_empty() {
+        return Err(ApiError::NoChange);
+    }
+    Ok(Json(
+        audit.run("member change", &change.to_string(), shared.api.cluster.change_membership(change)).await?,
+    ))
+}
+
+/// The cluster as this node sees it, and each member by its own word.
+pub(crate) async fn cluster(State(shared): State<Arc<Shared>>) -> Json<ClusterOverview> {
+    let nodes = shared.api.agents.overview().await;
+    Json(ClusterOverview { status: shared.api.cluster.status(), nodes })
+}

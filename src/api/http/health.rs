@@ -1,0 +1,95 @@
+//! Probes and figures. They answer from what the node knows, at once, whatever state it is in. Only the
+//! named checks of [`super::checks`] read the store.
+
+use std::sync::Arc;
+
+use aspen_model::NodeState;
+use aspen_model::json::HealthForm;
+use axum::Json;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use super::checks;
+use super::extract::Named;
+use crate::Shared;
+use crate::etcd::ETCD_VERSION;
+
+/// The text format of Prometheus.
+pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The format that iroh writes.
+pub(crate) const OPEN_METRICS_CONTENT_TYPE: &str =
+    "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// The node and the cluster in brief; 503 where it cannot serve. Liveness probes of etcd ask with `serializable=true`,
+/// which needs no quorum.
+pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> impl IntoResponse {
+    let form = HealthForm::from(&shared.api.cluster.status());
+    let is_local = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "serializable=true"));
+    let passes =
+        form.healthy || (is_local && matches!(form.state, NodeState::NoLeader | NodeState::Recovering));
+    (serving(passes), Json(HealthForm { health: passes.to_string(), ..form }))
+}
+
+/// The process lives: nothing else is asked.
+pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
+    let checked = checks::all_if_asked(&shared, checks::LIVE, &uri).await;
+    checked.unwrap_or_else(|| Json(json!({ "alive": true })).into_response())
+}
+
+pub(crate) async fn live_check(State(shared): State<Arc<Shared>>, Named(name): Named, uri: Uri) -> Response {
+    checks::one(&shared, checks::LIVE, &name, &uri).await
+}
+
+pub(crate) async fn ready_check(State(shared): State<Arc<Shared>>, Named(name): Named, uri: Uri) -> Response {
+    checks::one(&shared, checks::READY, &name, &uri).await
+}
+
+/// The node takes reads and writes. It needs no token, so it says no more than the state's name.
+pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
+    if let Some(checked) = checks::all_if_asked(&shared, checks::READY, &uri).await {
+        return checked;
+    }
+    let state = shared.api.cluster.status().state;
+    let ready = state == NodeState::Serving;
+    (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
+}
+
+/// The version of etcd whose API the node serves, for clients that choose by it.
+pub(crate) async fn version() -> impl IntoResponse {
+    Json(json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION }))
+}
+
+fn serving(serves: bool) -> StatusCode {
+    if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+/// The node's load in the last minutes.
+pub(crate) async fn activity(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    Json(shared.api.load.activity())
+}
+
+/// The node's figures.
+pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], (shared.api.render_metrics)())
+}
+
+/// The figures of the transport and of its iroh endpoint.
+pub(crate) async fn iroh_metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, OPEN_METRICS_CONTENT_TYPE)], open_metrics(&(shared.api.render_iroh_metrics)()))
+}
+
+/// Makes OpenMetrics of a page that is partly in the format of Prometheus: the family of a counter has no `_total` in
+/// its name, no line is empty, and the last line is `# EOF`.
+pub(crate) fn open_metrics(page: &str) -> String {
+    let family = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+        ["#", kind @ ("HELP" | "TYPE"), name, rest] => {
+            format!("# {kind} {} {rest}\n", name.strip_suffix("_total").unwrap_or(name))
+        }
+        _ => format!("{line}\n"),
+    };
+    let lines = page.lines().filter(|line| !line.is_empty() && *line != "# EOF");
+    lines.map(family).collect::<String>() + "# EOF\n"
+}

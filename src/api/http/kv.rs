@@ -1,0 +1,108 @@
+//! Reads and writes.
+
+use std::sync::Arc;
+
+use aspen_model::json::{ReadForm, ReadReplyForm, WriteForm, WriteReplyForm};
+use aspen_model::request::Op;
+use aspen_model::{
+    KvError, RangeRequest, RangeResponse, ReadReply, Reply, ReplyShare, Request, Revision, WriteReply,
+};
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use prost::Message;
+use serde::Serialize;
+
+use crate::Shared;
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::error::ApiError;
+use crate::etcd::{Etcd, run};
+use crate::middleware::body::JsonBody;
+use crate::middleware::reply_budget;
+use crate::refusal::Refusal;
+
+/// Runs one write.
+pub(crate) async fn write(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    body: JsonBody<WriteForm>,
+) -> Result<Response, ApiError> {
+    let JsonBody { value: form, held } = body;
+    let encoding = form.encoding;
+    let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
+        etcd.ensure_allowed(&caller, &request).await?;
+        // A reader needs no session, and must not push those of writers out.
+        request.session.take_if(|_| etcd.ensure_writer(&caller).is_err());
+        let is_read =
+            request.session.is_none() && matches!(&request.op, Some(Op::Txn(txn)) if txn.only_reads());
+        let timer = if is_read { etcd.api.load.gets.begin() } else { etcd.api.load.puts.begin() };
+        let is_compaction = matches!(request.op, Some(Op::Compaction(_)));
+        let written = match timer.end(etcd.api.kv.write(caller.stamp(request)).await) {
+            Err(KvError::Compacted { .. }) if is_compaction => Box::pin(already_compacted(&etcd)).await?,
+            written => written?,
+        };
+        // The permissions of a write are checked again when it is applied. A read is not applied.
+        if is_read {
+            etcd.ensure_current(&caller)?;
+        }
+        Ok(written)
+    };
+    let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
+    drop(held);
+    let reply_bytes = reply.encoded_len();
+    reply_budget::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share)))
+        .await?
+}
+
+/// The reply to a compaction that has nothing left to do. etcd's API refuses one; on this path it is safe to repeat.
+async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
+    let service = shared.service()?;
+    service.catch_up().await?;
+    let reply = Reply { revision: service.reader().revision().into(), ..Reply::default() };
+    Ok(WriteReply { reply, share: ReplyShare::default() })
+}
+
+/// Runs one read.
+pub(crate) async fn read(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    body: JsonBody<ReadForm>,
+) -> Result<Response, ApiError> {
+    let mut form = body.value;
+    let encoding = form.encoding;
+    // In a request, revision 0 means the newest.
+    let is_at_zero = form.revision.take_if(|revision| *revision == 0).is_some();
+    let request = form.into_request()?;
+    let (mut caller, range) = (shared.caller(&sender)?, request.range());
+    shared.ensure_may_read(&caller, &range)?;
+    let timer = shared.api.load.gets.begin();
+    let reply = if is_at_zero {
+        Box::pin(read_at_zero(&shared, request)).await
+    } else {
+        shared.api.kv.read(request).await
+    };
+    let reply = timer.end(reply)?;
+    shared.ensure_may_still_read(&mut caller, &range)?;
+    let reply_bytes = reply.range.encoded_len();
+    let answer = move || Ok(page(&ReadReplyForm::new(&reply, encoding)?, reply.share));
+    reply_budget::write_out(reply_bytes, answer).await?
+}
+
+/// Reads the state before the first write, which has no keys. A read of the newest state supplies the reply's revision
+/// and its staleness.
+async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadReply, KvError> {
+    let service = shared.api.service.as_ref();
+    // The backend hiqlite keeps no history, and refuses revision 1 as soon as it has a newer one.
+    let revision = if service.is_some() { 0 } else { 1 };
+    let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
+    let requested = Revision(0);
+    let compacted = service.map_or(requested, |service| service.reader().compacted_revision());
+    if requested < compacted {
+        return Err(KvError::Compacted { requested, compacted });
+    }
+    Ok(ReadReply { range: RangeResponse::default(), ..newest })
+}
+
+fn page<F: Serialize>(form: &F, share: ReplyShare) -> Response {
+    reply_budget::json(serde_json::to_vec(form).expect("a form is JSON"), share)
+}

@@ -1,0 +1,110 @@
+//! Leases, for programs that speak JSON and for `curl`.
+
+use std::sync::Arc;
+
+use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
+use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use aspen_model::{KeyRange, KvError, signed};
+use aspen_store::mvcc::auth::Access;
+use axum::Extension;
+use axum::Json;
+use axum::extract::State;
+
+use super::extract::{Asked, Named};
+use crate::Shared;
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::error::ApiError;
+use crate::etcd::{Etcd, run};
+use crate::middleware::body::JsonBody;
+
+fn begin(shared: Arc<Shared>, sender: &Credentials) -> Result<(Etcd, Caller), ApiError> {
+    let etcd = Etcd(shared);
+    let caller = etcd.caller(sender)?;
+    caller.ensure_user()?;
+    Ok((etcd, caller))
+}
+
+fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
+    let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);
+    id.parse::<u64>().map(u64::cast_signed).map_err(unknown)
+}
+
+pub(crate) async fn grant(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    body: JsonBody<GrantForm>,
+) -> Result<Json<LeaseForm>, ApiError> {
+    let GrantForm { ttl_s, lease } = body.value;
+    let request = LeaseGrantRequest { ttl: signed(ttl_s), id: lease.unwrap_or(0).cast_signed() };
+    let grant = |etcd: Etcd, caller, request| async move { etcd.grant(&caller, request).await };
+    let granted = run(&Etcd(shared), &sender, request, grant).await?;
+    Ok(Json(LeaseForm { lease: granted.id.cast_unsigned(), ttl_s: granted.ttl.cast_unsigned() }))
+}
+
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+) -> Result<Json<LeasesForm>, ApiError> {
+    let (etcd, caller) = begin(shared, &sender)?;
+    etcd.ensure_all_keys(&caller, Access::Read)?;
+    let mut leases = etcd.service()?.leases().await?;
+    // This order does not change with renewals, so the console can show it in pages.
+    leases.sort_unstable();
+    Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
+}
+
+/// How keys stand in an answer.
+#[derive(Default, serde::Deserialize)]
+pub(crate) struct Encoded {
+    #[serde(default)]
+    encoding: Encoding,
+}
+
+pub(crate) async fn show(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    Asked(Encoded { encoding }): Asked<Encoded>,
+    id: Named,
+) -> Result<Json<LeaseLeftForm>, ApiError> {
+    let (etcd, caller) = begin(shared, &sender)?;
+    let id = lease_id(id)?;
+    let lease = etcd.service()?.lease(id, true).await?.ok_or(KvError::LeaseNotFound)?;
+    // This node may have lagged behind a change of rights when the request came.
+    let caller = etcd.caller(caller.credentials())?;
+    for key in &lease.keys {
+        etcd.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
+    }
+    let keys = lease.keys.iter().map(|key| encoding.encode(key, &"keys"));
+    Ok(Json(LeaseLeftForm {
+        lease: id.cast_unsigned(),
+        ttl_s: lease.time.ttl.as_secs(),
+        left_s: lease.time.left.as_secs(),
+        keys: keys.collect::<Result<_, _>>()?,
+    }))
+}
+
+pub(crate) async fn renew(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    id: Named,
+) -> Result<Json<LeaseForm>, ApiError> {
+    let (etcd, caller) = begin(shared, &sender)?;
+    etcd.ensure_writer(&caller)?;
+    let id = lease_id(id)?;
+    etcd.ensure_may_use_lease(&caller, id).await?;
+    match etcd.service()?.keep_alive(id).await? {
+        0 => Err(KvError::LeaseNotFound.into()),
+        ttl_s => Ok(Json(LeaseForm { lease: id.cast_unsigned(), ttl_s })),
+    }
+}
+
+pub(crate) async fn revoke(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    id: Named,
+) -> Result<Json<WriteReplyForm>, ApiError> {
+    let revoke =
+        |etcd: Etcd, caller, id| async move { etcd.revoke(&caller, LeaseRevokeRequest { id }).await };
+    let reply = run(&Etcd(shared), &sender, lease_id(id)?, revoke).await?;
+    Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
+}

@@ -1,0 +1,124 @@
+//! Single nodes, each through its agent, whichever node is asked.
+
+use std::sync::Arc;
+
+use aspen_model::json::{LogFilterForm, TransferLeaderForm};
+use aspen_model::{
+    Activity, AgentError, AgentReply, AgentRequest, Election, FilesCompacted, LogFilterSet, NodeId,
+    NodeReport, SnapshotMade,
+};
+use axum::Json;
+use axum::extract::State;
+use serde_json::Value;
+
+use super::extract::Named;
+use crate::Shared;
+use crate::auth::audit::Audit;
+use crate::error::ApiError;
+use crate::middleware::body::JsonBody;
+
+/// How a node is.
+pub(crate) async fn report(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<NodeReport>, ApiError> {
+    let take = |reply| if let AgentReply::Report(report) = reply { Ok(*report) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::Report, take).await
+}
+
+/// A node's load in the last minutes.
+pub(crate) async fn activity(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<Activity>, ApiError> {
+    let take = |reply| if let AgentReply::Activity(activity) = reply { Ok(activity) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::Activity, take).await
+}
+
+/// Makes a snapshot. The body, if any, is not looked at; so for the next two.
+pub(crate) async fn snapshot(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<SnapshotMade>, ApiError> {
+    let take = |reply| if let AgentReply::Snapshot(made) = reply { Ok(made) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::Snapshot, take).await
+}
+
+/// Copies the state into a smaller file.
+pub(crate) async fn compact_files(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<FilesCompacted>, ApiError> {
+    let take = |reply| if let AgentReply::CompactFiles(done) = reply { Ok(done) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::CompactFiles, take).await
+}
+
+/// Has a node stand for election.
+pub(crate) async fn elect(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(id): Named,
+) -> Result<Json<Election>, ApiError> {
+    let take = |reply| if let AgentReply::Elect(election) = reply { Ok(election) } else { Err(reply) };
+    audit.run("node elect", &format!("node {id}"), ask(&shared, &id, AgentRequest::Elect, take)).await
+}
+
+/// Has a node hand the leadership over.
+pub(crate) async fn transfer_leader(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(id): Named,
+    body: JsonBody<TransferLeaderForm>,
+) -> Result<Json<Election>, ApiError> {
+    let take = |reply| if let AgentReply::TransferLeader(moved) = reply { Ok(moved) } else { Err(reply) };
+    audit
+        .run(
+            "member transfer-leader",
+            &format!("from node {id}"),
+            ask(&shared, &id, AgentRequest::TransferLeader { to: body.value.to }, take),
+        )
+        .await
+}
+
+/// Has a node log by another filter.
+pub(crate) async fn set_log_filter(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Named(id): Named,
+    body: JsonBody<LogFilterForm>,
+) -> Result<Json<LogFilterSet>, ApiError> {
+    let take = |reply| if let AgentReply::SetLogFilter(set) = reply { Ok(set) } else { Err(reply) };
+    let detail = format!("node {id}: {}", body.value.filter.as_deref().unwrap_or("as configured"));
+    audit
+        .run(
+            "node log-filter",
+            &detail,
+            ask(&shared, &id, AgentRequest::SetLogFilter { filter: body.value.filter }, take),
+        )
+        .await
+}
+
+/// All that somebody needs who is to find out what is wrong.
+pub(crate) async fn support_bundle(
+    State(shared): State<Arc<Shared>>,
+    Named(id): Named,
+) -> Result<Json<Value>, ApiError> {
+    let take = |reply| if let AgentReply::SupportBundle(bundle) = reply { Ok(bundle) } else { Err(reply) };
+    ask(&shared, &id, AgentRequest::SupportBundle, take).await
+}
+
+/// Asks a node's agent, and takes the reply that the request has.
+async fn ask<T>(
+    shared: &Shared,
+    id: &str,
+    request: AgentRequest,
+    take: impl FnOnce(AgentReply) -> Result<T, AgentReply>,
+) -> Result<Json<T>, ApiError> {
+    let node_id: NodeId = id.parse()?;
+    let reply = shared.api.agents.ask(node_id, request).await?;
+    let taken = take(reply).map_err(|_| AgentError::AnswerNotUnderstood {
+        node_id,
+        reason: "it belongs to another request".to_owned(),
+    })?;
+    Ok(Json(taken))
+}

@@ -1,0 +1,79 @@
+//! Tickets and known peers: what a node exchanges with others at runtime, so that a new address
+//! needs no restart.
+
+use std::sync::Arc;
+
+use aspen_model::json::{AddPeersForm, KnownPeer, PeersForm};
+use aspen_model::{Peer, SecretHash};
+use async_trait::async_trait;
+use axum::Json;
+use axum::extract::State;
+
+use crate::Shared;
+use crate::auth::audit::Audit;
+use crate::error::{ApiError, PeerError};
+use crate::middleware::body::JsonBody;
+
+/// What the API needs of the transport.
+#[async_trait]
+pub trait PeerExchange: Send + Sync + 'static {
+    /// This node's own ticket, with the addresses that it has now.
+    fn ticket(&self) -> String;
+
+    /// The nodes that this one knows of, without itself, and how it is connected to them.
+    fn known_peers(&self) -> Vec<KnownPeer>;
+
+    /// The node that a ticket stands for.
+    ///
+    /// # Errors
+    /// [`PeerError::BadTicket`].
+    fn parse_ticket(&self, ticket: &str) -> Result<Peer, PeerError>;
+
+    /// A new ticket for nodes that shall come into the cluster, with the hash of its secret. None while this
+    /// node belongs to no cluster.
+    fn draw_join_ticket(&self) -> Option<(String, SecretHash)>;
+
+    /// A new ticket that admits the key of one client, with the hash of its secret. None without a cluster over iroh.
+    fn draw_client_ticket(&self) -> Option<(String, SecretHash)> {
+        None
+    }
+
+    /// A ticket without a secret, for a client whose key is admitted. None without a cluster over iroh.
+    fn cluster_ticket(&self) -> Option<String> {
+        None
+    }
+
+    /// Gets to know nodes, or newer addresses of them, for as long as the data directory lives.
+    ///
+    /// # Errors
+    /// [`PeerError::NotSaved`].
+    async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError>;
+}
+
+/// The own ticket and all known peers.
+pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
+    Json(known(&shared))
+}
+
+/// Adds peers; all of them, or none if one ticket is bad.
+pub(crate) async fn add(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<AddPeersForm>,
+) -> Result<Json<PeersForm>, ApiError> {
+    let tickets = &body.value.peers;
+    let peers: Vec<Peer> =
+        tickets.iter().map(|ticket| shared.api.peers.parse_ticket(ticket)).collect::<Result<_, _>>()?;
+    let detail = peers.iter().map(name).collect::<Vec<_>>().join(", ");
+    audit.run("peer add", &detail, shared.api.peers.add_peers(peers)).await?;
+    Ok(Json(known(&shared)))
+}
+
+fn known(shared: &Shared) -> PeersForm {
+    PeersForm { ticket: shared.api.peers.ticket(), peers: shared.api.peers.known_peers() }
+}
+
+/// Names a node in the audit log.
+pub(crate) fn name(peer: &Peer) -> String {
+    format!("node {} with key {}", peer.node_id, peer.info.public_key.short())
+}

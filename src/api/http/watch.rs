@@ -1,0 +1,225 @@
+//! Watches for browsers, `curl` and Aspen's own clients: server-sent events.
+
+mod sse;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::json::{ChangesForm, Encoding, WatchForm};
+use aspen_model::{AuthError, Event, KeyRange, KvError, Revision};
+use aspen_store::state::watch::{ChunkError, Chunks, News, WatchStream, Watched};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, stream};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::extract::Asked;
+use crate::Shared;
+use crate::auth::authenticate::{Caller, Credentials};
+use crate::error::ApiError;
+use crate::refusal::Refusal;
+
+/// Pause after which an idle watch says how far it has come, so that its client finds out when the node is gone.
+const WATCH_IDLE_MS: u64 = 5_000;
+
+/// The header in which a browser says what it has seen last.
+const LAST_EVENT_ID: &str = "last-event-id";
+
+/// One event in chunks. An error breaks the connection off, and clients discard the incomplete event.
+type Message = BoxStream<'static, Result<Bytes, ChunkError>>;
+
+/// A watch that is sent as server-sent events.
+struct EventStream {
+    shared: Arc<Shared>,
+    caller: Caller,
+    range: KeyRange,
+    changes: WatchStream,
+    encoding: Encoding,
+    /// Changes of further revisions.
+    ready: VecDeque<Event>,
+    /// The revision after which the client would resume.
+    sent: Revision,
+    /// Ends when the sender's token is revoked.
+    revoked: BoxFuture<'static, ()>,
+    has_ended: bool,
+    _place: OwnedSemaphorePermit,
+}
+
+/// Tells changes as they come, one event for each revision. The event's id is the revision.
+pub(crate) async fn watch(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    headers: HeaderMap,
+    Asked(form): Asked<WatchForm>,
+) -> Result<Response, ApiError> {
+    let caller = shared.caller(&sender)?;
+    let range = form.range()?;
+    shared.ensure_may_read(&caller, &range)?;
+    // A browser repeats the address as it was, with what it has seen since.
+    let from = match after_last_event(&headers)? {
+        Some(next) => Some(next),
+        None => first_revision(form.from)?,
+    };
+    let reader = shared.service()?.reader();
+    let compacted = reader.compacted_revision();
+    if let Some(requested) = from.filter(|from| *from < compacted) {
+        return Err(KvError::Compacted { requested, compacted }.into());
+    }
+    if let Some(requested) = from.filter(|from| *from > reader.revision().next()) {
+        // Another member may have told the client more than this one knows yet.
+        shared.service()?.catch_up().await?;
+        let current = reader.revision();
+        if requested > current.next() {
+            return Err(KvError::FutureRevision { requested, current }.into());
+        }
+    }
+    let _place = shared.stream_place()?;
+    let mut changes = reader.watch();
+    let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: form.previous };
+    let newest = changes.add(0, watched, from);
+    // The client learns at once that the watch has begun, and where.
+    let sent = from.map_or(newest, |from| Revision(from.0 - 1));
+    let (stopping, revoked) = (shared.api.stopping.clone(), shared.revocation(&sender).boxed());
+    let (encoding, ready) = (form.encoding, VecDeque::new());
+    let events = EventStream {
+        shared,
+        caller,
+        range,
+        changes,
+        encoding,
+        ready,
+        sent,
+        revoked,
+        has_ended: false,
+        _place,
+    };
+    let events = stream::unfold(events, |mut events| async move { Some((events.next().await?, events)) });
+    // A client that has the last id goes on at another member.
+    let body = short(sse::progress(sent)).chain(events.flatten()).take_until(stopping.cancelled_owned());
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+fn short(event: Bytes) -> Message {
+    stream::iter([Ok(event)]).boxed()
+}
+
+/// The revision behind the last one that a client has seen; none if the client has seen nothing yet.
+fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
+    let Some(sent) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
+    let seen = sent.to_str().ok().and_then(|id| id.parse::<u64>().ok());
+    let next = seen.and_then(|seen| seen.checked_add(1)).map(Revision);
+    let reason = || format!("the header '{LAST_EVENT_ID}' is {sent:?}, which is the id of no event");
+    next.map(Some).ok_or_else(|| KvError::BadRequest { reason: reason() })
+}
+
+/// The revision with which a client wants to begin.
+fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
+    if from == Some(0) {
+        let reason = "'from' is 0, and the first revision is 1; leave it out to begin with the next change";
+        return Err(KvError::BadRequest { reason: reason.to_owned() });
+    }
+    Ok(from.map(Revision))
+}
+
+impl EventStream {
+    /// The next event; none behind an error.
+    async fn next(&mut self) -> Option<Message> {
+        if self.has_ended {
+            return None;
+        }
+        Some(self.event().await.unwrap_or_else(|refusal| {
+            self.has_ended = true;
+            short(sse::error(&ApiError::from(refusal).form()))
+        }))
+    }
+
+    async fn event(&mut self) -> Result<Message, Refusal> {
+        loop {
+            // Before each event: nothing that was written after a revocation is sent.
+            self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
+            if let Some(revision) = self.ready.front().map(revision_of) {
+                let count = self.ready.iter().take_while(|event| revision_of(event) == revision).count();
+                let events: Vec<Event> = self.ready.drain(..count).collect();
+                ensure_encodable(&events, self.encoding)?;
+                self.sent = revision;
+                return Ok(crate::rope::encode(
+                    sse::changes(revision, self.encoding),
+                    stream::iter([Ok(events)]).boxed(),
+                ));
+            }
+            let idle = Duration::from_millis(WATCH_IDLE_MS);
+            let news = tokio::select! {
+                biased;
+                () = &mut self.revoked => return Err(AuthError::NotAdmitted.into()),
+                news = tokio::time::timeout(idle, self.changes.next()) => news,
+            };
+            let Ok(news) = news else {
+                self.changes.ask_progress();
+                // A watch that waits for its turn at the history still shows that the node is there.
+                if self.changes.progress_of_each([0].into_iter()).is_empty() {
+                    return Ok(short(sse::progress(self.sent)));
+                }
+                continue;
+            };
+            match news? {
+                News::Changes { events, .. } => self.ready = events.into(),
+                News::Large { large, .. } => {
+                    self.shared.ensure_may_still_read(&mut self.caller, &self.range)?;
+                    let (revision, chunks) = (large.revision(), self.changes.chunks(large));
+                    return self.large(revision, chunks).await;
+                }
+                News::Compacted { oldest, .. } => return Err(self.compacted(oldest)),
+                News::Progress { revision } => {
+                    self.sent = revision;
+                    return Ok(short(sse::progress(revision)));
+                }
+            }
+        }
+    }
+
+    async fn large(&mut self, revision: Revision, chunks: Chunks) -> Result<Message, Refusal> {
+        // An event that has begun cannot become an error any more, so text is checked in a pass of its own.
+        let mut unchecked = (self.encoding == Encoding::Utf8).then(|| chunks.clone());
+        while let Some(rest) = &mut unchecked {
+            match rest.next().await {
+                Ok(Some(events)) => ensure_encodable(&events, self.encoding)?,
+                Ok(None) => unchecked = None,
+                Err(ChunkError::Compacted { oldest }) => return Err(self.compacted(oldest)),
+                Err(ChunkError::State(error)) => return Err(error.into()),
+            }
+        }
+        self.sent = revision;
+        let events = stream::try_unfold(chunks, |mut chunks| async move {
+            Ok(chunks.next().await?.map(|events| (events, chunks)))
+        });
+        Ok(crate::rope::encode(sse::changes(revision, self.encoding), events.boxed()))
+    }
+
+    fn compacted(&self, oldest: Revision) -> Refusal {
+        KvError::Compacted { requested: self.sent.next(), compacted: oldest }.into()
+    }
+}
+
+fn revision_of(event: &Event) -> Revision {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision).into()
+}
+
+/// Refuses events whose keys or values the encoding cannot carry.
+fn ensure_encodable(events: &[Event], encoding: Encoding) -> Result<(), KvError> {
+    let is_binary = |event: &&Event| {
+        let mut bytes = event.kv.iter().chain(&event.prev_kv).flat_map(|kv| [&kv.key, &kv.value]);
+        encoding == Encoding::Utf8 && bytes.any(|bytes| std::str::from_utf8(bytes).is_err())
+    };
+    let Some(event) = events.iter().find(is_binary) else { return Ok(()) };
+    // The form names the field.
+    let form = ChangesForm::new(revision_of(event), std::slice::from_ref(event), encoding);
+    form.map(drop).map_err(|error| KvError::BadRequest { reason: error.to_string() })
+}

@@ -1,0 +1,318 @@
+//! The HTTP interface: JSON in and out, for clients, operators and probes.
+//!
+//! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or
+//! [`PeerExchange`]), and map the result. This layer never touches Raft, storage or the transport.
+//! Answers are JSON, except gRPC, event streams, metrics, backups and the console. `error` alone decides which failure
+//! has which status. What the JSON means is defined in [`aspen_model::json`].
+//!
+//! # Invariants
+//! * At most [`limits::CLIENT_REQUESTS_MAX_COUNT`] requests are in flight; further ones wait in order.
+//!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
+//!   logins and open streams each have a limit of their own.
+//! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
+//!   streams of gRPC are exempt.
+//! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
+//!   which wait for other clients, and defragmentation.
+//! * Connections are bounded in number and in each of their waits; see [`serve`].
+
+mod auth;
+pub mod client_url;
+mod client_urls;
+mod console;
+mod error;
+mod etcd;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fakes;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
+mod http;
+pub mod metrics;
+mod metrics_port;
+mod middleware;
+mod refusal;
+pub(crate) mod rope;
+mod server;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, post};
+use tokio::sync::{Mutex, Semaphore};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+
+use self::auth::authenticate::Credentials;
+pub use self::error::PeerError;
+pub use self::http::peers::PeerExchange;
+use self::metrics::requests::{RequestFigures, TunnelMetrics};
+use self::middleware::body::BodyMemory;
+use self::middleware::cluster_id::OwnCluster;
+use self::server::connection::Connection;
+pub use self::server::tls::{Tls, TlsPaths};
+pub use client_urls::ClientUrls;
+use error::ApiError;
+use etcd::Etcd;
+pub use metrics_port::serve_metrics;
+pub use server::{ClientPort, serve};
+
+use self::client_url::AllowedHost;
+use self::metrics::activity::Load;
+use aspen_access::Access;
+use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
+use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
+use aspen_model::limits;
+use aspen_raft::backend::{ClusterController, KeyValueStore, NodeAgents};
+use aspen_raft::service::KvService;
+
+/// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all strangers
+/// together take 32 MiB.
+pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
+
+const _: () = assert!(HTTP_TOKEN_MAX_BYTES * 16 <= HTTP_HEADER_MAX_BYTES);
+
+/// Requests that wait for their turn. Each holds its head, and what has arrived of its body.
+const QUEUED_MAX_COUNT: usize = 32_768;
+
+/// Requests that wait for a lock or for an election: one for each connection.
+const WAITS_MAX_COUNT: usize = HTTP_CONNECTIONS_MAX_COUNT;
+
+/// Users who log in at a time. Anyone may try, and two passwords are checked at a time: the last one of so many waits
+/// for about as long as a request may take.
+const LOGINS_MAX_COUNT: usize = 2_048;
+
+/// Streams that are open at a time: for each connection, one for its watches and one that renews its leases.
+pub const STREAMS_MAX_COUNT: usize = 2 * HTTP_CONNECTIONS_MAX_COUNT;
+
+/// Keys of all watches of etcd's API together: 256 bytes for each of two million.
+const WATCH_KEYS_MAX_BYTES: usize = 512 * 1024 * 1024;
+
+/// Renewals in progress that all streams share: the bursts of 64 streams.
+const SHARED_RENEWALS_MAX_COUNT: usize = 65_536;
+
+/// Renders a page of figures in the text format of Prometheus.
+pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// What the HTTP API is made of.
+#[derive(Clone)]
+pub struct ApiState {
+    /// Reads and writes.
+    pub kv: Arc<dyn KeyValueStore>,
+    /// What serves clients of etcd. The backend hiqlite has none.
+    pub service: Option<KvService>,
+    /// The cluster and its members.
+    pub cluster: Arc<dyn ClusterController>,
+    /// Single nodes.
+    pub agents: Arc<dyn NodeAgents>,
+    /// Tickets and known peers.
+    pub peers: Arc<dyn PeerExchange>,
+    /// Counts the reads and writes of clients.
+    pub load: Arc<Load>,
+    /// The figures of the node.
+    pub render_metrics: RenderMetrics,
+    /// The figures of the iroh endpoint.
+    pub render_iroh_metrics: RenderMetrics,
+    /// Cancelled when the node stops: streams end then, which would go on for ever.
+    pub stopping: CancellationToken,
+    /// The tokens and keys that are admitted.
+    pub access: Access,
+    /// Host names, beside localhost and IP addresses, that requests without a token may be addressed to.
+    pub host_names: Vec<AllowedHost>,
+    /// The URLs that members advertise.
+    pub client_urls: Arc<ClientUrls>,
+}
+
+/// The bounds of one router.
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    requests_max_count: usize,
+    bodies_max_bytes: usize,
+    request_timeout: Duration,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self {
+            requests_max_count: limits::CLIENT_REQUESTS_MAX_COUNT,
+            bodies_max_bytes: limits::CLIENT_REQUESTS_MAX_BYTES / 2,
+            request_timeout: Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS),
+        }
+    }
+}
+
+impl Bounds {
+    /// Time that a request waits for its turn or for memory. It ends sooner than the request, so that the error names
+    /// the cause.
+    fn wait(&self) -> Duration {
+        self.request_timeout * 4 / 5
+    }
+}
+
+/// What all requests share.
+struct Shared {
+    api: ApiState,
+    bounds: Bounds,
+    requests: Semaphore,
+    /// Taken by requests that wait for one of `requests`.
+    queued: Semaphore,
+    /// Taken by requests that wait for as long as others want, as for a lock.
+    waits: Semaphore,
+    logins: Semaphore,
+    streams: Arc<Semaphore>,
+    bodies: BodyMemory,
+    methods: etcd::Methods,
+    figures: RequestFigures,
+    tunnel_metrics: TunnelMetrics,
+    own_cluster: OwnCluster,
+    /// Held by the one request whose sender is being looked up.
+    caller_lookups: Mutex<()>,
+    /// Taken by probes that wait for a read.
+    check_reads: Semaphore,
+    /// Whether the last of those reads failed: the linearizable one, and the serializable one.
+    has_check_read_failed: [AtomicBool; 2],
+    /// The bytes of the keys of etcd's watches.
+    watch_keys: Arc<Semaphore>,
+    /// Renewals in progress beyond those that each stream has for itself.
+    renewals: Arc<Semaphore>,
+    /// Held by the one defragmentation that is in progress.
+    defragmenting: Arc<Mutex<()>>,
+}
+
+impl Shared {
+    fn request_limits(&self) -> limits::RequestLimits {
+        self.api.service.as_ref().map(KvService::limits).unwrap_or_default()
+    }
+}
+
+/// The whole API: etcd's methods and Aspen's own routes. Clones share it.
+#[derive(Clone)]
+pub struct Api {
+    shared: Arc<Shared>,
+    routes: Router,
+}
+
+impl Api {
+    /// The API of a node.
+    pub fn new(state: ApiState) -> Self {
+        Self::within(state, Bounds::default())
+    }
+
+    fn within(state: ApiState, bounds: Bounds) -> Self {
+        let shared = Arc::new(Shared {
+            api: state,
+            bounds,
+            requests: Semaphore::new(bounds.requests_max_count),
+            queued: Semaphore::new(QUEUED_MAX_COUNT),
+            waits: Semaphore::new(WAITS_MAX_COUNT),
+            logins: Semaphore::new(LOGINS_MAX_COUNT),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX_COUNT)),
+            bodies: BodyMemory::new(bounds.bodies_max_bytes),
+            methods: etcd::methods(),
+            figures: RequestFigures::default(),
+            tunnel_metrics: TunnelMetrics::register(),
+            own_cluster: OwnCluster::default(),
+            caller_lookups: Mutex::default(),
+            check_reads: Semaphore::new(http::checks::READS_MAX_COUNT),
+            has_check_read_failed: Default::default(),
+            watch_keys: Arc::new(Semaphore::new(WATCH_KEYS_MAX_BYTES)),
+            renewals: Arc::new(Semaphore::new(SHARED_RENEWALS_MAX_COUNT)),
+            defragmenting: Arc::default(),
+        });
+        Self { routes: routes(shared.clone()), shared }
+    }
+
+    fn is_short_of_reply_memory(&self) -> bool {
+        self.shared.api.service.as_ref().is_some_and(KvService::is_short_of_reply_memory)
+    }
+
+    /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
+    async fn answer(self, connection: Arc<Connection>, mut request: Request) -> Response {
+        let sender = Credentials::of(request.headers(), connection);
+        let response = match self.shared.methods.find(request.uri().path()) {
+            Some((path, route)) if request.method() == Method::POST => {
+                let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
+                middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await
+            }
+            Some((path, _)) => {
+                let refused =
+                    ApiError::WrongMethod { path: path.to_owned(), method: request.method().clone() };
+                ([(header::ALLOW, "POST")], refused).into_response()
+            }
+            None => {
+                request.extensions_mut().insert(sender.clone());
+                let Ok(response) = self.routes.oneshot(request).await;
+                response
+            }
+        };
+        middleware::reply_budget::hold(response, &sender.connection)
+    }
+}
+
+/// The routes of probes, which the client port and the metrics port share.
+fn probes() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/health", get(http::health::health))
+        .route("/version", get(http::health::version))
+        .route("/livez", get(http::health::livez))
+        .route("/livez/{check}", get(http::health::live_check))
+        .route("/readyz", get(http::health::readyz))
+        .route("/readyz/{check}", get(http::health::ready_check))
+}
+
+/// Aspen's own routes.
+fn routes(shared: Arc<Shared>) -> Router {
+    let probes = probes()
+        .route("/activity", get(http::health::activity))
+        .route("/metrics", get(http::health::metrics))
+        .route("/iroh-metrics", get(http::health::iroh_metrics));
+    let counted = Router::new()
+        .route("/write", post(http::kv::write))
+        .route("/read", post(http::kv::read))
+        .route("/watch", get(http::watch::watch))
+        .route("/readable-prefixes", get(http::prefixes::readable))
+        .route("/leases", get(http::leases::list).post(http::leases::grant))
+        .route("/leases/{id}", get(http::leases::show).delete(http::leases::revoke))
+        .route("/leases/{id}/renew", post(http::leases::renew))
+        .route("/backup", get(http::backup::backup))
+        .route("/restore", post(http::backup::restore))
+        .route("/init", post(http::cluster::init))
+        .route("/add-learner", post(http::cluster::add_learner))
+        .route("/change-membership", post(http::cluster::change_membership))
+        .route("/tickets", get(http::cluster::tickets).post(http::cluster::new_ticket))
+        .route("/tickets/{id}", delete(http::cluster::revoke_ticket))
+        .route("/clients", get(http::clients::list).post(http::clients::add))
+        .route("/clients/{name}", delete(http::clients::revoke))
+        .route("/audit", get(http::audit::list))
+        .route("/replace-member", post(http::cluster::replace_member))
+        .route("/transfer-leader", post(http::cluster::transfer_leader))
+        .route("/cluster", get(http::cluster::cluster))
+        .route("/nodes/{id}", get(http::nodes::report))
+        .route("/nodes/{id}/activity", get(http::nodes::activity))
+        .route("/nodes/{id}/snapshot", post(http::nodes::snapshot))
+        .route("/nodes/{id}/compact-files", post(http::nodes::compact_files))
+        .route("/nodes/{id}/elect", post(http::nodes::elect))
+        .route("/nodes/{id}/transfer-leader", post(http::nodes::transfer_leader))
+        .route("/nodes/{id}/log-filter", post(http::nodes::set_log_filter))
+        .route("/nodes/{id}/support-bundle", get(http::nodes::support_bundle))
+        .route("/peers", get(http::peers::list).post(http::peers::add));
+    probes
+        .merge(counted)
+        .route("/", get(console::page))
+        .route("/console/{file}", get(console::file))
+        .fallback(middleware::unknown_path)
+        .method_not_allowed_fallback(middleware::wrong_method)
+        // One layer: each costs a copy of all that is inside it, for every request.
+        .layer(from_fn_with_state(shared.clone(), middleware::layer))
+        .with_state(shared)
+}
+
+/// Large bodies that wait for memory. Each holds what flow control has let its client send, and all together must leave
+/// part of a connection's window to the bodies that have their memory.
+pub(crate) const LARGE_WAITING_MAX_COUNT: usize = 4_096;

@@ -1,0 +1,109 @@
+//! Counts and times the writes or the reads of clients.
+//!
+//! A request must never look a metric up in the registry, so a meter holds its handles.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use aspen_model::KvError;
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+
+/// The metrics of one kind of request.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    ended: Counter,
+    failed: Counter,
+    pending: Gauge,
+    seconds: Histogram,
+    // The registry's handles cannot be read, so samples come from these two.
+    count: AtomicU64,
+    sum_us: AtomicU64,
+}
+
+/// The requests that ended in one interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub count: u64,
+    pub sum_us: u64,
+}
+
+impl Meter {
+    /// Registers the metrics of `put` or `get`.
+    pub(crate) fn new(kind: &str) -> Self {
+        Self {
+            ended: counter!(format!("aspen_{kind}s_total")),
+            failed: counter!(format!("aspen_{kind}s_failed_total")),
+            pending: gauge!(format!("aspen_{kind}s_pending")),
+            seconds: histogram!(format!("aspen_{kind}_seconds")),
+            count: AtomicU64::new(0),
+            sum_us: AtomicU64::new(0),
+        }
+    }
+
+    /// Starts to time a request.
+    pub(crate) fn begin(&self) -> Timer<'_> {
+        self.pending.increment(1);
+        Timer { meter: self, began: Instant::now(), has_failed: true }
+    }
+
+    /// Returns the requests since the last call.
+    pub(crate) fn take(&self) -> Tally {
+        Tally { count: self.count.swap(0, Ordering::Relaxed), sum_us: self.sum_us.swap(0, Ordering::Relaxed) }
+    }
+}
+
+/// A request under way. It counts as failed if it is dropped without an outcome: its client has stopped waiting.
+pub(crate) struct Timer<'a> {
+    meter: &'a Meter,
+    began: Instant,
+    has_failed: bool,
+}
+
+impl Timer<'_> {
+    /// Counts the request and passes its outcome on.
+    pub(crate) fn end<T>(mut self, outcome: Result<T, KvError>) -> Result<T, KvError> {
+        self.has_failed = outcome.as_ref().is_err_and(is_fault_of_cluster);
+        outcome
+    }
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        let (meter, elapsed) = (self.meter, self.began.elapsed());
+        meter.pending.decrement(1);
+        meter.ended.increment(1);
+        if self.has_failed {
+            meter.failed.increment(1);
+        }
+        meter.seconds.record(elapsed);
+        meter.count.fetch_add(1, Ordering::Relaxed);
+        meter.sum_us.fetch_add(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+}
+
+/// A client's own mistake, such as an unknown lease, must not raise an alert.
+fn is_fault_of_cluster(error: &KvError) -> bool {
+    error.is_transient() || matches!(error, KvError::DiskFull { .. } | KvError::Storage { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outages_and_abandoned_requests_are_failures_and_mistakes_of_clients_are_not() {
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+        let meter = metrics::with_local_recorder(&recorder, || Meter::new("put"));
+        let no_quorum = KvError::NoQuorum { waited_ms: 1, reason: String::new() };
+        for outcome in [Ok(()), Err(KvError::LeaseNotFound), Err(no_quorum)] {
+            meter.begin().end(outcome).ok();
+        }
+        drop(meter.begin());
+        let _pending = meter.begin();
+        let page = recorder.handle().render();
+        for line in ["puts_total 4", "puts_failed_total 2", "puts_pending 1", "put_seconds_count 4"] {
+            assert!(page.contains(&format!("aspen_{line}\n")), "no {line} in\n{page}");
+        }
+        assert_eq!((meter.take().count, meter.take().count), (4, 0));
+    }
+}

@@ -1,0 +1,88 @@
+//! How many requests were answered, and how long that took.
+//!
+//! # Invariants
+//! The series are the routes times the statuses that they answer with: a path as sent is never a label.
+
+use std::collections::HashMap;
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use metrics::{Counter, Histogram};
+
+const REQUESTS_TOTAL: &str = "aspen_http_requests_total";
+const REQUEST_SECONDS: &str = "aspen_http_request_seconds";
+const CLIENT_REQUESTS_TOTAL: &str = "aspen_client_requests_total";
+
+/// What is counted where a request has no route.
+const NO_ROUTE: &str = "other";
+
+/// The figures by status and route. They are looked up here, because to find one in the registry by its
+/// labels takes longer than to count.
+#[derive(Default)]
+pub(crate) struct RequestFigures(RwLock<HashMap<u16, HashMap<String, Series>>>);
+
+#[derive(Clone)]
+struct Series {
+    answered: Counter,
+    seconds: Histogram,
+}
+
+impl RequestFigures {
+    /// Counts a request that was answered after `elapsed`.
+    pub(crate) fn count(&self, route: Option<&str>, status: u16, elapsed: Duration) {
+        let series = self.series(route.unwrap_or(NO_ROUTE), status);
+        series.answered.increment(1);
+        series.seconds.record(elapsed.as_secs_f64());
+    }
+
+    fn series(&self, route: &str, status: u16) -> Series {
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(series) = known.get(&status).and_then(|routes| routes.get(route)) {
+            return series.clone();
+        }
+        drop(known);
+        let labels = [("route", route.to_owned()), ("status", status.to_string())];
+        let series = Series {
+            answered: metrics::counter!(REQUESTS_TOTAL, &labels),
+            seconds: metrics::histogram!(REQUEST_SECONDS, &labels),
+        };
+        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        known.entry(status).or_default().insert(route.to_owned(), series.clone());
+        series
+    }
+}
+
+/// Counts the reads and writes of keys that clients send over iroh.
+pub(crate) struct TunnelMetrics {
+    reads: Results,
+    writes: Results,
+}
+
+struct Results {
+    ok: Counter,
+    failed: Counter,
+}
+
+impl TunnelMetrics {
+    pub(crate) fn register() -> Self {
+        let counter = |kind: &'static str, result: &'static str| metrics::counter!(CLIENT_REQUESTS_TOTAL, "kind" => kind, "result" => result);
+        let results =
+            |kind: &'static str| Results { ok: counter(kind, "ok"), failed: counter(kind, "failed") };
+        Self { reads: results("read"), writes: results("write") }
+    }
+
+    /// Counts an answer, unless its route neither reads nor writes keys.
+    pub(crate) fn count(&self, route: &str, status: u16) {
+        let method = ["/etcdserverpb.KV/", "/v3/kv/", "/v3beta/kv/", "/"]
+            .iter()
+            .find_map(|path| route.strip_prefix(path));
+        let results = match method {
+            Some("read" | "range" | "Range" | "RangeStream") => &self.reads,
+            Some("write" | "put" | "deleterange" | "txn" | "compaction") => &self.writes,
+            Some("Put" | "DeleteRange" | "Txn" | "Compact") => &self.writes,
+            _ => return,
+        };
+        let counter = if status < 400 { &results.ok } else { &results.failed };
+        counter.increment(1);
+    }
+}

@@ -1,0 +1,103 @@
+//! The port of `metrics_addr`: probes and metrics over plain HTTP, without a token or a certificate.
+//!
+//! It has its own routes, so no key and no operation can be reached through it.
+//!
+//! # Invariants
+//! - A connection gets one request, and ends after `CONNECTION_TIMEOUT_MS`.
+//! - There are `CONNECTIONS_MAX_COUNT` connections, and `CONNECTIONS_OF_SOURCE_MAX_COUNT` from one address. A further one
+//!   ends the oldest, so idle connections never keep a probe out.
+//! - Each page of metrics is rendered at most once in `PAGE_MAX_AGE_MS`, and its readers share the bytes.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use aspen_model::limits;
+use axum::Router;
+use axum::http::header;
+use axum::routing::{MethodRouter, get};
+use bytes::Bytes;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Api, HTTP_HEADER_MAX_BYTES, Shared, probes};
+use crate::http::health;
+use crate::middleware;
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Source};
+
+/// Open connections. Probes and scrapers need a few, each for a moment.
+const CONNECTIONS_MAX_COUNT: usize = 256;
+
+/// The same from one address, so that a flood from there ends only its own connections.
+const CONNECTIONS_OF_SOURCE_MAX_COUNT: usize = 32;
+
+/// Time for a connection: its request, a check that waits for a read, and the reply.
+const CONNECTION_TIMEOUT_MS: u64 = 15_000;
+
+/// Time for which a rendered page is served again. Rendering takes a millisecond of a core that serves clients too.
+const PAGE_MAX_AGE_MS: u64 = 250;
+
+const _: () = assert!(2 * limits::REQUEST_TIMEOUT_MS < CONNECTION_TIMEOUT_MS);
+
+/// Serves the port until it is dropped.
+pub async fn serve_metrics(listener: TcpListener, api: Api) {
+    let routes = routes(api.shared);
+    let mut open: VecDeque<(Source, AbortOnDropHandle<()>)> = VecDeque::new();
+    loop {
+        let (stream, addr) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!(%error, "cannot accept a connection on the metrics port, trying again");
+                tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                continue;
+            }
+        };
+        let source = Source::at(addr);
+        open.retain(|(_, task)| !task.is_finished());
+        let of_source: Vec<usize> = (0..open.len()).filter(|index| open[*index].0 == source).collect();
+        if of_source.len() >= CONNECTIONS_OF_SOURCE_MAX_COUNT {
+            open.remove(of_source[0]);
+        } else if open.len() >= CONNECTIONS_MAX_COUNT {
+            open.pop_front();
+        }
+        open.push_back((source, AbortOnDropHandle::new(tokio::spawn(serve_one(stream, routes.clone())))));
+    }
+}
+
+async fn serve_one(stream: TcpStream, routes: Router) {
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .max_header_size(HTTP_HEADER_MAX_BYTES)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
+    tokio::time::timeout(Duration::from_millis(CONNECTION_TIMEOUT_MS), connection).await.ok();
+}
+
+fn routes(shared: Arc<Shared>) -> Router {
+    let (render, render_iroh) = (shared.api.render_metrics.clone(), shared.api.render_iroh_metrics.clone());
+    probes()
+        .route("/metrics", page(health::METRICS_CONTENT_TYPE, move || render()))
+        .route(
+            "/iroh-metrics",
+            page(health::OPEN_METRICS_CONTENT_TYPE, move || health::open_metrics(&render_iroh())),
+        )
+        .fallback(middleware::unknown_path)
+        .method_not_allowed_fallback(middleware::wrong_method)
+        .with_state(shared)
+}
+
+fn page(
+    content_type: &'static str,
+    render: impl Fn() -> String + Clone + Send + Sync + 'static,
+) -> MethodRouter<Arc<Shared>> {
+    let last: Arc<Mutex<Option<(Instant, Bytes)>>> = Arc::default();
+    get(move || async move {
+        let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(at, _)| at.elapsed() >= Duration::from_millis(PAGE_MAX_AGE_MS));
+        let (_, text) = last.get_or_insert_with(|| (Instant::now(), render().into()));
+        ([(header::CONTENT_TYPE, content_type)], text.clone())
+    })
+}

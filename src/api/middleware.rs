@@ -1,0 +1,359 @@
+//! What stands around every handler: who may call it, the bounds, the figures, and answers where there is
+//! no handler.
+
+pub(crate) mod body;
+pub(crate) mod cluster_id;
+mod cross_site;
+pub(crate) mod reply_budget;
+mod request_id;
+pub(crate) mod stream_limit;
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_client::cluster_header::ClusterHeader;
+use aspen_model::{AuthError, KvError};
+use axum::Extension;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use futures::FutureExt;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use self::request_id::RequestId;
+use super::error::{ApiError, OwnFault};
+use super::{QUEUED_MAX_COUNT, Shared};
+use crate::auth::authenticate::{Credentials, Who};
+use crate::server::connection::Channel;
+use aspen_access::looks_like_client_token;
+
+/// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
+/// files are the same on every node.
+const OPEN_PATHS: [&str; 7] =
+    ["/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/", "/console/{file}"];
+
+/// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
+const UNCOUNTED_PATHS: [&str; 7] =
+    ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics", "/activity"];
+
+/// What the paths of etcd's methods begin with. Each method says by itself who may call it.
+const ETCD_PATHS: [&str; 6] =
+    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
+
+/// Time that a request with an unknown client token waits for this node to catch up. The client may be a moment old.
+const NEW_CLIENT_WAIT_MS: u64 = 1_000;
+
+/// Guards the routes of Aspen's own API.
+pub(crate) async fn layer(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Never the path as sent: strangers would make up as many labels as they like.
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let route = route.as_ref().map(MatchedPath::as_str);
+    enter(&shared, route, Kind::Usual, &sender, request, |request| next.run(request)).await
+}
+
+/// Authorizes a request, runs its handler, and logs and counts the answer.
+pub(crate) async fn enter<F: Future<Output = Response>>(
+    shared: &Shared,
+    route: Option<&str>,
+    kind: Kind,
+    sender: &Credentials,
+    request: Request,
+    handler: impl FnOnce(Request) -> F,
+) -> Response {
+    let start = Instant::now();
+    let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
+    let (head, body) = request.into_parts();
+    let bound = shared.bounds.request_timeout;
+    let authorized = tokio::time::timeout(bound, authorize(shared, route, kind, &head, sender)).await;
+    let mut response = match authorized.unwrap_or_else(|_| Err(timed_out(bound))) {
+        Ok(()) => {
+            // A login that anyone may try proves nothing yet.
+            if !is_open(route) && kind != Kind::LogsIn {
+                sender.connection.release_stranger_place();
+            }
+            let answered =
+                answer(shared, route, kind, sender, Request::from_parts(head, body), handler).await;
+            let mut response = answered.unwrap_or_else(|refused| refused.into_response_as(is_grpc));
+            // Probes tell strangers nothing, and etcd's messages name the cluster by themselves.
+            if !is_open(route)
+                && !is_grpc
+                && let Some(cluster_id) = shared.own_cluster.header(&*shared.api.cluster)
+            {
+                response.headers_mut().insert(ClusterHeader::NAME, cluster_id);
+            }
+            response
+        }
+        Err(ApiError::Kv(error)) if !is_grpc && route.is_some_and(is_of_etcd) => {
+            crate::refusal::refused_as_json(error.into())
+        }
+        Err(refused) => refused.into_response_as(is_grpc),
+    };
+    if let (Some(route), Channel::Tunnel { .. }) = (route, &sender.connection.channel) {
+        shared.tunnel_metrics.count(route, crate::refusal::counted_status(&response).as_u16());
+    }
+    note(shared, route, sent_id, start, &mut response);
+    response
+}
+
+/// Logs and counts an answer.
+fn note(
+    shared: &Shared,
+    route: Option<&str>,
+    sent_id: Option<RequestId>,
+    start: Instant,
+    response: &mut Response,
+) {
+    let (status, elapsed) = (crate::refusal::counted_status(response).as_u16(), start.elapsed());
+    // Errors get an id, so that an operator finds them in the log. Other answers have one only if the request brought it.
+    let is_error = status >= StatusCode::BAD_REQUEST.as_u16();
+    let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
+    let id = request_id.as_ref().map(RequestId::as_str);
+    if let Some(OwnFault(reason)) = response.extensions_mut().remove() {
+        tracing::error!(
+            request_id = id,
+            route,
+            "an HTTP request failed for a reason that lies in this node: {reason}"
+        );
+    }
+    tracing::debug!(
+        request_id = id,
+        route,
+        status,
+        elapsed_us = elapsed.as_micros(),
+        "answered an HTTP request"
+    );
+    if let Some(request_id) = request_id {
+        response.headers_mut().insert(request_id::HEADER, request_id.into());
+    }
+    shared.figures.count(route, status, elapsed);
+}
+
+async fn answer<F: Future<Output = Response>>(
+    shared: &Shared,
+    route: Option<&str>,
+    kind: Kind,
+    sender: &Credentials,
+    request: Request,
+    handler: impl FnOnce(Request) -> F,
+) -> Result<Response, ApiError> {
+    let is_counted = !is_open(route) && route.is_some_and(|route| !UNCOUNTED_PATHS.contains(&route));
+    // Where there is a token, the request has shown it by now.
+    let is_strangers = !shared.api.access.needs_token();
+    if is_counted && is_strangers && sender.connection.is_for_probe {
+        return Err(ApiError::ConnectionsFull {
+            max_count: aspen_access::open_files::connections_max_count(),
+        });
+    }
+    let _permit = match kind {
+        _ if !is_counted => None,
+        Kind::Usual => Some(await_turn(shared).await?),
+        Kind::Waits => Some(shared.wait_permit()?),
+        Kind::LogsIn => Some(shared.login_permit()?),
+    };
+    if !is_open(route)
+        && let Err(refused) = shared.own_cluster.check(&*shared.api.cluster, request.headers())
+    {
+        body::take_refused(request).await;
+        return Err(refused);
+    }
+    // A request that takes too long, its body's arrival included, ends.
+    let bound = shared.bounds.request_timeout;
+    let run = pin!(AssertUnwindSafe(handler(request)).catch_unwind());
+    let ended = if kind == Kind::Waits {
+        tokio::select! {
+            ended = run => Ok(ended),
+            () = shared.revocation(sender) => return Err(AuthError::NotAdmitted.into()),
+        }
+    } else {
+        tokio::time::timeout(bound, run).await
+    };
+    match ended {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(panic)) => Err(panicked(&*panic)),
+        Err(_) => Err(timed_out(bound)),
+    }
+}
+
+fn timed_out(bound: Duration) -> ApiError {
+    ApiError::Timeout { waited_ms: u64::try_from(bound.as_millis()).unwrap_or(u64::MAX) }
+}
+
+fn is_open(route: Option<&str>) -> bool {
+    route.is_some_and(|route| OPEN_PATHS.contains(&route))
+}
+
+/// Refuses senders that this node does not admit, and administration by others than administrators. Handlers check the
+/// rights to keys.
+async fn authorize(
+    shared: &Shared,
+    route: Option<&str>,
+    kind: Kind,
+    head: &Parts,
+    credentials: &Credentials,
+) -> Result<(), ApiError> {
+    if is_open(route) {
+        return Ok(());
+    }
+    let (access, channel) = (&shared.api.access, &credentials.connection.channel);
+    // Without the need for a token, a browser would lend its machine, its certificate or its tunnel to any page.
+    let needs_token = access.needs_token() && matches!(channel, Channel::Plain | Channel::Tls(None));
+    if !needs_token {
+        cross_site::refuse(head, channel, &shared.api.host_names)?;
+    }
+    if kind == Kind::LogsIn {
+        return Ok(());
+    }
+    if let Some(token) = credentials.token() {
+        learn_of_client(shared, token).await;
+    }
+    let caller = shared.caller(credentials)?;
+    match (&caller.who, credentials.token()) {
+        (Who::Nobody(_), None) if needs_token => {
+            return Err(ApiError::Unauthorized {
+                problem: "the request bears no token, and this node asks for one",
+            });
+        }
+        // Clients of etcd log in again when they get this error.
+        (Who::Nobody(AuthError::BadToken), _) if needs_token && route.is_some_and(is_of_etcd) => {
+            return Err(AuthError::BadToken.into());
+        }
+        (Who::Nobody(_), Some(token)) if needs_token && !looks_like_client_token(token) => {
+            return Err(ApiError::Unauthorized {
+                problem: "the request bears another token than this node's",
+            });
+        }
+        (Who::Nobody(AuthError::NotAdmitted), _) => return Err(AuthError::NotAdmitted.into()),
+        (Who::Nobody(reason), _) if matches!(channel, Channel::Tls(Some(_))) => {
+            return Err(reason.clone().into());
+        }
+        _ => {}
+    }
+    if route.is_none_or(|route| is_for_everybody(&head.method, route)) {
+        return Ok(());
+    }
+    authorize_operation(shared, head, credentials).boxed().await
+}
+
+/// Authorizes an administrative request once more after its body has arrived. Its sender could hold the last byte back
+/// until after a revocation.
+pub(crate) async fn authorize_again(shared: &Shared, head: &Parts) -> Result<(), ApiError> {
+    let route = head.extensions.get::<MatchedPath>().expect("a handler has a route");
+    if is_for_everybody(&head.method, route.as_str()) {
+        return Ok(());
+    }
+    let credentials = head.extensions.get().expect("each request has its credentials");
+    authorize_operation(shared, head, credentials).boxed().await
+}
+
+async fn authorize_operation(
+    shared: &Shared,
+    head: &Parts,
+    credentials: &Credentials,
+) -> Result<(), ApiError> {
+    let mut caller = shared.caller(credentials)?;
+    let is_replicated = caller.user().is_some() || caller.clients().next().is_some();
+    // Operators need these calls to bring a quorum back.
+    let needs_no_quorum =
+        head.method == Method::GET || head.uri.path() == "/peers" || head.uri.path().starts_with("/nodes/");
+    if is_replicated && !needs_no_quorum && caller.ensure_root().is_ok() {
+        // A node that lags behind a revocation must not pass a change on to the leader.
+        shared.service()?.catch_up().await?;
+        caller = shared.caller(credentials)?;
+    }
+    let is_client =
+        caller.clients().next().is_some() || matches!(caller.who, Who::Nobody(AuthError::NotAdmitted));
+    // The operators of a node without a token keep its own operations also while authentication is on.
+    if !shared.api.access.needs_token() && !is_client && caller.ensure_root().is_err() {
+        return shared.ensure_operator(credentials).await;
+    }
+    shared.ensure_administrator(&caller).await
+}
+
+/// Lets this node catch up if a token may be that of a client which it does not know yet. Strangers can send such
+/// tokens, so the wait counts as a login.
+pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
+    if let Some(service) = &shared.api.service
+        && looks_like_client_token(token)
+        && shared.api.access.client_with_token(token).is_none()
+        && let Ok(_place) = shared.logins.try_acquire()
+    {
+        tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.catch_up().boxed())
+            .await
+            .ok();
+    }
+}
+
+fn is_of_etcd(route: &str) -> bool {
+    ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
+}
+
+/// Whether a call needs no operator. All others do, so that a new one is not open by mistake.
+fn is_for_everybody(method: &Method, route: &str) -> bool {
+    let is_look = *method == Method::GET || *method == Method::HEAD;
+    match route {
+        "/read" | "/write" | "/watch" | "/leases" | "/leases/{id}" | "/leases/{id}/renew" => true,
+        _ if is_of_etcd(route) => true,
+        "/cluster" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" | "/readable-prefixes" => is_look,
+        _ => is_look && UNCOUNTED_PATHS.contains(&route),
+    }
+}
+
+/// Waits in order until fewer requests are in flight than the node takes.
+async fn await_turn(shared: &Shared) -> Result<SemaphorePermit<'_>, ApiError> {
+    if let Ok(permit) = shared.requests.try_acquire() {
+        return Ok(permit);
+    }
+    let in_work = shared.bounds.requests_max_count;
+    let _queued = let_in(&shared.queued, in_work + QUEUED_MAX_COUNT)?;
+    let turn = Box::pin(tokio::time::timeout(shared.bounds.wait(), shared.requests.acquire())).await;
+    Ok(turn.map_err(|_| KvError::Overloaded { in_work })?.expect("the semaphore is never closed"))
+}
+
+/// Refuses at once when all places are taken.
+fn let_in(requests: &Semaphore, in_work: usize) -> Result<SemaphorePermit<'_>, ApiError> {
+    requests.try_acquire().map_err(|_| KvError::Overloaded { in_work }.into())
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The answer for a handler that panicked.
+fn panicked(panic: &(dyn Any + Send)) -> ApiError {
+    let message = panic
+        .downcast_ref::<&str>()
+        .map(|message| (*message).to_owned())
+        .or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "no message".to_owned());
+    tracing::error!(message, "an HTTP handler panicked");
+    ApiError::Panicked
+}
+
+pub(crate) async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
+    ApiError::UnknownPath { path: uri.path().to_owned() }.into_response_as(is_grpc(&headers))
+}
+
+pub(crate) async fn wrong_method(method: Method, uri: Uri) -> ApiError {
+    ApiError::WrongMethod { path: uri.path().to_owned(), method }
+}
+
+/// How a method is bounded, and who may call it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It is answered within the time for a request.
+    Usual,
+    /// It is answered when other clients release something, however long that takes.
+    Waits,
+    /// It gives a user the token that other methods ask for, so anyone may call it.
+    LogsIn,
+}

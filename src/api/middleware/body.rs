@@ -1,0 +1,220 @@
+//! Takes a request's body in, within bounds.
+//!
+//! # Invariants
+//! - Small bodies together stay within [`Bounds::bodies_max_bytes`](crate::Bounds), and so do large ones. A body waits for
+//!   its memory in order, and gives it back when its request ends.
+//! - A body takes all of its memory at once, as soon as its length is known. Bodies that each held a part could wait for
+//!   each other for ever.
+//! - A body arrives within [`Bounds::request_timeout`](crate::Bounds), however long its request may wait then.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::limits::{self, RequestLimits};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{FromRequest, Request};
+use axum::http::{HeaderMap, header};
+use bytes::BytesMut;
+use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::error::ApiError;
+use crate::{LARGE_WAITING_MAX_COUNT, Shared, middleware};
+
+/// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
+/// connection.
+const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// Longest body that counts as small. Small ones do not wait behind large ones.
+const SMALL_MAX_BYTES: usize = 64 * 1024;
+
+/// The memory for bodies.
+pub(crate) struct BodyMemory {
+    small: Arc<Semaphore>,
+    large: Arc<Semaphore>,
+    large_waiting: Semaphore,
+}
+
+impl BodyMemory {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self {
+            small: Arc::new(Semaphore::new(max_bytes)),
+            large: Arc::new(Semaphore::new(max_bytes)),
+            large_waiting: Semaphore::new(LARGE_WAITING_MAX_COUNT),
+        }
+    }
+}
+
+/// A parsed body. It must live as long as what was made of it.
+pub(crate) struct JsonBody<T> {
+    pub(crate) value: T,
+    pub(crate) held: BodyBudget,
+}
+
+/// A share in the memory for bodies.
+pub(crate) struct BodyBudget(OwnedSemaphorePermit);
+
+/// A body as it came.
+pub(crate) struct RawBody {
+    pub(crate) bytes: Bytes,
+    pub(crate) held: BodyBudget,
+}
+
+impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
+        check_content_type(request.headers())?;
+        // A backup must be restorable whatever the settings of the cluster that made it were.
+        let limits =
+            if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
+        let RawBody { bytes, held } = RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
+        middleware::authorize_again(shared, &request.into_parts().0).await?;
+        Ok(Self { value: serde_json::from_slice(&bytes)?, held })
+    }
+}
+
+impl RawBody {
+    /// Takes the body out of a request.
+    pub(crate) async fn take(
+        request: &mut Request,
+        shared: &Shared,
+        max_bytes: usize,
+    ) -> Result<Self, ApiError> {
+        let announced =
+            request.body().size_hint().upper().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        if announced.is_some_and(|bytes| bytes > max_bytes) {
+            take_refused(std::mem::take(request)).await;
+            return Err(ApiError::BodyTooLarge { max_bytes });
+        }
+        let mut body = Self::take_framed(request, shared, max_bytes, |_| announced).await?;
+        body.held.keep(body.bytes.len());
+        Ok(body)
+    }
+
+    /// The same for a body whose first bytes may tell how much memory it needs.
+    pub(crate) async fn take_framed(
+        request: &mut Request,
+        shared: &Shared,
+        max_bytes: usize,
+        length: impl Fn(&[u8]) -> Option<usize>,
+    ) -> Result<Self, ApiError> {
+        let mut body = std::mem::take(request.body_mut());
+        let bound = shared.bounds.request_timeout;
+        match tokio::time::timeout(bound, read(&mut body, max_bytes, length, shared)).await {
+            Ok(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
+                Box::pin(drain(body)).await;
+                Err(refused)
+            }
+            Ok(read) => read,
+            Err(_) => Err(ApiError::BrokenBody {
+                reason: format!("it did not arrive within {} ms", bound.as_millis()),
+            }),
+        }
+    }
+}
+
+impl BodyBudget {
+    /// Takes memory for a body, after the bodies of its size that came earlier.
+    pub(crate) async fn reserve(shared: &Shared, bytes: usize) -> Result<Self, ApiError> {
+        let max_bytes = shared.bounds.bodies_max_bytes;
+        let pool = if bytes <= SMALL_MAX_BYTES { &shared.bodies.small } else { &shared.bodies.large };
+        let permits = u32::try_from(bytes.min(max_bytes)).expect("the memory for bodies fits 32 bits");
+        if let Ok(permit) = pool.clone().try_acquire_many_owned(permits) {
+            return Ok(Self(permit));
+        }
+        let waiting = (bytes > SMALL_MAX_BYTES).then(|| shared.bodies.large_waiting.try_acquire());
+        let _waiting = waiting.transpose().map_err(|_| ApiError::BodiesFull { max_bytes })?;
+        let acquired = tokio::time::timeout(shared.bounds.wait(), pool.clone().acquire_many_owned(permits));
+        let acquired = Box::pin(acquired).await.map_err(|_| ApiError::BodiesFull { max_bytes })?;
+        Ok(Self(acquired.expect("the semaphore is never closed")))
+    }
+
+    /// Gives back all but so many bytes.
+    pub(crate) fn keep(&mut self, bytes: usize) {
+        drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
+    }
+}
+
+fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
+    let given = headers.get(header::CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let Some(given) = given else {
+        return Err(ApiError::WrongContentType { given: "absent".to_owned() });
+    };
+    let essence = given.split(';').next().unwrap_or_default().trim();
+    if essence.eq_ignore_ascii_case("application/json") {
+        return Ok(());
+    }
+    Err(ApiError::WrongContentType { given: format!("'{given}'") })
+}
+
+async fn read(
+    body: &mut Body,
+    max_bytes: usize,
+    length: impl Fn(&[u8]) -> Option<usize>,
+    shared: &Shared,
+) -> Result<RawBody, ApiError> {
+    let mut bytes = Bytes::new();
+    let needed = loop {
+        match length(&bytes) {
+            Some(length) => break length,
+            None if bytes.len() > SMALL_MAX_BYTES => break max_bytes,
+            None if !read_more(body, &mut bytes).await? => break bytes.len(),
+            None => {}
+        }
+    };
+    if needed > max_bytes {
+        return Err(ApiError::BodyTooLarge { max_bytes });
+    }
+    let held = BodyBudget::reserve(shared, needed).await?;
+    while bytes.len() <= needed && read_more(body, &mut bytes).await? {}
+    match bytes.len() {
+        length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),
+        length if length > needed => {
+            Err(ApiError::BrokenBody { reason: "it is longer than it says".to_owned() })
+        }
+        _ => Ok(RawBody { bytes, held }),
+    }
+}
+
+/// Appends the next frame of a body. Returns false at its end.
+async fn read_more(body: &mut Body, bytes: &mut Bytes) -> Result<bool, ApiError> {
+    let Some(frame) = body.frame().await else { return Ok(false) };
+    let frame = frame.map_err(|error| ApiError::BrokenBody { reason: error.to_string() })?;
+    match frame.into_data() {
+        // Most bodies are one frame, which is not copied.
+        Ok(data) if bytes.is_empty() => *bytes = data,
+        Ok(data) if !data.is_empty() => {
+            let mut joined = BytesMut::from(std::mem::take(bytes));
+            joined.extend_from_slice(&data);
+            *bytes = joined.freeze();
+        }
+        _ => {}
+    }
+    Ok(true)
+}
+
+/// Takes the body of a refused request in, that its sender sees the refusal.
+pub(crate) async fn take_refused(request: Request) {
+    // A client that waits for a go-ahead has sent nothing yet, and needs none.
+    if !request.headers().contains_key(header::EXPECT) {
+        drain(request.into_body()).await;
+    }
+}
+
+/// Takes the rest of a refused body in, within a bound: a connection that is closed with unread bytes
+/// is reset, and the sender would never see the refusal.
+async fn drain(mut body: Body) {
+    let mut left = HTTP_DRAIN_MAX_BYTES;
+    let drained = async {
+        while let Some(Ok(frame)) = body.frame().await {
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            if bytes > left {
+                return;
+            }
+            left -= bytes;
+        }
+    };
+    tokio::time::timeout(Duration::from_millis(limits::HTTP_REQUEST_TIMEOUT_MS), drained).await.ok();
+}

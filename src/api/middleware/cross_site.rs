@@ -1,0 +1,62 @@
+//! Refuses what a browser sends for another site.
+//!
+//! Where no token is asked for, everybody on the machine may read and write, and so may a browser there. The pages
+//! that it shows must not speak for its user. A browser says where a request comes from; a page whose own name was
+//! made to lead to this machine (DNS rebinding) shows by that name. Programs such as curl, and probes, say neither.
+
+use std::net::IpAddr;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderName, Version, header};
+
+use crate::client_url::AllowedHost;
+use crate::error::ApiError;
+use crate::server::connection::Channel;
+
+/// How a request came about: "none" where the user typed the address, "same-origin" where a page of this node sent
+/// it, and otherwise by another site.
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Refuses a request that a page of another site has sent.
+pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> Result<(), ApiError> {
+    let has_tls = matches!(channel, Channel::Tls(_));
+    // Browsers speak HTTP/2 over TLS alone.
+    if head.version == Version::HTTP_2 && !has_tls {
+        return Ok(());
+    }
+    let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
+    // With TLS, the browser has checked that the name is this node's.
+    if let Some(host) = &host
+        && !has_tls
+        && !is_address(host)
+        && !names.iter().any(|name| name.allows(without_port(host)))
+    {
+        return Err(ApiError::ForeignHost { host: host.clone().into_owned() });
+    }
+    if text(SEC_FETCH_SITE).is_some_and(|site| site != "none" && site != "same-origin") {
+        return Err(ApiError::FromPage { header: "sec-fetch-site" });
+    }
+    let scheme = if has_tls { "https" } else { "http" };
+    let own_origin = host.map(|host| format!("{scheme}://{host}"));
+    if text(header::ORIGIN).is_some_and(|origin| own_origin.is_none_or(|own| origin != own)) {
+        return Err(ApiError::FromPage { header: "origin" });
+    }
+    Ok(())
+}
+
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+/// Whether the name is one that no other site can have: an IP address or localhost, with a port or without.
+fn is_address(host: &str) -> bool {
+    let name = without_port(host);
+    let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+    // Browsers let pages send requests to the unspecified address, without saying whose page it is.
+    let is_ip = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
+    bare.eq_ignore_ascii_case("localhost") || is_ip(bare) || is_ip(host)
+}

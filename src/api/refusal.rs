@@ -1,0 +1,219 @@
+//! Errors as clients of etcd know them. They compare the texts, so those must stay as they are.
+
+use aspen_model::{AuthError, ClusterError, KvError};
+use aspen_store::mvcc::error::StateError;
+use axum::Json;
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::response::Response;
+use serde_json::json;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::{Code, Status};
+
+/// Beside a text of etcd's: what happened, in a sentence of Aspen's.
+const REASON: &str = "aspen-reason";
+
+/// Longest reason. It may quote a long key, and clients close a connection that brings a long header.
+const REASON_MAX_BYTES: usize = 1_024;
+
+/// Why a method was not done.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error(transparent)]
+    Kv(KvError),
+    #[error(transparent)]
+    Cluster(ClusterError),
+    /// What only clients of etcd are told.
+    #[error("{}", .0.message())]
+    Status(Status),
+}
+
+impl Refusal {
+    /// The node was told to stop. The client goes on at another member.
+    pub(crate) fn stopping() -> Self {
+        Self::Kv(KvError::Stopping { reason: "it was told to".to_owned() })
+    }
+
+    /// Whether the request can be sent again because users or roles were changed meanwhile.
+    pub(crate) fn is_outdated(&self) -> bool {
+        matches!(self, Self::Kv(KvError::Auth(AuthError::Outdated)))
+    }
+}
+
+impl From<KvError> for Refusal {
+    fn from(error: KvError) -> Self {
+        Self::Kv(error)
+    }
+}
+
+impl From<AuthError> for Refusal {
+    fn from(error: AuthError) -> Self {
+        Self::Kv(error.into())
+    }
+}
+
+impl From<StateError> for Refusal {
+    fn from(error: StateError) -> Self {
+        Self::Kv(KvError::Storage { reason: error.to_string() })
+    }
+}
+
+impl From<ClusterError> for Refusal {
+    fn from(error: ClusterError) -> Self {
+        Self::Cluster(error)
+    }
+}
+
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Self {
+        Self::Status(status)
+    }
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Kv(error) | Refusal::Cluster(ClusterError::Kv(error)) => of(&error),
+            Refusal::Cluster(ClusterError::UnknownNode { .. }) => {
+                Self::not_found("etcdserver: member not found")
+            }
+            Refusal::Cluster(other) => Self::failed_precondition(format!("{other}: {}", other.action())),
+            Refusal::Status(status) => status,
+        }
+    }
+}
+
+/// An error for a client of etcd.
+pub(crate) fn of(error: &KvError) -> Status {
+    let Some((code, text)) = known(error) else {
+        return Status::new(code_of(error), format!("{error}: {}", error.action()));
+    };
+    let mut status = Status::new(code, format!("etcdserver: {text}"));
+    let mut reason = error.to_string();
+    reason.truncate(reason.floor_char_boundary(REASON_MAX_BYTES));
+    if let Ok(reason) = MetadataValue::<Ascii>::try_from(reason) {
+        status.metadata_mut().insert(REASON, reason);
+    }
+    status
+}
+
+/// The code and text of an error that etcd has too.
+fn known(error: &KvError) -> Option<(Code, &'static str)> {
+    use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange, ResourceExhausted, Unavailable};
+    Some(match error {
+        KvError::EmptyKey => (InvalidArgument, "key is not provided"),
+        KvError::KeyTooLarge { .. } | KvError::ValueTooLarge { .. } | KvError::RequestTooLarge { .. } => {
+            (InvalidArgument, "request is too large")
+        }
+        KvError::TooManyOps { .. } => (InvalidArgument, "too many operations in txn request"),
+        KvError::DuplicateKey { .. } => (InvalidArgument, "duplicate key given in txn request"),
+        KvError::KeyNotFound { .. } => (InvalidArgument, "key not found"),
+        KvError::ValueProvided => (InvalidArgument, "value is provided"),
+        KvError::LeaseProvided => (InvalidArgument, "lease is provided"),
+        KvError::Compacted { .. } => (OutOfRange, "mvcc: required revision has been compacted"),
+        KvError::FutureRevision { .. } => (OutOfRange, "mvcc: required revision is a future revision"),
+        KvError::LeaseNotFound => (NotFound, "requested lease not found"),
+        KvError::LeaseExists { .. } => (FailedPrecondition, "lease already exists"),
+        KvError::LeaseTooLong { .. } => (OutOfRange, "too large lease TTL"),
+        KvError::DiskFull { .. } => (ResourceExhausted, "mvcc: database space exceeded"),
+        KvError::Overloaded { .. } | KvError::RepliesFull { .. } | KvError::BackupsFull { .. } => {
+            (ResourceExhausted, "too many requests")
+        }
+        KvError::NoQuorum { .. }
+        | KvError::NotLeader { .. }
+        | KvError::NotInitialized
+        | KvError::MemberRefused { .. }
+        | KvError::Recovering => (Unavailable, "no leader"),
+        KvError::OutcomeUnknown { .. } | KvError::DiskStalled { .. } | KvError::ReadTimedOut { .. } => {
+            (Unavailable, "request timed out")
+        }
+        KvError::Stopping { .. } | KvError::Removed { .. } => (Unavailable, "server stopped"),
+        KvError::Auth(error) => return of_auth(error),
+        _ => return None,
+    })
+}
+
+fn of_auth(error: &AuthError) -> Option<(Code, &'static str)> {
+    use Code::{FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated};
+    use aspen_model::AuthNoun::{Role, User};
+    Some(match error {
+        AuthError::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
+        AuthError::NoUser | AuthError::NoName { what: User } => (InvalidArgument, "user name is empty"),
+        AuthError::BadToken => (Unauthenticated, "invalid auth token"),
+        AuthError::BadPassword => (InvalidArgument, "authentication failed, invalid user ID or password"),
+        AuthError::Denied | AuthError::ClientDenied { .. } => (PermissionDenied, "permission denied"),
+        AuthError::Outdated => (InvalidArgument, "revision of auth store is old"),
+        AuthError::NoName { what: Role } => (InvalidArgument, "role name is empty"),
+        AuthError::Exists { what: User, .. } => (FailedPrecondition, "user name already exists"),
+        AuthError::Exists { what: Role, .. } => (FailedPrecondition, "role name already exists"),
+        AuthError::NotFound { what: User, .. } => (FailedPrecondition, "user name not found"),
+        AuthError::NotFound { what: Role, .. } => (FailedPrecondition, "role name not found"),
+        AuthError::RoleNotGranted { .. } => (FailedPrecondition, "role is not granted to the user"),
+        AuthError::PermissionNotGranted { .. } => {
+            (FailedPrecondition, "permission is not granted to the role")
+        }
+        AuthError::NoPermission => (InvalidArgument, "permission not given"),
+        AuthError::NoRootUser => (FailedPrecondition, "root user does not exist"),
+        AuthError::NoRootRole => (FailedPrecondition, "root user does not have root role"),
+        AuthError::RootNeeded => (InvalidArgument, "invalid auth management"),
+        _ => return None,
+    })
+}
+
+/// The code of an error that etcd does not have.
+fn code_of(error: &KvError) -> Code {
+    match error {
+        KvError::UnsupportedByBackend { .. } => Code::Unimplemented,
+        KvError::Auth(AuthError::NotAdmitted) => Code::Unauthenticated,
+        KvError::Storage { .. } => Code::Internal,
+        KvError::ClusterVersion { .. } | KvError::LeaderVersion { .. } => Code::FailedPrecondition,
+        KvError::DeletesTooMuch { .. }
+        | KvError::ReturnsTooMuch { .. }
+        | KvError::ReadsTooMuch { .. }
+        | KvError::TooManyLeases { .. }
+        | KvError::RangeTooLarge { .. }
+        | KvError::HistoryTooLong { .. } => Code::ResourceExhausted,
+        error if error.is_transient() => Code::Unavailable,
+        _ => Code::InvalidArgument,
+    }
+}
+
+/// The status of HTTP that the JSON form has for a code.
+pub(crate) fn http_code(code: Code) -> axum::http::StatusCode {
+    use axum::http::StatusCode;
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// A response that has a status and no message.
+pub(crate) fn refused(refusal: Refusal) -> Response {
+    Status::from(refusal).into_http::<Body>()
+}
+
+/// The status by which a response is counted. gRPC refuses with status 200, so a refusal counts with the status that
+/// the JSON gateway would send.
+pub(crate) fn counted_status(response: &Response) -> StatusCode {
+    let code = response.headers().get(Status::GRPC_STATUS);
+    code.map_or(response.status(), |code| http_code(Code::from_bytes(code.as_bytes())))
+}
+
+pub(crate) fn error_form(status: &Status) -> serde_json::Value {
+    let (text, code) = (status.message(), status.code() as i32);
+    json!({ "error": text, "message": text, "code": code, "grpc_code": code })
+}
+
+pub(crate) fn refused_as_json(refusal: Refusal) -> Response {
+    let status: &Status = &refusal.into();
+    (http_code(status.code()), Json(error_form(status))).into_response()
+}

@@ -1,0 +1,173 @@
+//! Encodes the events of one message in chunks, so that no watcher needs a copy of the whole message.
+//!
+//! # Invariants
+//! The memory of an encoder does not grow with the number of events or the length of their keys and values.
+
+use std::collections::VecDeque;
+
+use aspen_model::Event;
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+
+/// Length of a chunk, roughly. It is a multiple of 3, so that only the last chunk of a value in base64 has padding.
+const CHUNK_BYTES: usize = 3 * 16 * 1024;
+
+/// The events of one message, a few at a time.
+pub(crate) type Events<E> = BoxStream<'static, Result<Vec<Event>, E>>;
+
+/// How a key or a value is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Raw,
+    Base64,
+    /// As the content of a JSON string. The bytes must be UTF-8.
+    Escaped,
+}
+
+impl Form {
+    fn write(self, bytes: &[u8], to: &mut Vec<u8>) {
+        match self {
+            Self::Raw => to.extend_from_slice(bytes),
+            Self::Base64 => {
+                let start = to.len();
+                to.resize(start + BASE64.encode_len(bytes.len()), 0);
+                BASE64.encode_mut(bytes, &mut to[start..]);
+            }
+            Self::Escaped => {
+                let quoted = serde_json::to_vec(&String::from_utf8_lossy(bytes)).expect("a string is JSON");
+                to.extend_from_slice(&quoted[1..quoted.len() - 1]);
+            }
+        }
+    }
+}
+
+/// Output in which long keys and values stay shared with other watchers until their turn comes.
+#[derive(Default)]
+pub(crate) struct Rope {
+    parts: VecDeque<(Form, Bytes)>,
+    /// The encoded bytes after all parts.
+    pub(crate) tail: Vec<u8>,
+}
+
+impl Rope {
+    pub(crate) fn text(&mut self, text: &str) {
+        self.tail.extend_from_slice(text.as_bytes());
+    }
+
+    pub(crate) fn bytes(&mut self, form: Form, bytes: &Bytes) {
+        if bytes.len() < CHUNK_BYTES {
+            return form.write(bytes, &mut self.tail);
+        }
+        if !self.tail.is_empty() {
+            self.parts.push_back((Form::Raw, std::mem::take(&mut self.tail).into()));
+        }
+        self.parts.push_back((form, bytes.clone()));
+    }
+
+    /// The next chunk; `None` if only a short tail is left.
+    fn pop(&mut self) -> Option<Bytes> {
+        let Some((form, mut bytes)) = self.parts.pop_front() else {
+            return (self.tail.len() >= CHUNK_BYTES).then(|| std::mem::take(&mut self.tail).into());
+        };
+        let is_inside_character = |index: &usize| form == Form::Escaped && bytes[*index] & 0xc0 == 0x80;
+        let length = (CHUNK_BYTES..bytes.len()).find(|index| !is_inside_character(index));
+        let first = bytes.split_to(length.unwrap_or(bytes.len()));
+        if !bytes.is_empty() {
+            self.parts.push_front((form, bytes));
+        }
+        if form == Form::Raw {
+            return Some(first);
+        }
+        let mut chunk = Vec::new();
+        form.write(&first, &mut chunk);
+        Some(chunk.into())
+    }
+}
+
+/// The format of a message: what is written around and between its events, and how an event is written.
+pub(crate) struct Layout {
+    pub(crate) opening: Vec<u8>,
+    pub(crate) separator: &'static str,
+    pub(crate) closing: &'static str,
+    pub(crate) event: fn(&Event, &mut Rope),
+}
+
+struct Encoder<E> {
+    layout: Layout,
+    rope: Rope,
+    is_first: bool,
+    read: std::vec::IntoIter<Event>,
+    /// `None` after the last chunk.
+    unread: Option<Events<E>>,
+}
+
+/// Encodes a message. A short message is one chunk.
+pub(crate) fn encode<E: Send + 'static>(
+    mut layout: Layout,
+    events: Events<E>,
+) -> BoxStream<'static, Result<Bytes, E>> {
+    let rope = Rope { tail: std::mem::take(&mut layout.opening), ..Rope::default() };
+    let encoder =
+        Encoder { layout, rope, is_first: true, read: Vec::new().into_iter(), unread: Some(events) };
+    let chunks = stream::try_unfold(encoder, |mut encoder| async move {
+        Ok(encoder.next().await?.map(|chunk| (chunk, encoder)))
+    });
+    chunks.boxed()
+}
+
+impl<E> Encoder<E> {
+    async fn next(&mut self) -> Result<Option<Bytes>, E> {
+        loop {
+            if let Some(chunk) = self.rope.pop() {
+                // A client that takes everything at once must not keep this thread from other tasks.
+                tokio::task::yield_now().await;
+                return Ok(Some(chunk));
+            }
+            if let Some(event) = self.read.next() {
+                if !std::mem::take(&mut self.is_first) {
+                    self.rope.text(self.layout.separator);
+                }
+                (self.layout.event)(&event, &mut self.rope);
+                continue;
+            }
+            let Some(unread) = &mut self.unread else { return Ok(None) };
+            if let Some(events) = unread.next().await {
+                self.read = events?.into_iter();
+                continue;
+            }
+            self.unread = None;
+            self.rope.text(self.layout.closing);
+            let last = std::mem::take(&mut self.rope.tail);
+            return Ok((!last.is_empty()).then(|| last.into()));
+        }
+    }
+}
+
+/// Events of every shape, with keys and values on both sides of a chunk's length.
+#[cfg(test)]
+pub(crate) fn sample_events() -> Vec<Event> {
+    use aspen_model::{EventType, KeyValue};
+
+    let kv = |key: &str, value: &str, lease| KeyValue {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        create_revision: 3,
+        mod_revision: 9,
+        version: 2,
+        lease,
+    };
+    let long = "a\"\n€🌳".repeat(CHUNK_BYTES / 4);
+    let put = |kv, prev_kv| Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv };
+    let deleted = KeyValue { key: "gone".into(), mod_revision: 9, ..KeyValue::default() };
+    let delete = |prev_kv| Event { r#type: EventType::Delete.into(), kv: Some(deleted.clone()), prev_kv };
+    let mut events = vec![
+        put(kv("empty", "", 0), None),
+        put(kv(&long, &long[1..], -7), Some(kv(&long, &long[2..], 7))),
+        delete(Some(kv("gone", &long, 0))),
+        delete(None),
+    ];
+    events.extend((0..3_000).map(|number| put(kv(&format!("k{number}"), "\\value\t", number), None)));
+    events
+}

@@ -1,0 +1,375 @@
+//! The accept loop: connections in, each with a bound on everything that it can wait for.
+//!
+//! # Invariants
+//! What bounds a slow or a silent client, from the first byte to the last:
+//! * connections: see [`connection`],
+//! * a request's head: `HTTP_HEADER_MAX_BYTES`,
+//! * its arrival, and idling until a request was authorized: [`limits::HTTP_HEADER_TIMEOUT_MS`],
+//! * idling after that: no limit, as long as the client answers TCP's keep-alive probes,
+//! * a request's body and the work on it: [`limits::HTTP_REQUEST_TIMEOUT_MS`],
+//! * with HTTP/2, which clients of etcd keep open and silent: an answer to each ping (see [`http2`]), and a
+//!   request that was let in within [`limits::HTTP_HEADER_TIMEOUT_MS`] where a stranger opened the connection,
+//! * taking a reply: some of it each `HTTP_WRITE_TIMEOUT_MS`; with HTTP/2, some of each reply that holds memory,
+//! * stopping: [`limits::STOP_TIMEOUT_MS`] for what is in work, then the connection is cut.
+//!
+//! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
+
+mod authority;
+pub(crate) mod connection;
+mod frames;
+mod http2;
+mod idle;
+pub(crate) mod peer_uid;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tls;
+mod untaken;
+mod write_coalescing;
+
+use std::io::{self, Cursor};
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use aspen_model::limits;
+use axum::body::Body;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::graceful::GracefulConnection;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::mpsc;
+use tokio_io_timeout::TimeoutWriter;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+
+use self::connection::{
+    Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT,
+};
+use self::peer_uid::SocketOwner;
+use self::tls::Tls;
+use self::write_coalescing::Gathered;
+use super::{Api, HTTP_HEADER_MAX_BYTES};
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
+use aspen_access::log_throttle::SeldomLine;
+use aspen_access::open_files;
+use aspen_access::tunneled::{Halves, Tunneled};
+use idle::HeadTimer;
+
+/// Time for the head of a probe's request. A probe sends it at once.
+const HTTP_PROBE_HEADER_TIMEOUT_MS: u64 = 2_000;
+
+/// Silence after which TCP probes a client, and the pause between its probes, as in etcd. The probes end the idle
+/// connections of machines that are gone.
+const TCP_KEEPALIVE_INTERVAL_MS: u64 = 30_000;
+
+/// Unsent bytes that the kernel queues for a connection. Its default is megabytes: a small reply would wait behind them,
+/// and a client that reads slowly would seem to read nothing until a third of them were sent.
+#[cfg(target_os = "linux")]
+const TCP_UNSENT_MAX_BYTES: u32 = 128 * 1024;
+
+/// Answers on an HTTP/2 connection without an authorized request, after which it is closed. Its client could leave all of
+/// them untaken.
+const UNAUTHENTICATED_ANSWERS_MAX_COUNT: usize = 4_096;
+
+/// The bytes that begin every HTTP/2 connection. All of them are awaited here, where the wait has a limit.
+const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Time in which the client must take some more of a reply.
+const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
+
+/// Connections that may wait to be accepted. The default of 128 overflows when the clients of a dead member all arrive at
+/// once, and each dropped one waits a second before it tries again.
+const BACKLOG_MAX_COUNT: u32 = 4_096;
+
+/// The sources of connections.
+pub struct ClientPort {
+    listener: TcpListener,
+    tls: Option<Tls>,
+    tunneled: mpsc::Receiver<Tunneled>,
+}
+
+impl ClientPort {
+    /// Opens a socket for clients.
+    ///
+    /// # Errors
+    /// If the address cannot be used.
+    pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+        let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(addr)?;
+        socket.listen(BACKLOG_MAX_COUNT)
+    }
+
+    /// Returns the port, and the sender for connections that come through tunnels.
+    pub fn new(listener: TcpListener, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
+        let (sender, tunneled) = mpsc::channel(1);
+        (Self { listener, tls, tunneled }, sender)
+    }
+}
+
+/// The state that the tasks of all connections share.
+struct Server {
+    api: Api,
+    tls: Option<Tls>,
+    failed_handshakes: Mutex<SeldomLine>,
+    shutdown: CancellationToken,
+}
+
+/// Serves `api` until `shutdown`; then finishes what is in work, within a bound. A failure on one connection ends that
+/// connection and nothing else.
+pub async fn serve(
+    ClientPort { listener, tls, mut tunneled }: ClientPort,
+    api: Api,
+    shutdown: CancellationToken,
+) {
+    let _files =
+        tls.clone().map(|tls| AbortOnDropHandle::new(tokio::spawn(async move { tls.follow_files().await })));
+    let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
+    let max_count = open_files::connections_max_count();
+    let mut places = ConnectionPlaces::new(max_count);
+    let (mut closed, mut full) = (SeldomLine::default(), SeldomLine::default());
+    let connections = TaskTracker::new();
+    loop {
+        let accepted = tokio::select! {
+            () = server.shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
+            Some(tunneled) = tunneled.recv() => {
+                connections.spawn(serve_tunneled(places.admit_client(tunneled.key), tunneled, server.clone()));
+                continue;
+            }
+        };
+        let (stream, addr) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if !is_connection_error(&error) {
+                    tracing::warn!(%error, "cannot accept an HTTP connection, trying again");
+                    tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                }
+                continue;
+            }
+        };
+        if let Some(place) = places.admit(addr) {
+            if let ConnectionPlace::ForProbe(_) = place
+                && let Some(count) = full.note(Instant::now())
+            {
+                tracing::warn!(
+                    "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
+                    places.limit_reached(addr)
+                );
+            }
+            connections.spawn(serve_in(place, stream, server.clone()));
+        } else if let Some(count) = closed.note(Instant::now()) {
+            tracing::warn!(
+                "one address has more HTTP connections without a token than the {HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} that it may have: {count} more were closed, the last one from {addr}"
+            );
+        }
+    }
+    drop((listener, tunneled));
+    connections.close();
+    connections.wait().await;
+}
+
+/// What `work` gives, or nothing once `shutdown` is asked for.
+async fn unless<F: Future>(shutdown: &CancellationToken, work: F) -> Option<F::Output> {
+    tokio::select! {
+        biased;
+        () = shutdown.cancelled() => None,
+        output = work => Some(output),
+    }
+}
+
+/// Errors of the connection that was to be accepted, not of accepting.
+fn is_connection_error(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset
+    )
+}
+
+/// Without a place, the connection is closed.
+async fn serve_tunneled(
+    place: Option<Place>,
+    Tunneled { halves, key, listen }: Tunneled,
+    server: Arc<Server>,
+) {
+    let Some(_place) = place else { return };
+    let known = Connection::new(SocketOwner::default(), None, false).over(Channel::Tunnel { key, listen });
+    serve_http(halves, Arc::new(known), &server).await;
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    let (socket, interval) = (SockRef::from(stream), Duration::from_millis(TCP_KEEPALIVE_INTERVAL_MS));
+    // Sandboxes such as gVisor lack this option, and the node works without it.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX_BYTES).ok();
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval))?;
+    stream.set_nodelay(true)
+}
+
+async fn serve_in(place: ConnectionPlace, stream: TcpStream, server: Arc<Server>) {
+    let caller = match configure(&stream).and_then(|()| SocketOwner::of(&stream)) {
+        Ok(caller) => caller,
+        Err(error) => {
+            tracing::debug!(%error, "an HTTP connection ended before its first byte");
+            return;
+        }
+    };
+    match place {
+        ConnectionPlace::Placed { place, stranger } => {
+            let known = Connection::new(caller, stranger, false);
+            serve_socket(stream, known, &server).await;
+            drop(place);
+        }
+        ConnectionPlace::ForProbe(given_up) => {
+            let known = Connection::new(caller, None, true);
+            given_up.run_until_cancelled(serve_socket(stream, known, &server)).await;
+        }
+    }
+}
+
+async fn serve_socket(stream: TcpStream, known: Connection, server: &Server) {
+    let Some(tls) = &server.tls else {
+        let (read, write) = stream.into_split();
+        return serve_http((Box::new(read), Box::new(write)), Arc::new(known), server).await;
+    };
+    let Ok(addr) = stream.peer_addr() else { return };
+    let handshake = tokio::time::timeout(header_timeout(&known), Box::pin(tls.accept(stream)));
+    let (stream, certificate) = match unless(&server.shutdown, handshake).await {
+        Some(Ok(Ok(accepted))) => accepted,
+        Some(Ok(Err(error))) if error.kind() == io::ErrorKind::InvalidData => {
+            let mut failed = server.failed_handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(count) = failed.note(Instant::now()) {
+                tracing::warn!(count, "a TLS handshake with {addr} failed: {error}");
+            }
+            return;
+        }
+        _ => return,
+    };
+    let (known, (read, write)) = (Arc::new(known.over(Channel::Tls(certificate))), tokio::io::split(stream));
+    let served = serve_http((Box::new(read), Box::new(write)), known.clone(), server);
+    let Channel::Tls(Some(certificate)) = &known.channel else { return served.await };
+    tokio::select! {
+        biased;
+        () = tls.withdrawn(certificate) => tracing::debug!("a connection ends, whose certificate is no longer admitted"),
+        () = served => {}
+    }
+}
+
+fn header_timeout(known: &Connection) -> Duration {
+    Duration::from_millis(if known.is_for_probe {
+        HTTP_PROBE_HEADER_TIMEOUT_MS
+    } else {
+        limits::HTTP_HEADER_TIMEOUT_MS
+    })
+}
+
+/// Reads until the first bytes show whether the client speaks HTTP/2.
+async fn first_bytes(read: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut first = Vec::with_capacity(HTTP2_PREFACE.len());
+    while first.len() < HTTP2_PREFACE.len()
+        && HTTP2_PREFACE.starts_with(&first)
+        && read.read_buf(&mut first).await? > 0
+    {}
+    Ok(first)
+}
+
+async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &Server) {
+    let (api, shutdown) = (server.api.clone(), &server.shutdown);
+    let (is_for_probe, header_timeout) = (known.is_for_probe, header_timeout(&known));
+    let first = unless(shutdown, tokio::time::timeout(header_timeout, first_bytes(&mut read))).await;
+    let Some(Ok(Ok(first))) = first else { return };
+    let is_http2 = first.starts_with(&HTTP2_PREFACE);
+    let read = Cursor::new(first).chain(read);
+    let of_connection = known.clone();
+    // Requests in work on the same connection get the time that they have when the node stops.
+    let ending = shutdown.child_token();
+    let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
+    // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
+    let service = service_fn(move |request: Request<Incoming>| {
+        let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
+        let counted = (!of_connection.authenticated.is_cancelled())
+            .then(|| (of_connection.clone(), unauthenticated.clone()));
+        let count = move |_: &_| {
+            if let Some((known, counter)) = counted
+                && !known.authenticated.is_cancelled()
+                && counter.0.fetch_add(1, Ordering::Relaxed) >= UNAUTHENTICATED_ANSWERS_MAX_COUNT
+            {
+                counter.1.cancel();
+            }
+        };
+        Box::pin(answer.inspect(count)).never_error()
+    });
+    let mut write = TimeoutWriter::new(write);
+    let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
+    write.set_timeout(Some(write_timeout));
+    let write = Box::pin(write);
+    if !is_http2 {
+        let timer = HeadTimer::new(known.authenticated.clone());
+        let stream = timer.observe(read, write);
+        let connection = http1::Builder::new()
+            .timer(timer)
+            .header_read_timeout(header_timeout)
+            .max_header_size(HTTP_HEADER_MAX_BYTES)
+            .keep_alive(!is_for_probe)
+            .serve_connection(TokioIo::new(stream), service);
+        return finish(connection, shutdown).await;
+    }
+    let throttled_until = (is_for_probe || known.is_strangers()).then(|| known.authenticated.clone());
+    let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
+    let connection = http2::builder().serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    // The others idle for as long as they like.
+    let let_in = async {
+        tokio::time::sleep(header_timeout).await;
+        // A connection over the limit lives just long enough for its first calls to be answered.
+        if is_for_probe {
+            ending.cancel();
+        }
+        if !known.is_strangers() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let replies_are_taken = async {
+        while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
+            tokio::time::sleep(write_timeout).await;
+        }
+        tracing::debug!("an HTTP/2 connection ends, whose client leaves a reply untaken");
+        ending.cancel();
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = finish(connection, &ending) => {}
+        () = replies_are_taken => {}
+        () = let_in => tracing::debug!("an HTTP/2 connection was closed, on which no request was let in"),
+    }
+}
+
+/// Serves a connection to its end, or for some time more once `shutdown` is asked for.
+fn finish<C>(connection: C, shutdown: &CancellationToken) -> BoxFuture<'_, ()>
+where
+    C: GracefulConnection<Error: std::fmt::Display + Send> + Send + 'static,
+{
+    // Without the box, the compiler cannot prove that a connection over `Halves` is `Send`.
+    Box::pin(async move {
+        let mut connection = pin!(connection);
+        let result = match unless(shutdown, connection.as_mut()).await {
+            Some(result) => result,
+            None => {
+                connection.as_mut().graceful_shutdown();
+                let bound = Duration::from_millis(limits::STOP_TIMEOUT_MS);
+                tokio::time::timeout(bound, connection).await.unwrap_or(Ok(()))
+            }
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, "an HTTP connection ended early");
+        }
+    })
+}

@@ -1,0 +1,247 @@
+//! Connections: who gets one, and what the requests on it know of it.
+//!
+//! A connection from another machine is unauthenticated until one of its requests is authorized. Unauthenticated
+//! connections must not use up the places of clients with the token, nor those of probes.
+//!
+//! # Invariants
+//! * There are as many connections as [`aspen_access::open_files::connections_max_count`] allows. One source leaves a
+//!   sixteenth of them to others. This machine, with all its addresses, is one source: its proxies speak for many.
+//! * Strangers have `HTTP_STRANGERS_MAX_COUNT` of them, half of all at most, and one source of strangers
+//!   `HTTP_STRANGERS_OF_SOURCE_MAX_COUNT`. Further ones of that source are closed.
+//! * Where no place is left, a connection is served one request, or two seconds of HTTP/2, so that a probe gets its
+//!   answer and another client the cause. Of those, the newest `HTTP_PROBES_MAX_COUNT` are kept: a probe sends its
+//!   request at once.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+
+use aspen_model::PublicKey;
+use tokio_util::sync::CancellationToken;
+
+use super::peer_uid::SocketOwner;
+use super::tls::ClientCertificate;
+use super::untaken::Untaken;
+use aspen_access::connection_limit::{Place, Places, Source};
+use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
+
+/// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
+/// token.
+const HTTP_STRANGERS_MAX_COUNT: usize = 2_048;
+
+/// The same from one address. It is far more than a client opens at once, and it takes eight addresses to use
+/// up all.
+pub(crate) const HTTP_STRANGERS_OF_SOURCE_MAX_COUNT: usize = 256;
+
+const _: () = assert!(HTTP_STRANGERS_OF_SOURCE_MAX_COUNT * 8 <= HTTP_STRANGERS_MAX_COUNT);
+
+const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
+
+/// The places for connections.
+pub(crate) struct ConnectionPlaces {
+    max_count: usize,
+    all: Places,
+    strangers: Places,
+    /// The connections without a place, the oldest first. Each ends when its token is cancelled.
+    probes: VecDeque<CancellationToken>,
+}
+
+/// What a new connection gets.
+pub(crate) enum ConnectionPlace {
+    /// A place, and another one among strangers until a request was let in.
+    Placed { place: Place, stranger: Option<Place> },
+    /// No place: it may ask one thing, before this is cancelled.
+    ForProbe(CancellationToken),
+}
+
+/// How a connection reaches the node.
+#[derive(Debug)]
+pub(crate) enum Channel {
+    Plain,
+    /// The certificate is present if the node asks for one.
+    Tls(Option<ClientCertificate>),
+    /// Through an `aspen connect` that has this key and listens at this address.
+    Tunnel {
+        key: PublicKey,
+        listen: SocketAddr,
+    },
+}
+
+/// A connection, as the requests on it see it.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) channel: Channel,
+    pub(crate) caller: SocketOwner,
+    /// Set until a request was let in, where it comes from another machine.
+    stranger: Mutex<Option<Place>>,
+    /// Cancelled once a request was authorized, or the client has shown a certificate.
+    pub(crate) authenticated: CancellationToken,
+    /// Whether it is to be answered only if it is a probe.
+    pub(crate) is_for_probe: bool,
+    pub(crate) untaken: Untaken,
+}
+
+/// Connections from one address. Nearly all can come from there, as behind a proxy, and other clients still get in.
+fn of_source_max_count(max_count: usize) -> usize {
+    max_count - max_count / 16
+}
+
+fn strangers_max_count(max_count: usize) -> usize {
+    HTTP_STRANGERS_MAX_COUNT.min(max_count / 2)
+}
+
+fn is_of_this_machine(addr: SocketAddr) -> bool {
+    addr.ip().to_canonical().is_loopback()
+}
+
+impl ConnectionPlaces {
+    pub(crate) fn new(max_count: usize) -> Self {
+        let all = Places::new(max_count, of_source_max_count(max_count));
+        let strangers = Places::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
+        Self { max_count, all, strangers, probes: VecDeque::new() }
+    }
+
+    /// Names the limit that left no place for a connection from `addr`.
+    pub(crate) fn limit_reached(&self, addr: SocketAddr) -> String {
+        if !is_of_this_machine(addr) && self.strangers.free_room().is_none() {
+            format!("{} unauthenticated connections", strangers_max_count(self.max_count))
+        } else if self.all.free_room().is_some() {
+            format!("{} connections from one address", of_source_max_count(self.max_count))
+        } else {
+            format!("{} connections", self.max_count)
+        }
+    }
+
+    /// Decides on a connection; none: it must be closed, because its source has all that strangers may have.
+    pub(crate) fn admit(&mut self, addr: SocketAddr) -> Option<ConnectionPlace> {
+        let is_own = is_of_this_machine(addr);
+        let source = if is_own { THIS_MACHINE } else { Source::at(addr) };
+        let stranger = match self.strangers.free_room() {
+            _ if is_own => None,
+            Some(room) => Some(self.strangers.take_in(room, source)?),
+            None => return Some(self.admit_for_probe()),
+        };
+        match self.all.take(source) {
+            Some(place) => Some(ConnectionPlace::Placed { place, stranger }),
+            None => Some(self.admit_for_probe()),
+        }
+    }
+
+    /// A place for a connection of an admitted client, if one is left.
+    pub(crate) fn admit_client(&self, key: PublicKey) -> Option<Place> {
+        self.all.take(Source::Client(key))
+    }
+
+    fn admit_for_probe(&mut self) -> ConnectionPlace {
+        if self.probes.len() == HTTP_PROBES_MAX_COUNT
+            && let Some(oldest) = self.probes.pop_front()
+        {
+            oldest.cancel();
+        }
+        let given_up = CancellationToken::new();
+        self.probes.push_back(given_up.clone());
+        ConnectionPlace::ForProbe(given_up)
+    }
+}
+
+impl Connection {
+    pub(crate) fn new(caller: SocketOwner, stranger: Option<Place>, is_for_probe: bool) -> Self {
+        Self {
+            channel: Channel::Plain,
+            caller,
+            stranger: Mutex::new(stranger),
+            authenticated: CancellationToken::new(),
+            is_for_probe,
+            untaken: Untaken::default(),
+        }
+    }
+
+    /// The connection over another channel. A key or a certificate shows that its client is no stranger.
+    pub(crate) fn over(self, channel: Channel) -> Self {
+        if matches!(channel, Channel::Tls(Some(_))) {
+            self.release_stranger_place();
+        }
+        Self { channel, ..self }
+    }
+
+    /// Whether no request was authorized yet, and a stranger may be at the other end.
+    pub(crate) fn is_strangers(&self) -> bool {
+        self.stranger.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Frees the place among strangers and lifts their limits, once a request was authorized.
+    pub(crate) fn release_stranger_place(&self) {
+        if !self.authenticated.is_cancelled() {
+            self.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.authenticated.cancel();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAX_COUNT: usize = 5_000;
+
+    fn admit(places: &mut ConnectionPlaces, from: &str) -> Option<ConnectionPlace> {
+        places.admit(format!("{from}:50000").parse().unwrap())
+    }
+
+    fn is_placed(place: Option<&ConnectionPlace>) -> bool {
+        matches!(place.expect("it is not closed"), ConnectionPlace::Placed { .. })
+    }
+
+    #[test]
+    fn one_address_takes_its_part_of_the_strangers_places_until_it_shows_the_token() {
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let of_source = HTTP_STRANGERS_OF_SOURCE_MAX_COUNT;
+        let mut silent: Vec<_> = (0..of_source).map(|_| admit(&mut places, "192.0.2.1")).collect();
+        assert!(silent.iter().all(|place| is_placed(place.as_ref())));
+        assert!(admit(&mut places, "192.0.2.1").is_none());
+        for other in ["192.0.2.2", "127.0.0.1"] {
+            assert!(is_placed(admit(&mut places, other).as_ref()), "{other}");
+        }
+        let Some(Some(ConnectionPlace::Placed { stranger, .. })) = silent.first_mut() else {
+            panic!("it has a place")
+        };
+        *stranger = None;
+        assert!(is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+    }
+
+    #[test]
+    fn strangers_from_everywhere_leave_room_for_this_machine_and_for_probes() {
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let addresses = (0..HTTP_STRANGERS_MAX_COUNT).map(|number| format!("198.51.100.{}", number % 200));
+        let strangers: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
+        assert!(strangers.iter().all(|place| is_placed(place.as_ref())));
+        assert!(!is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+        assert_eq!(places.limit_reached("192.0.2.1:1".parse().unwrap()), "2048 unauthenticated connections");
+        assert!(is_placed(admit(&mut places, "127.0.0.1").as_ref()));
+    }
+
+    #[test]
+    fn all_addresses_of_this_machine_are_one_source() {
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let addresses = (0..of_source_max_count(MAX_COUNT)).map(|n| format!("127.0.0.{}", n % 200));
+        let own: Vec<_> = addresses.map(|from| admit(&mut places, &from)).collect();
+        assert!(own.iter().all(|place| is_placed(place.as_ref())));
+        assert!(!is_placed(admit(&mut places, "127.0.0.1").as_ref()));
+        assert!(is_placed(admit(&mut places, "192.0.2.1").as_ref()));
+    }
+
+    #[test]
+    fn of_connections_without_a_place_the_newest_are_kept() {
+        let mut places = ConnectionPlaces::new(MAX_COUNT);
+        let mut probe = || match places.admit_for_probe() {
+            ConnectionPlace::ForProbe(given_up) => given_up,
+            ConnectionPlace::Placed { .. } => panic!("there is no place"),
+        };
+        let first = probe();
+        let others: Vec<_> = (1..HTTP_PROBES_MAX_COUNT).map(|_| probe()).collect();
+        assert!(!first.is_cancelled());
+        let newest = probe();
+        assert!(first.is_cancelled() && !newest.is_cancelled());
+        assert!(others.iter().all(|other| !other.is_cancelled()));
+    }
+}

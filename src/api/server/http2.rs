@@ -1,0 +1,168 @@
+//! The settings of an HTTP/2 connection, and the reader in front of it.
+//!
+//! h2's default guards against floods end the connections of ordinary clients, and hyper cannot change them once a
+//! connection has authenticated. So they are wide for every connection, and the reader limits the rate of a connection
+//! that has not authenticated yet.
+//!
+//! # Invariants
+//! * Request bytes that no handler has read take at most `STREAM_WINDOW_BYTES` for each stream, and
+//!   `CONNECTION_WINDOW_BYTES` for each connection.
+//! * An unauthenticated connection is read at about `UNAUTHENTICATED_BURST_BYTES` each `UNAUTHENTICATED_PAUSE_MS`.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use hyper::server::conn::http2::Builder;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio_util::sync::CancellationToken;
+
+use super::authority::TABLE_MAX_BYTES;
+use super::frames::{FRAME_MAX_BYTES, FrameFilter, KEPT_BUFFER_BYTES};
+use crate::{HTTP_HEADER_MAX_BYTES, STREAMS_MAX_COUNT, WAITS_MAX_COUNT};
+
+/// Silence after which the node pings a client.
+const PING_INTERVAL_MS: u64 = 30_000;
+
+/// Time for the answer to a ping. The client may be short of CPU, with megabytes of replies to read before the ping.
+const PING_TIMEOUT_MS: u64 = 60_000;
+
+/// Calls and streams of one connection. A client waits silently at this limit, so it lies above the node's own limits,
+/// whose refusals name their cause.
+const STREAMS_OF_CONNECTION_MAX_COUNT: u32 = 128 * 1024;
+
+/// Streams that the node resets, in the life of a connection, because of frames that it cannot use. The body of a call
+/// that was refused early is such a frame, so ordinary clients cause some.
+const LOCAL_RESETS_MAX_COUNT: usize = 1_000_000;
+
+/// Bytes of a request that a client may send before the handler reads them. A request that waits for memory holds this
+/// much outside of the node's budget. A larger request takes a round trip for each window.
+const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+
+/// The same for all streams of a connection. The large requests that may wait for memory take half of it.
+/// Memory is taken only for bytes that have arrived.
+const CONNECTION_WINDOW_BYTES: u32 = 8_192 * STREAM_WINDOW_BYTES;
+
+const _: () =
+    assert!(crate::LARGE_WAITING_MAX_COUNT * 2 <= (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize);
+
+/// h2 counts each small DATA frame that is unread as this many bytes, and ends the connection at half of its window.
+const SMALL_FRAME_COST_BYTES: u32 = 256;
+
+/// The smallest gRPC message.
+const MESSAGE_MIN_BYTES: u32 = 5;
+
+/// Bytes that are read from an unauthenticated connection before a pause. The first request that is authorized ends the
+/// pause and the limit.
+pub(super) const UNAUTHENTICATED_BURST_BYTES: usize = 64 * 1024;
+
+/// That pause. The body of an unauthenticated request stays unread for a second at most, so such a connection holds
+/// less than a megabyte of bodies.
+pub(super) const UNAUTHENTICATED_PAUSE_MS: u64 = 100;
+
+const _: () =
+    assert!(STREAMS_OF_CONNECTION_MAX_COUNT as usize > STREAMS_MAX_COUNT + WAITS_MAX_COUNT + 10_000);
+// Flow control stops a burst of lease renewals long before h2 would end the connection, also on 32 streams at once.
+const _: () = assert!(
+    32 * (STREAM_WINDOW_BYTES / MESSAGE_MIN_BYTES) * SMALL_FRAME_COST_BYTES < CONNECTION_WINDOW_BYTES / 2
+);
+
+/// Returns the builder of a connection, which must read through a [`Reader`].
+pub(super) fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
+        .keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
+        .max_concurrent_streams(STREAMS_OF_CONNECTION_MAX_COUNT)
+        // All calls of a connection can time out together while the node is paused.
+        .max_pending_accept_reset_streams(STREAMS_OF_CONNECTION_MAX_COUNT as usize)
+        .max_local_error_reset_streams(LOCAL_RESETS_MAX_COUNT)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_MAX_BYTES)
+        .header_table_size(TABLE_MAX_BYTES)
+        .max_header_list_size(u32::try_from(HTTP_HEADER_MAX_BYTES).expect("it is some kilobytes"));
+    builder
+}
+
+/// Reads the bytes of a client through a [`FrameFilter`].
+pub(super) struct Reader<R> {
+    inner: R,
+    frames: FrameFilter,
+    /// Filtered bytes, of which h2 has read the first `delivered`.
+    output: Vec<u8>,
+    delivered: usize,
+    throttle: Option<Throttle>,
+}
+
+/// The rate limit of an unauthenticated connection.
+struct Throttle {
+    authenticated: CancellationToken,
+    read_bytes: usize,
+    pause: Option<BoxFuture<'static, ()>>,
+}
+
+impl<R> Reader<R> {
+    /// If `throttled_until` is given, the rate is limited until that token is cancelled.
+    pub(super) fn new(inner: R, throttled_until: Option<CancellationToken>) -> Self {
+        let throttle =
+            throttled_until.map(|authenticated| Throttle { authenticated, read_bytes: 0, pause: None });
+        Self { inner, frames: FrameFilter::default(), output: Vec::new(), delivered: 0, throttle }
+    }
+
+    fn poll_throttle(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let is_spent = |throttle: &&mut Throttle| throttle.read_bytes >= UNAUTHENTICATED_BURST_BYTES;
+        let Some(throttle) = self.throttle.as_mut().filter(is_spent) else { return Poll::Ready(()) };
+        let pause = throttle.pause.get_or_insert_with(|| {
+            let authenticated = throttle.authenticated.clone().cancelled_owned();
+            tokio::time::timeout(Duration::from_millis(UNAUTHENTICATED_PAUSE_MS), authenticated)
+                .map(drop)
+                .boxed()
+        });
+        ready!(pause.poll_unpin(context));
+        (throttle.read_bytes, throttle.pause) = (0, None);
+        self.throttle.take_if(|throttle| throttle.authenticated.is_cancelled());
+        Poll::Ready(())
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        while this.output.is_empty() {
+            ready!(this.poll_throttle(context));
+            let start = buffer.filled().len();
+            ready!(Pin::new(&mut this.inner).poll_read(context, buffer))?;
+            let input = &buffer.filled()[start..];
+            if let Some(throttle) = &mut this.throttle {
+                throttle.read_bytes += input.len();
+            }
+            if input.is_empty() || this.frames.try_skip(input.len()) {
+                return Poll::Ready(Ok(()));
+            }
+            this.output.reserve(input.len());
+            this.frames.filter(input, &mut this.output);
+            buffer.set_filled(start);
+        }
+        let rest = &this.output[this.delivered..];
+        let length = rest.len().min(buffer.remaining());
+        buffer.put_slice(&rest[..length]);
+        this.delivered += length;
+        if this.delivered == this.output.len() {
+            this.delivered = 0;
+            this.output.clear();
+            this.output.shrink_to(KEPT_BUFFER_BYTES);
+        }
+        Poll::Ready(Ok(()))
+    }
+}

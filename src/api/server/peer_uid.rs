@@ -1,0 +1,236 @@
+//! Which user of this machine is at the other end of a connection.
+//!
+//! The kernel's table of TCP sockets says whose each socket is. Where a node asks for no token, this decides who may
+//! administer it (ADR 0028), so a user must never be taken for another one:
+//!
+//! * The table shows a socket that its process has closed as root's, without an inode. Such rows do not count.
+//! * An address and port can be taken by another process once a connection is gone. So the table must also show this
+//!   end, which is known by its inode, as connected.
+//! * Both must be seen twice in a row, because the table changes while it is read.
+//!
+//! # Invariants
+//! The table is read at most `HTTP_CALLER_LOOKUPS_MAX_COUNT` times for one connection.
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+
+/// How often the system's table of sockets is read to learn who sent a request. Two reads must agree. A read
+/// can miss a row if another row is removed meanwhile, which is rare.
+const HTTP_CALLER_LOOKUPS_MAX_COUNT: usize = 10;
+
+/// The tables of the own network namespace. A client of version 6 may connect to an address of version 4.
+const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+
+/// The state of a connected socket, as the table writes it.
+const ESTABLISHED: &str = "01";
+
+/// The user id that the kernel shows for users unknown in the node's container.
+const UNKNOWN_USER: u32 = 65_534;
+
+/// The user who has the other end of a connection open. It is looked up when it is first asked for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SocketOwner {
+    pub(crate) user: Arc<OnceCell<u32>>,
+    pub(crate) ends: Option<Ends>,
+}
+
+/// The two ends of a connection that was accepted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ends {
+    own: (IpAddr, u16),
+    own_inode: u64,
+    other: (IpAddr, u16),
+}
+
+/// A connected socket and its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Socket {
+    local: (IpAddr, u16),
+    remote: (IpAddr, u16),
+    user: u32,
+    inode: u64,
+}
+
+impl SocketOwner {
+    pub(crate) fn of(stream: &TcpStream) -> io::Result<Self> {
+        let ends = Ends {
+            own: canonical(stream.local_addr()?),
+            own_inode: rustix::fs::fstat(stream)?.st_ino,
+            other: canonical(stream.peer_addr()?),
+        };
+        Ok(Self { user: Arc::default(), ends: Some(ends) })
+    }
+
+    /// The address of this machine that the client has connected to.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        self.ends.map(|ends| ends.own.0)
+    }
+
+    /// The id of the user.
+    ///
+    /// # Errors
+    /// Where the system does not say it, as for a caller on another machine.
+    pub(crate) async fn user(&self) -> io::Result<u32> {
+        let look_up = async {
+            let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
+            if !ends.other.0.is_loopback() && ends.other.0 != ends.own.0 {
+                return Err(io::Error::other("it comes from another machine"));
+            }
+            // The table may have thousands of rows.
+            tokio::task::spawn_blocking(move || ends.find_user()).await?
+        };
+        self.user.get_or_try_init(|| look_up).await.copied()
+    }
+}
+
+/// Whether a user may administer the node: the one who runs it, and root.
+pub(crate) fn is_operator(user: u32) -> bool {
+    user == 0 || (user != UNKNOWN_USER && user == rustix::process::geteuid().as_raw())
+}
+
+impl Ends {
+    fn find_user(self) -> io::Result<u32> {
+        let mut last = None;
+        for _ in 0..HTTP_CALLER_LOOKUPS_MAX_COUNT {
+            let mut sockets = Vec::new();
+            for table in TABLES {
+                match fs::read_to_string(table) {
+                    Ok(text) => sockets.extend(text.lines().filter_map(Socket::parse)),
+                    // A system without IPv6 has one table.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            let seen = self.other_end(&sockets);
+            if let Some(Socket { user, .. }) = seen.filter(|_| seen == last) {
+                return Ok(user);
+            }
+            last = seen;
+        }
+        Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "the system's table of sockets does not show the connection",
+        ))
+    }
+
+    /// The socket at the other end, if the connection is open.
+    fn other_end(self, sockets: &[Socket]) -> Option<Socket> {
+        let is_open = sockets.iter().any(|socket| {
+            (socket.local, socket.remote, socket.inode) == (self.own, self.other, self.own_inode)
+        });
+        let other = sockets.iter().find(|socket| (socket.local, socket.remote) == (self.other, self.own));
+        other.copied().filter(|_| is_open)
+    }
+}
+
+impl Socket {
+    /// Reads a row such as this one. Rows of sockets that are not connected, or that nobody has open, are none.
+    ///
+    /// ```text
+    /// sl  local_address rem_address   st tx_queue:rx_queue tr:tm->when retrnsmt  uid timeout inode
+    /// 4:  0100007F:11F8 0100007F:B2D4 01 00000000:00000000 00:00000000 00000000 1000       0 48213 …
+    /// ```
+    fn parse(row: &str) -> Option<Self> {
+        let mut fields = row.split_ascii_whitespace().skip(1);
+        let (local, remote) = (fields.next()?, fields.next()?);
+        if fields.next()? != ESTABLISHED {
+            return None;
+        }
+        let user = fields.nth(3)?.parse().ok()?;
+        let inode = fields.nth(1)?.parse().ok().filter(|inode| *inode != 0)?;
+        Some(Self { local: address(local)?, remote: address(remote)?, user, inode })
+    }
+}
+
+/// Reads an address, whose bytes are printed as numbers of 32 bits in the order of this machine.
+fn address(text: &str) -> Option<(IpAddr, u16)> {
+    let (ip, port) = text.split_once(':')?;
+    let port = u16::from_str_radix(port, 16).ok()?;
+    let mut bytes = Vec::with_capacity(16);
+    for at in (0..ip.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?),
+    };
+    Some((ip.to_canonical(), port))
+}
+
+fn canonical(address: SocketAddr) -> (IpAddr, u16) {
+    (address.ip().to_canonical(), address.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn connected(listen: &str, connect_to: IpAddr) -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind((listen, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let client = TcpStream::connect((connect_to, port)).await.unwrap();
+        (listener.accept().await.unwrap().0, client)
+    }
+
+    #[tokio::test]
+    async fn user_of_an_open_connection_is_found_and_of_a_closed_one_is_not() {
+        let own_user = rustix::process::geteuid().as_raw();
+        let v4 = Ipv4Addr::LOCALHOST;
+        for to in [IpAddr::from(v4), IpAddr::from(v4.to_ipv6_mapped())] {
+            let (server, client) = connected("127.0.0.1", to).await;
+            assert_eq!(SocketOwner::of(&server).unwrap().user().await.unwrap(), own_user, "{to}");
+            let late = SocketOwner::of(&server).unwrap();
+            drop(client);
+            assert_eq!(late.user().await.unwrap_err().kind(), io::ErrorKind::NotFound, "{to}");
+        }
+        if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
+            let (server, _client) = connected("::1", Ipv6Addr::LOCALHOST.into()).await;
+            assert_eq!(SocketOwner::of(&server).unwrap().user().await.unwrap(), own_user);
+        }
+    }
+
+    #[test]
+    fn only_a_socket_that_a_process_has_open_belongs_to_a_user() {
+        let row = |state: &str, user: u32, inode: u64| {
+            let bytes = |ip: [u8; 4]| u32::from_ne_bytes(ip);
+            let own = bytes([127, 0, 0, 1]);
+            format!(
+                "   4: {own:08X}:B2D4 {own:08X}:11F8 {state} 00000000:00000000 00:00000000 00000000  {user}        0 {inode} 1 0000000000000000 20 4 30 10 -1"
+            )
+        };
+        let ip = IpAddr::from([127, 0, 0, 1]);
+        let open = Socket { local: (ip, 0xb2d4), remote: (ip, 0x11f8), user: 1000, inode: 7 };
+        assert_eq!(Socket::parse(&row(ESTABLISHED, 1000, 7)), Some(open));
+        assert_eq!(Socket::parse(&row(ESTABLISHED, 0, 0)), None, "its process has closed it");
+        assert_eq!(Socket::parse(&row("04", 0, 7)), None, "it is being closed");
+        assert_eq!(Socket::parse("  sl  local_address rem_address   st tx_queue rx_queue"), None);
+    }
+
+    #[test]
+    fn connection_must_be_open_at_this_end() {
+        let [own, other] = [1, 2].map(|port| (IpAddr::from([127, 0, 0, 1]), port));
+        let here = Socket { local: own, remote: other, user: 5, inode: 50 };
+        let there = Socket { local: other, remote: own, user: 6, inode: 60 };
+        let ends = Ends { own, own_inode: 50, other };
+        assert_eq!(ends.other_end(&[here, there]), Some(there));
+        assert_eq!(ends.other_end(&[there]), None);
+        let later = Socket { inode: 51, ..here };
+        assert_eq!(ends.other_end(&[later, there]), None, "the same ports belong to a later connection");
+    }
+
+    #[test]
+    fn user_that_the_container_does_not_know_is_no_operator() {
+        assert!(is_operator(0));
+        assert!(is_operator(rustix::process::geteuid().as_raw()));
+        assert!(!is_operator(UNKNOWN_USER));
+    }
+}

@@ -1,0 +1,215 @@
+//! TLS on the client port, with files that are read again when they change.
+//!
+//! # Invariants
+//! Files that cannot be used never replace those in force, and an invalid certificate never replaces a valid one. An expired
+//! certificate does not stop the node from starting, because the cluster may need its vote.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_client::tls::{TlsFileError, read_authorities, read_certificates, read_key};
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, watch};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use x509_parser::certificate::Validity;
+use x509_parser::parse_x509_certificate;
+
+use crate::HTTP_HEADER_MAX_BYTES;
+
+/// Pause between two reads of the files. Reading them also works where a link or a mount is replaced.
+const FILES_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Pause between two checks of a connected client's certificate. Each one verifies a signature.
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 30_000;
+
+/// The first byte of every TLS handshake.
+const HANDSHAKE: u8 = 0x16;
+
+const PLAIN_REFUSAL: &str = r#"{"error":{"code":"tls_required","message":"this node speaks TLS, and the request came without","action":"begin the address with https://"}}"#;
+
+/// The PEM files of a node.
+#[derive(Clone, Debug)]
+pub struct TlsPaths {
+    /// Its certificate, followed by any intermediate ones.
+    pub certificate: PathBuf,
+    /// The certificate's private key.
+    pub key: PathBuf,
+    /// The authorities of clients. With them, every client must show a certificate.
+    pub client_authorities: Option<PathBuf>,
+}
+
+/// Accepts TLS connections. Clones share it.
+#[derive(Clone)]
+pub struct Tls(Arc<Inner>);
+
+struct Inner {
+    paths: TlsPaths,
+    in_force: watch::Sender<Loaded>,
+    asked: Notify,
+}
+
+struct Loaded {
+    acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+    validity: Validity,
+    /// The node's certificates and the authorities of clients, to tell whether the files have changed.
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+/// The verified certificate of a client.
+#[derive(Debug)]
+pub(crate) struct ClientCertificate {
+    /// The common name, which is the user's name while authentication is on.
+    pub(crate) name: String,
+    chain: Vec<CertificateDer<'static>>,
+}
+
+impl Tls {
+    /// Reads the files. It blocks.
+    ///
+    /// # Errors
+    /// If one of them cannot be used.
+    pub fn load(paths: TlsPaths) -> Result<Self, TlsFileError> {
+        let in_force = watch::Sender::new(Loaded::read(&paths)?);
+        Ok(Self(Arc::new(Inner { paths, in_force, asked: Notify::new() })))
+    }
+
+    /// Has the files read now.
+    pub fn reload(&self) {
+        self.0.asked.notify_one();
+    }
+
+    /// Puts changed files in force, and logs each problem once. It never ends.
+    pub(crate) async fn follow_files(&self) {
+        let (mut seen, mut logged) = (None, None);
+        loop {
+            let tls = self.clone();
+            let problem = tokio::task::spawn_blocking(move || tls.refresh().err()).await.unwrap_or_default();
+            // A certificate and its key are replaced one after the other, so a problem counts once it was seen twice.
+            if problem == seen && problem != logged {
+                problem.iter().for_each(|problem| tracing::error!("{problem}"));
+                logged.clone_from(&problem);
+            }
+            seen = problem;
+            let expires_at_s = self.0.in_force.borrow().validity.not_after.timestamp();
+            metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds").set(expires_at_s as f64);
+            tokio::time::timeout(Duration::from_millis(FILES_CHECK_INTERVAL_MS), self.0.asked.notified())
+                .await
+                .ok();
+        }
+    }
+
+    fn refresh(&self) -> Result<(), String> {
+        const KEPT: &str = "The previous certificate stays in use until the files are put right";
+        let Inner { paths, in_force, .. } = &*self.0;
+        let new = Loaded::read(paths).map_err(|error| format!("{error}. {KEPT}"))?;
+        let (path, Validity { not_before, not_after }) = (paths.certificate.display(), new.validity.clone());
+        let invalid = (!new.validity.is_valid())
+            .then(|| format!("the certificate in {path} has expired or is not valid yet: it is for {not_before} to {not_after}"));
+        if let Some(invalid) = invalid.as_ref().filter(|_| in_force.borrow().validity.is_valid()) {
+            return Err(format!("{invalid}. {KEPT}"));
+        }
+        if new.certificates != in_force.borrow().certificates {
+            in_force.send_replace(new);
+            tracing::info!(
+                "the TLS files were read again; the certificate in {path} is valid until {not_after}"
+            );
+        }
+        invalid.map_or(Ok(()), |invalid| Err(format!("{invalid}. Clients refuse it; replace the file")))
+    }
+
+    /// Does the handshake. The caller limits its time.
+    pub(crate) async fn accept(
+        &self,
+        mut stream: TcpStream,
+    ) -> io::Result<(TlsStream<TcpStream>, Option<ClientCertificate>)> {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if first != [HANDSHAKE] {
+            refuse_plain(&mut stream).await?;
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS"));
+        }
+        let acceptor = self.0.in_force.borrow().acceptor.clone();
+        let stream = match acceptor.accept(stream).into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, mut stream)) => {
+                linger(&mut stream).await.ok();
+                return Err(error);
+            }
+        };
+        let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::of);
+        Ok((stream, certificate))
+    }
+
+    /// Ends once a certificate has expired, or the files in force no longer admit it.
+    pub(crate) async fn withdrawn(&self, ClientCertificate { chain, .. }: &ClientCertificate) {
+        let is_refused = |loaded: &Loaded| {
+            loaded.verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).is_err()
+        };
+        let (mut in_force, interval) =
+            (self.0.in_force.subscribe(), Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
+        while tokio::time::timeout(interval, in_force.wait_for(is_refused)).await.is_err() {}
+    }
+}
+
+async fn refuse_plain(stream: &mut TcpStream) -> io::Result<()> {
+    let length = PLAIN_REFUSAL.len();
+    let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close";
+    stream.write_all(format!("{head}\r\ncontent-length: {length}\r\n\r\n{PLAIN_REFUSAL}").as_bytes()).await?;
+    linger(stream).await
+}
+
+/// Lets a client read its refusal. A connection that is closed with unread bytes is reset.
+async fn linger(stream: &mut TcpStream) -> io::Result<()> {
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream.take(HTTP_HEADER_MAX_BYTES as u64), &mut tokio::io::sink()).await.map(drop)
+}
+
+impl Loaded {
+    fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
+        let provider = Arc::new(ring::default_provider());
+        let chain = read_certificates(&paths.certificate)?;
+        let (_, own) = parse_x509_certificate(&chain[0])
+            .map_err(|error| TlsFileError::new(&paths.certificate, error))?;
+        let (validity, mut certificates) = (own.validity().clone(), chain.clone());
+        let verifier = match &paths.client_authorities {
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(path) => {
+                certificates.extend(read_certificates(path)?);
+                let verifier = WebPkiClientVerifier::builder_with_provider(
+                    read_authorities(path)?.into(),
+                    provider.clone(),
+                );
+                verifier.build().map_err(|error| TlsFileError::new(path, error))?
+            }
+        };
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_client_cert_verifier(verifier.clone())
+            .with_single_cert(chain, read_key(&paths.key)?)
+            .map_err(|error| TlsFileError::of_pair(&paths.certificate, &paths.key, &error))?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Self { acceptor: Arc::new(config).into(), verifier, validity, certificates })
+    }
+}
+
+impl ClientCertificate {
+    fn of(chain: &[CertificateDer<'static>]) -> Option<Self> {
+        let name = parse_x509_certificate(chain.first()?).ok().and_then(|(_, certificate)| {
+            Some(certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+        });
+        Some(Self { name: name.unwrap_or_default(), chain: chain.to_vec() })
+    }
+}

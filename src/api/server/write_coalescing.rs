@@ -1,0 +1,164 @@
+//! Gathers what an HTTP/2 connection writes: responses that are ready at the same time leave in one write.
+//!
+//! A connection is woken by the first of its streams that has something to send. It would write at once, and again for
+//! each of the others: a thousand times for an event that a thousand watches share.
+//!
+//! It would also write and flush each frame of a long reply by itself, and most clients take frames of only 16 KiB. Those
+//! are joined into larger writes.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The payload of a full frame, unless the client takes larger ones.
+const FRAME_BYTES: usize = 16 * 1024;
+
+/// Frames that are joined. A connection holds this memory only while it sends a long reply.
+const JOINED_MAX_BYTES: usize = 128 * 1024;
+
+/// A stream that lets the tasks that are ready run before it writes.
+///
+/// A flush that follows a full frame is put off, and the task is woken to flush again. h2 flushes whenever it is polled.
+pub(crate) struct Gathered<T> {
+    stream: T,
+    /// Whether it has done so since the last flush.
+    has_yielded: bool,
+    joined: BytesMut,
+    /// Whether the last call added a full frame to `joined`.
+    expects_frame: bool,
+}
+
+impl<T> Gathered<T> {
+    pub(crate) fn new(stream: T) -> Self {
+        Self { stream, has_yielded: false, joined: BytesMut::new(), expects_frame: false }
+    }
+
+    /// A task that wakes itself comes behind all that are ready.
+    fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
+        if self.has_yielded {
+            return Poll::Ready(());
+        }
+        self.has_yielded = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl<T: AsyncWrite + Unpin> Gathered<T> {
+    fn poll_write_joined(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.joined.is_empty() {
+            ready!(self.poll_turn(context));
+            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.joined))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.joined.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        self.expects_frame = false;
+        if self.joined.len() + bytes > JOINED_MAX_BYTES {
+            ready!(self.poll_write_joined(context))?;
+        }
+        let is_full_frame = (FRAME_BYTES..JOINED_MAX_BYTES / 2).contains(&bytes);
+        if is_full_frame || !self.joined.is_empty() {
+            let room = JOINED_MAX_BYTES - self.joined.len();
+            self.joined.reserve(room);
+            slices.iter().for_each(|slice| self.joined.extend_from_slice(slice));
+            self.expects_frame = is_full_frame;
+            return Poll::Ready(Ok(bytes));
+        }
+        ready!(self.poll_turn(context));
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.expects_frame) {
+            context.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_write_joined(context))?;
+        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        (self.has_yielded, self.joined) = (false, BytesMut::new());
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_write_joined(context))?;
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn tasks_that_are_ready_run_before_a_write() {
+        static READY: AtomicUsize = AtomicUsize::new(0);
+        for _ in 0..10 {
+            tokio::spawn(async { READY.fetch_add(1, Ordering::Relaxed) });
+        }
+        let mut stream = Gathered::new(Vec::new());
+        stream.write_all(b"first").await.unwrap();
+        assert_eq!(READY.load(Ordering::Relaxed), 10);
+        stream.write_all(b", second").await.unwrap();
+        stream.flush().await.unwrap();
+        assert_eq!(stream.stream, b"first, second");
+        assert!(!stream.has_yielded, "the next write gathers anew");
+    }
+
+    #[tokio::test]
+    async fn full_frames_leave_together_and_in_order() {
+        let (mut stream, mut expected) = (Gathered::new(Vec::new()), Vec::new());
+        for (number, bytes) in
+            (0..).zip([FRAME_BYTES; 9].into_iter().chain([5, JOINED_MAX_BYTES * 2, FRAME_BYTES]))
+        {
+            expected.extend(vec![number; bytes]);
+            stream.write_all(&vec![number; bytes]).await.unwrap();
+            stream.flush().await.unwrap();
+            let written = match number {
+                0..8 => 0,
+                8 => JOINED_MAX_BYTES,
+                9 | 10 => expected.len(),
+                _ => expected.len() - FRAME_BYTES,
+            };
+            assert_eq!(stream.stream.len(), written, "after write {number}");
+        }
+        stream.flush().await.unwrap();
+        assert_eq!((&stream.stream, stream.joined.capacity()), (&expected, 0));
+    }
+}

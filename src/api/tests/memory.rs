@@ -1,0 +1,144 @@
+//! What requests may take of the node's memory and places, by JSON and by gRPC.
+
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::response::Response;
+use data_encoding::HEXLOWER;
+use futures::stream;
+use tonic::Code;
+
+use super::*;
+use crate::server::connection::Connection;
+use crate::server::peer_uid::SocketOwner;
+use aspen_access::connection_limit::{Places, Source};
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+/// A put of two thousand bytes, compressed.
+const COMPRESSED_PUT: &str =
+    "1f8b0800000000000203e3624c14bac05f310a46c1281805a360148c82210f00201725ecd6070000";
+
+fn grpc(method: &str, is_compressed: bool, message: &[u8]) -> Request<Body> {
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let body = [&[is_compressed.into()], &length[..], message].concat();
+    let request = Request::post(method).header(header::CONTENT_TYPE, "application/grpc");
+    request.header("grpc-encoding", "gzip").body(Body::from(body)).unwrap()
+}
+
+fn code(response: &Response) -> Code {
+    Code::from_bytes(response.headers()["grpc-status"].as_bytes())
+}
+
+/// A body that begins and never goes on.
+fn unfinished() -> Body {
+    Body::from_stream(
+        stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"{"))]).chain(stream::pending()),
+    )
+}
+
+fn post_unfinished(path: &str) -> Request<Body> {
+    Request::post(path).header(header::CONTENT_TYPE, "application/json").body(unfinished()).unwrap()
+}
+
+/// A write of so many bytes, in pieces and without a length.
+fn put_in_pieces(bytes: usize) -> Request<Body> {
+    let text = Bytes::from(format!(r#"{{"put":{{"key":"a","value":"{}"}}}}"#, "v".repeat(bytes - 30)));
+    let pieces: Vec<_> =
+        text.chunks(700).map(|piece| Ok::<_, std::io::Error>(text.slice_ref(piece))).collect();
+    let request = Request::post("/write").header(header::CONTENT_TYPE, "application/json");
+    request.body(Body::from_stream(stream::iter(pieces))).unwrap()
+}
+
+/// A router with memory for 200,000 bytes of each kind, and writes of these lengths that hang and hold theirs.
+async fn beside_writes_of(lengths: &[usize]) -> (Router, Vec<tokio::task::AbortHandle>) {
+    let store = FakeStore::hanging();
+    let started = store.started.clone();
+    let router = router_within(state(store), Bounds { bodies_max_bytes: 200_000, ..Bounds::default() });
+    let mut writes = Vec::new();
+    for bytes in lengths {
+        writes.push(tokio::spawn(router.clone().oneshot(put_in_pieces(*bytes))).abort_handle());
+        started.notified().await;
+    }
+    (router, writes)
+}
+
+/// Whether a message gets its memory within a second. The store behind the router serves nothing of etcd.
+async fn is_served(router: &Router, request: Request<Body>) -> bool {
+    let answered = tokio::time::timeout(Duration::from_secs(1), router.clone().oneshot(request)).await;
+    answered.is_ok_and(|response| code(&response.unwrap()) == Code::Unimplemented)
+}
+
+fn plain_put(bytes: usize) -> Request<Body> {
+    grpc(PUT, false, &prost::Message::encode_to_vec(&aspen_model::PutRequest::new("k", vec![0; bytes])))
+}
+
+#[tokio::test(start_paused = true)]
+async fn body_holds_as_much_memory_as_it_has_bytes_and_the_next_one_waits() {
+    let (router, writes) = beside_writes_of(&[60_000, 60_000, 60_000, 120_000]).await;
+    for (bytes, fits) in [(19_000, true), (21_000, false), (79_000, true), (81_000, false)] {
+        assert_eq!(is_served(&router, plain_put(bytes)).await, fits, "{bytes} bytes");
+    }
+    let waiting = tokio::spawn(router.clone().oneshot(plain_put(81_000)));
+    assert!(is_served(&router, plain_put(1_000)).await, "a small body does not wait behind it");
+    assert!(!waiting.is_finished());
+    writes[3].abort();
+    assert_eq!(code(&waiting.await.unwrap().unwrap()), Code::Unimplemented);
+}
+
+#[tokio::test(start_paused = true)]
+async fn compressed_message_takes_memory_for_what_it_may_grow_to() {
+    let compressed = || grpc(PUT, true, &HEXLOWER.decode(COMPRESSED_PUT.as_bytes()).unwrap());
+    assert!(is_served(&beside_writes_of(&[]).await.0, compressed()).await);
+    assert!(!is_served(&beside_writes_of(&[120_000]).await.0, compressed()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_for_a_lock_must_arrive_in_time_though_its_answer_may_take_long() {
+    let router = api(FakeStore::default());
+    for path in ["/v3/lock/lock", "/v3beta/lock/lock", "/v3/election/campaign", "/v3beta/election/campaign"] {
+        let refused = refusal(&router, post_unfinished(path));
+        let refused = tokio::time::timeout(Duration::from_secs(600), refused).await;
+        assert_eq!(refused.expect("it is refused"), (400, "broken_body".to_owned()), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn trying_to_log_in_authenticates_no_connection() {
+    let state = ApiState { access: with_token(), ..state(FakeStore::default()) };
+    let caller = SocketOwner { user: Arc::default(), ends: None };
+    let place = Places::new(1, 1).take(Source::Relay);
+    let connection = Arc::new(Connection::new(caller, place, false));
+    let router = over(Api::new(state), connection.clone());
+    let guess = r#"{"name":"root","password":"guess"}"#;
+    for path in ["/v3/auth/authenticate", "/v3beta/auth/authenticate", "/etcdserverpb.Auth/Authenticate"] {
+        assert_ne!(status_of(&router, post(path, guess)).await, 401, "anyone may try");
+        assert!(connection.is_strangers(), "{path}");
+    }
+    let long = post("/v3/auth/authenticate", &" ".repeat(20_000));
+    assert_eq!(refusal(&router, long).await, (413, "body_too_large".to_owned()));
+    let mut bearing = get("/cluster");
+    bearing.headers_mut().insert(header::AUTHORIZATION, format!("Bearer {TOKEN}").parse().unwrap());
+    assert_eq!(status_of(&router, bearing).await, 200);
+    assert!(!connection.is_strangers());
+}
+
+#[tokio::test]
+async fn logins_take_no_places_of_other_requests() {
+    let bounds = Bounds { requests_max_count: 1, ..Bounds::default() };
+    let router = router_within(state(FakeStore::default()), bounds);
+    let login = || router.clone().oneshot(post_unfinished("/v3/auth/authenticate"));
+    let mut logins: Vec<_> = (0..LOGINS_MAX_COUNT).map(|_| Box::pin(login())).collect();
+    for login in &mut logins {
+        assert!(futures::poll!(login).is_pending());
+    }
+    assert_eq!(login().await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(status_of(&router, get("/cluster")).await, 200);
+}
+
+#[tokio::test]
+async fn long_replies_are_written_on_a_thread_that_answers_nobody_else() {
+    let thread = || std::thread::current().id();
+    assert_eq!(crate::middleware::reply_budget::write_out(100, thread).await.unwrap(), thread());
+    assert_ne!(crate::middleware::reply_budget::write_out(1_000_000, thread).await.unwrap(), thread());
+}

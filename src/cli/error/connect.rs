@@ -1,0 +1,68 @@
+//! Why `aspen connect` fails.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use aspen_model::PublicKey;
+use aspen_node::identity::IdentityError;
+use aspen_transport::tunnel::{ParseClientTicketError, TunnelError};
+
+use super::Exit;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error(transparent)]
+    Ticket(#[from] ParseClientTicketError),
+    #[error("{} cannot be read: {source}", path.display())]
+    TicketFile { path: PathBuf, source: io::Error },
+    #[error("the ticket admits no new key, and no key is given")]
+    NoKey,
+    #[error(transparent)]
+    Key(#[from] IdentityError),
+    #[error("there is no home directory in which the client's key could be kept")]
+    NoHome,
+    #[error("{} cannot be used: {source}", path.display())]
+    State { path: PathBuf, source: io::Error },
+    #[error("another `aspen connect` runs with the key in {}", path.display())]
+    Running { path: PathBuf },
+    #[error("{addr} cannot be opened: {source}")]
+    Listen { addr: SocketAddr, source: io::Error },
+    #[error("{source}; this client's key is {key}")]
+    Tunnel { source: TunnelError, key: PublicKey },
+}
+
+impl ConnectError {
+    pub(crate) fn exit(&self) -> Exit {
+        match self {
+            Self::Tunnel { source: TunnelError::Refused(_), .. } => Exit::Refused,
+            Self::Tunnel { .. } => Exit::Unavailable,
+            _ => Exit::Usage,
+        }
+    }
+
+    pub(crate) fn code_and_action(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ticket(_) | Self::TicketFile { .. } => {
+                ("bad_ticket", "use the ticket that `aspen client add NAME` prints on a member")
+            }
+            Self::NoKey | Self::Key(_) => (
+                "bad_key",
+                "name an admitted key with --key-file, or get a ticket from `aspen client add NAME`",
+            ),
+            Self::NoHome | Self::State { .. } => {
+                ("bad_state_dir", "name a directory that can be written with --state-dir")
+            }
+            Self::Running { .. } => ("already_running", "use the port of that one, or stop it first"),
+            Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
+            Self::Tunnel { source: TunnelError::Refused(_), .. } => (
+                "not_admitted",
+                "get a new ticket from `aspen client add NAME` on a member; each machine needs its own",
+            ),
+            Self::Tunnel { .. } => (
+                "unreachable",
+                "check that the nodes run, and that they have a relay (--iroh-relay) or a UDP port that this machine reaches. A cluster's own relay does not answer a revoked key or an expired ticket",
+            ),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Locks and elections: one client at a time holds a name.
+
+mod child;
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use aspen_client::{Held, KvClient};
+use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::child::Job;
+use super::args::{ElectArgs, LockArgs};
+use super::error::{CliError, Exit};
+use super::kv::bytes;
+use super::output::{Terminal, readable};
+
+/// Longest time that a command gets to end by itself, before its lease can end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Part of the lease's time to live that the command gets at most. The rest is for renewals: an election takes time.
+const STOP_PART_OF_TTL: u32 = 4;
+
+/// Time that a release still gets after Ctrl-C, which may have been meant for the command that just ended.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a command while a lock is held.
+pub(super) async fn lock(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    args: LockArgs,
+) -> Result<Exit, CliError> {
+    let name = bytes(args.name);
+    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut held = tokio::select! {
+        held = client.hold(name.clone(), "", args.ttl) => held?,
+        _ = interrupt.recv() => return Ok(stop_waiting(terminal, Signal::INT, args.ttl)),
+        _ = stop.recv() => return Ok(stop_waiting(terminal, Signal::TERM, args.ttl)),
+    };
+    let (program, arguments) = args.command.split_first().expect("the command line asks for a command");
+    let mut job = match Job::start(program, arguments) {
+        Ok(job) => job,
+        Err(source) => {
+            held.release().await.ok();
+            return Err(CliError::Program { program: program.into(), source });
+        }
+    };
+    let stop_timeout = STOP_TIMEOUT.min(Duration::from_secs(args.ttl) / STOP_PART_OF_TTL);
+    let status = loop {
+        tokio::select! {
+            status = job.wait() => break status?,
+            source = held.lost_but_for(stop_timeout) => {
+                job.end_by(held.ends_at()).await?;
+                terminal.note("the command was stopped");
+                return Err(CliError::Lost { name: readable(&name), source: source.into() });
+            }
+            // The terminal has told the command too.
+            _ = interrupt.recv() => {}
+            _ = stop.recv() => job.signal(Signal::TERM),
+        }
+    };
+    let reason = tokio::select! {
+        released = held.release() => released.err().map(|error| error.to_string()),
+        () = interrupted(&mut interrupt) => Some("the cluster does not answer".to_owned()),
+    };
+    if let Some(reason) = reason {
+        terminal.note(&format!("the lock ends by itself within {} s: {reason}", args.ttl));
+    }
+    Ok(exit_of(status))
+}
+
+fn stop_waiting(terminal: &mut Terminal<'_>, signal: Signal, ttl_s: u64) -> Exit {
+    terminal.note(&format!("the command was not run; its place in the queue ends within {ttl_s} s"));
+    exit_of(ExitStatus::from_raw(signal.as_raw()))
+}
+
+/// Returns when a release is to be given up because of Ctrl-C.
+async fn interrupted(interrupt: &mut tokio::signal::unix::Signal) {
+    interrupt.recv().await;
+    tokio::time::sleep(RELEASE_TIMEOUT).await;
+}
+
+fn exit_of(status: ExitStatus) -> Exit {
+    // Shells report a command that a signal has ended in the same way.
+    match status.code().or_else(|| Some(128 + status.signal()?)) {
+        Some(0) => Exit::Done,
+        code => Exit::Command(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
+    }
+}
+
+/// Leads until it is interrupted, or loses the leadership.
+pub(super) async fn elect(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: ElectArgs,
+) -> Result<Exit, CliError> {
+    let name = bytes(args.name);
+    let mut held: Held = client.hold(name.clone(), bytes(args.value), args.ttl).await?;
+    if json {
+        terminal.json(&serde_json::json!({ "key": readable(&held.key), "revision": held.created }))?;
+    } else {
+        terminal.line(&readable(&held.key))?;
+    }
+    terminal.flush()?;
+    let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    tokio::select! {
+        source = held.lost() => return Err(CliError::Lost { name: readable(&name), source: source.into() }),
+        _ = interrupt.recv() => {}
+        _ = stop.recv() => {}
+    }
+    tokio::select! {
+        released = held.release() => released?,
+        () = interrupted(&mut interrupt) => {
+            terminal.note(&format!("the leadership ends by itself within {} s", args.ttl));
+            return Ok(Exit::Unavailable);
+        }
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,71 @@
+//! What the agent of a node works with.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{Activity, NodeId};
+use aspen_raft::RaftHandle;
+use aspen_raft::service::KvService;
+use aspen_raft::service::membership::RaftCluster;
+use aspen_store::state::StateReader;
+use async_trait::async_trait;
+use serde_json::Value;
+
+use aspen_transport::Transport;
+
+/// The agent of a node: it reports on the node, operates it, and serves the leader's control calls.
+pub struct Agent {
+    /// The node's Raft.
+    pub raft: RaftHandle,
+    /// Its service.
+    pub service: KvService,
+    /// Its state.
+    pub reader: StateReader,
+    /// Its view of the cluster.
+    pub cluster: Arc<RaftCluster>,
+    /// Its connections to other nodes.
+    pub transport: Transport,
+    /// Its process.
+    pub host: Box<dyn Host>,
+    /// When the process started.
+    pub started: Instant,
+    /// The URLs that the node advertises to clients.
+    pub client_urls: Vec<String>,
+}
+
+impl Agent {
+    pub(crate) fn node_id(&self) -> NodeId {
+        self.transport.node_id()
+    }
+}
+
+/// The process that a node runs in: its settings, logs, metrics and files.
+#[async_trait]
+pub trait Host: Send + Sync + 'static {
+    /// The log filter in force.
+    fn log_filter(&self) -> String;
+
+    /// Sets the log filter, or restores the configured one. Returns the new filter and the previous one.
+    ///
+    /// # Errors
+    /// What is wrong with the filter.
+    fn set_log_filter(&self, filter: Option<&str>) -> Result<(String, String), String>;
+
+    /// The last warnings and errors, as a JSON array.
+    fn recent_problems(&self) -> Value;
+
+    /// The settings in force, as a configuration file without secrets.
+    fn settings(&self) -> String;
+
+    /// The metrics, as Prometheus text.
+    fn metrics(&self) -> String;
+
+    /// The load of the last minutes.
+    fn activity(&self) -> Activity;
+
+    /// The files in the data directory, as a JSON array.
+    ///
+    /// # Errors
+    /// If the disk does not list them within `timeout`.
+    async fn files(&self, timeout: Duration) -> Result<Value, String>;
+}

@@ -1,0 +1,124 @@
+//! The agents of all members, as one node calls them.
+//!
+//! # Invariants
+//! A call ends within the time for its kind of request. Calls to different nodes never wait for each other.
+
+use std::sync::Arc;
+
+use aspen_model::{
+    AgentError, AgentReply, AgentRequest, ClusterStatus, NodeId, NodeReport, NodeState, NodeView,
+};
+use aspen_raft::backend::{ClusterController, NodeAgents};
+use async_trait::async_trait;
+
+use super::control_plane::ActorCluster;
+use super::handler::timeout_of;
+use super::legacy::REQUEST_MAX_BYTES;
+use super::messages::AgentAnswer;
+use super::reachability::Lost;
+
+/// Longest log filter that can be set.
+const LOG_FILTER_MAX_BYTES: usize = 1_024;
+
+const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
+
+/// Calls the agents of members, this node's own among them.
+pub struct Agents {
+    actors: ActorCluster,
+    cluster: Arc<dyn ClusterController>,
+}
+
+impl Agents {
+    /// Calls the agents through the control actors of their nodes.
+    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>) -> Self {
+        Self { actors, cluster }
+    }
+
+    async fn call(&self, node_id: NodeId, request: AgentRequest) -> AgentAnswer {
+        let timeout = timeout_of(&request);
+        self.actors.operate(node_id, request, timeout).await
+    }
+
+    async fn view(&self, node_id: NodeId) -> NodeView {
+        let answer = self.call(node_id, AgentRequest::Report).await;
+        let is_own = node_id == self.actors.own.node_id();
+        view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)))
+    }
+
+    fn is_member(&self, node_id: NodeId) -> bool {
+        // A node without a cluster can be asked about itself.
+        node_id == self.actors.own.node_id()
+            || self.cluster.status().members.iter().any(|member| member.node_id == node_id)
+    }
+}
+
+/// A member by the answer of its agent. Where there is none, `lost` says since when; this node itself is never lost.
+fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<Lost>) -> NodeView {
+    let (unreachable_since_ms, reason) = match answer {
+        Ok(AgentReply::Report(report)) => {
+            let (unreachable_since_ms, reason, report) = (None, None, Some(*report));
+            return NodeView { node_id, reachable: true, unreachable_since_ms, reason, report };
+        }
+        Err(AgentError::Unreachable { since_ms, reason, .. }) => (Some(since_ms), reason),
+        Err(AgentError::NoAnswer { waited_ms, .. }) => match lost() {
+            Some(Lost { since_ms, reason }) => (Some(since_ms), reason),
+            None => (None, format!("its agent gave no answer within {waited_ms} ms")),
+        },
+        // It is there, but does not say how it is.
+        Ok(_) => (None, "it answered something else".to_owned()),
+        Err(error) => (None, error.to_string()),
+    };
+    let reachable = unreachable_since_ms.is_none();
+    NodeView { node_id, reachable, unreachable_since_ms, reason: Some(reason), report: None }
+}
+
+#[async_trait]
+impl NodeAgents for Agents {
+    async fn overview(&self) -> Vec<NodeView> {
+        let ClusterStatus { members, state, .. } = self.cluster.status();
+        let views = members.iter().map(|member| self.view(member.node_id));
+        let mut views = futures::future::join_all(views).await;
+        if state == NodeState::Removed {
+            // To one that was removed, members look as if they had begun anew.
+            for reason in views.iter_mut().filter_map(|view| view.reason.as_mut()) {
+                "it lets this node in no more".clone_into(reason);
+            }
+        }
+        let reports =
+            |views: &[NodeView]| views.iter().filter_map(|view| view.report.as_ref()?.committed_index).max();
+        let committed = reports(&views);
+        for report in views.iter_mut().filter_map(|view| view.report.as_mut()) {
+            NodeReport::count_lag_from(report, committed);
+        }
+        views
+    }
+
+    async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {
+        if !self.is_member(node_id) {
+            return Err(AgentError::NotAMember { node_id });
+        }
+        if let AgentRequest::SetLogFilter { filter: Some(filter) } = &request
+            && filter.len() > LOG_FILTER_MAX_BYTES
+        {
+            let reason = format!("it has more than {LOG_FILTER_MAX_BYTES} bytes");
+            return Err(AgentError::BadLogFilter { filter: filter.chars().take(80).collect(), reason });
+        }
+        self.call(node_id, request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_node_does_not_call_itself_unreachable() {
+        let no_answer = || Err(AgentError::NoAnswer { node_id: NodeId(1), waited_ms: 600 });
+        let own = view_of(NodeId(1), no_answer(), || None);
+        assert_eq!((own.reachable, own.unreachable_since_ms), (true, None));
+        assert_eq!(own.reason.as_deref(), Some("its agent gave no answer within 600 ms"));
+        let lost = Lost { since_ms: 7, reason: "it is silent".to_owned() };
+        let other = view_of(NodeId(1), no_answer(), || Some(lost));
+        assert_eq!((other.reachable, other.unreachable_since_ms), (false, Some(7)));
+    }
+}

@@ -1,0 +1,35 @@
+//! The support bundle: one JSON object with all that somebody needs who is to find out what is wrong.
+//!
+//! It must never hold a secret key, a token, or a key or value of the store. So it has figures, sentences
+//! and addresses, and nothing that was read from the store or from a file of secrets.
+
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_raft::backend::ClusterController;
+use serde_json::{Value, json};
+
+use super::agent::Agent;
+use super::report;
+
+/// Collects a bundle within a bound. Only the list of files needs the disk, and is missing where that hangs.
+pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
+    let host = &parts.host;
+    let mut bundle = json!({
+        "collected_at_ms": now_ms(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "node_id": parts.node_id(),
+        "report": report::of(parts),
+        "cluster": parts.cluster.status(),
+        "settings": host.settings(),
+        "files": null,
+        "recent_problems": host.recent_problems(),
+        "metrics": host.metrics(),
+        "iroh_metrics": parts.transport.metrics_text().unwrap_or_default(),
+    });
+    match host.files(bound).await {
+        Ok(files) => bundle["files"] = files,
+        Err(reason) => bundle["files_missing_because"] = reason.into(),
+    }
+    bundle
+}

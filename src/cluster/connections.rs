@@ -1,0 +1,148 @@
+//! Keeps one session with each member, over an iroh connection of its own.
+//!
+//! Of two members the one with the lower id dials, and dials again whenever the session has ended. `ractor_cluster` does
+//! not reconnect by itself.
+//!
+//! # Invariants
+//! A session and its connection end together. So the transport, which disconnects a removed member, also ends its session.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use aspen_model::clock::now_ms;
+use iroh::endpoint::Connection;
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::control_plane::ActorCluster;
+use super::legacy;
+use super::node_server::{ByteStream, Session, Side};
+use aspen_transport::connection::control::{ControlConnection, ControlProtocol};
+
+/// Accepted connections that wait to be taken. Each member opens one at a time.
+const ACCEPTED_MAX_COUNT: usize = 64;
+
+/// Pause after a session has ended, and after the first failed dial. It doubles up to the longest.
+const RECONNECT_MIN_MS: u64 = 50;
+
+/// Longest pause. A membership change through a member that has just returned waits five seconds for the session.
+const RECONNECT_MAX_MS: u64 = 1_000;
+
+/// Time for the member that dialed to open the session's stream, which it does at once.
+const STREAM_OPEN_TIMEOUT_MS: u64 = 5_000;
+
+/// Dials members and takes their connections. Clones share it, and one of them runs at a time.
+#[derive(Clone)]
+pub struct Connections {
+    cluster: ActorCluster,
+    accepted: Arc<Mutex<mpsc::Receiver<ControlConnection>>>,
+}
+
+impl Connections {
+    /// Also returns the queue that the transport puts accepted connections into.
+    pub fn new(cluster: ActorCluster) -> (Self, mpsc::Sender<ControlConnection>) {
+        let (queue, accepted) = mpsc::channel(ACCEPTED_MAX_COUNT);
+        (Self { cluster, accepted: Arc::new(Mutex::new(accepted)) }, queue)
+    }
+
+    /// Keeps the sessions until it is dropped, which ends them.
+    pub async fn run(self) {
+        let (transport, mut accepted) = (&self.cluster.transport, self.accepted.lock().await);
+        let mut changes = transport.book().changes();
+        let mut dialers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+        let mut served = JoinSet::new();
+        loop {
+            let members = transport.book().members();
+            dialers.retain(|peer, _| members.contains(peer));
+            for peer in members.into_iter().filter(|peer| *peer > transport.node_id()) {
+                let dial = || AbortOnDropHandle::new(tokio::spawn(keep_dialing(self.cluster.clone(), peer)));
+                dialers.entry(peer).or_insert_with(dial);
+            }
+            tokio::select! {
+                Some(_) = served.join_next() => {}
+                Some(connection) = accepted.recv() => {
+                    let cluster = self.cluster.clone();
+                    served.spawn(async move { serve(&cluster, connection, Side::Acceptor).await.ok() });
+                }
+                changed = changes.changed() => changed.expect("the transport owns the address book"),
+            }
+        }
+    }
+}
+
+async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
+    let mut pause_ms = RECONNECT_MIN_MS;
+    loop {
+        let served = async { serve(&cluster, dial(&cluster, peer).await?, Side::Opener).await };
+        match served.await {
+            Ok(()) => pause_ms = RECONNECT_MIN_MS,
+            Err(reason) => {
+                tracing::debug!(%peer, "no actor session with node {peer}: {reason}");
+                cluster.members.note_lost(peer, now_ms(), reason);
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        pause_ms = (pause_ms * 2).min(RECONNECT_MAX_MS);
+    }
+}
+
+async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection, String> {
+    let protocol = || match legacy::is_spoken_by(&cluster.transport, peer) {
+        true => ControlProtocol::Legacy,
+        false => ControlProtocol::Actors,
+    };
+    let dialed = cluster.transport.dial_control(peer, protocol()).await?;
+    // The hello on this connection may be the first one of an upgraded member.
+    if dialed.protocol != protocol() {
+        return Err("it was restarted with another version".to_owned());
+    }
+    Ok(dialed)
+}
+
+/// Serves a connection until it ends. Fails if it never became usable.
+async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -> Result<(), String> {
+    let (peer, connection) = (control.peer, &control.connection);
+    match control.protocol {
+        ControlProtocol::Actors => {
+            let mut session = open_session(cluster, peer, connection, side).await?;
+            cluster.members.note_open(peer, connection);
+            tracing::debug!(%peer, "the actor session with node {peer} is ready");
+            tokio::select! {
+                () = session.ended() => {}
+                _ = connection.closed() => {}
+            }
+        }
+        ControlProtocol::Legacy => {
+            cluster.members.note_open(peer, connection);
+            legacy::serve(connection, &cluster.own).await;
+        }
+    }
+    let reason =
+        connection.close_reason().map_or_else(|| "its session ended".to_owned(), |why| why.to_string());
+    tracing::debug!(%peer, "the actor session with node {peer} has ended: {reason}");
+    cluster.members.note_end(peer, connection, cluster.transport.idle_timeout(), &reason);
+    Ok(())
+}
+
+async fn open_session(
+    cluster: &ActorCluster,
+    peer: NodeId,
+    connection: &Connection,
+    side: Side,
+) -> Result<Session, String> {
+    let stream = async {
+        match side {
+            Side::Opener => connection.open_bi().await,
+            // The stream appears with the opener's first message.
+            Side::Acceptor => connection.accept_bi().await,
+        }
+    };
+    let stream = tokio::time::timeout(Duration::from_millis(STREAM_OPEN_TIMEOUT_MS), stream).await;
+    let stream = stream.map_err(|_| format!("no stream within {STREAM_OPEN_TIMEOUT_MS} ms"))?;
+    let (send, recv) = stream.map_err(|error| error.to_string())?;
+    let attached = cluster.server.attach(peer, ByteStream(tokio::io::join(recv, send)), side).await;
+    attached.map_err(|error| error.to_string())
+}

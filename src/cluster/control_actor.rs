@@ -1,0 +1,297 @@
+//! The control actor of a node, and typed calls to it.
+//!
+//! The actor only dispatches. What a call does is in [`ControlHandler`], whose implementation calls plain functions.
+//!
+//! # Invariants
+//! - Each call runs in a task of its own, so a slow one holds up no other. It goes on when its caller gives up.
+//! - At most `CALLS_MAX_COUNT` operations and as many leader calls run at a time; further ones are refused at once.
+//!   Reports wait for nothing, and are never refused.
+//! - Every call has a timeout. A call that was sent and not answered is reported as of unknown outcome.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
+use aspen_raft::forward::{ForwardError, ForwardRequest};
+use async_trait::async_trait;
+use bytesize::ByteSize;
+use futures::FutureExt;
+use ractor::rpc::CallResult;
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SpawnErr};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
+
+use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
+use super::node_server::NodeServerHandle;
+
+/// Calls of one kind that run at a time. Operators and joining nodes make a few.
+pub(crate) const CALLS_MAX_COUNT: usize = 64;
+
+/// What a control actor's calls do on its node.
+#[async_trait]
+pub trait ControlHandler: Send + Sync + 'static {
+    /// Reports on the node, or operates it.
+    async fn operate(&self, request: AgentRequest) -> AgentAnswer;
+
+    /// Whether the node leads.
+    fn is_leader(&self) -> bool;
+
+    /// Serves a control call if the node leads, and refuses it otherwise.
+    async fn lead(&self, request: ForwardRequest) -> LeaderAnswer;
+
+    /// Makes a cluster of the node alone.
+    async fn init(&self) -> Result<ClusterStatus, ClusterError>;
+}
+
+/// The control actor of this node or of another member.
+#[derive(Clone)]
+pub struct ControlRef {
+    node_id: NodeId,
+    actor: ActorRef<ControlMessage>,
+}
+
+/// Gives a control actor its handler. Calls wait in the mailbox until then.
+pub struct HandlerSlot(oneshot::Sender<Arc<dyn ControlHandler>>);
+
+impl HandlerSlot {
+    /// Starts the serving of calls.
+    pub fn fill(self, handler: Arc<dyn ControlHandler>) {
+        // If the actor has ended, its supervisor reports that.
+        self.0.send(handler).ok();
+    }
+}
+
+/// Why a call has no answer.
+enum CallError {
+    /// The actor or the session with it has ended. Nothing was sent.
+    NotSent,
+    /// The call may have taken effect, or may still do so.
+    NoAnswer(&'static str),
+    /// The answer is of another version.
+    Undecodable(String),
+}
+
+/// The error message for [`CallError::NotSent`].
+const NOT_SENT: &str = "its control actor, or the session with it, has ended";
+
+impl ControlRef {
+    /// Starts the control actor of this node. The handler comes later, because it calls the actor itself.
+    ///
+    /// # Errors
+    /// If the process has a control actor for this node already.
+    pub async fn spawn(node_id: NodeId) -> Result<(Self, HandlerSlot), SpawnErr> {
+        let (slot, handler) = oneshot::channel();
+        let (actor, _) = Actor::spawn(Some(name_of(node_id)), ControlActor { node_id }, handler).await?;
+        Ok((Self { node_id, actor }, HandlerSlot(slot)))
+    }
+
+    /// The control actor of another member, while there is a session with it.
+    pub fn of(server: &NodeServerHandle, node_id: NodeId) -> Option<Self> {
+        Some(Self { node_id, actor: server.actor(node_id, &name_of(node_id))? })
+    }
+
+    /// The actor's node.
+    pub fn node_id(&self) -> NodeId {
+        self.node_id
+    }
+
+    /// The actor, to supervise or stop it.
+    pub fn cell(&self) -> ActorCell {
+        self.actor.get_cell()
+    }
+
+    /// Asks for a report or an operation.
+    pub async fn operate(&self, request: AgentRequest, timeout: Duration) -> AgentAnswer {
+        let (node_id, began) = (self.node_id, Instant::now());
+        match self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await {
+            Ok(answer) => answer,
+            Err(CallError::NotSent) => {
+                let since_ms = aspen_model::clock::now_ms();
+                Err(AgentError::Unreachable { node_id, since_ms, reason: NOT_SENT.to_owned() })
+            }
+            Err(CallError::NoAnswer(_)) => {
+                Err(AgentError::NoAnswer { node_id, waited_ms: millis_since(began) })
+            }
+            Err(CallError::Undecodable(reason)) => Err(AgentError::AnswerNotUnderstood { node_id, reason }),
+        }
+    }
+
+    /// Makes a control call to the leader.
+    ///
+    /// # Errors
+    /// [`ForwardError::Unreachable`] if nothing was sent, and [`ForwardError::NoAnswer`] if the outcome is unknown.
+    pub async fn lead(&self, call: LeaderCall, timeout: Duration) -> Result<LeaderAnswer, ForwardError> {
+        let node_id = self.node_id;
+        let answer = self.call(|reply| ControlMessage::Leader(Json::new(call), reply), timeout).await;
+        answer.map_err(|error| match error {
+            CallError::NotSent => ForwardError::Unreachable { node_id, reason: NOT_SENT.to_owned() },
+            CallError::NoAnswer(reason) => ForwardError::NoAnswer { node_id, reason: reason.to_owned() },
+            CallError::Undecodable(reason) => ForwardError::NoAnswer { node_id, reason },
+        })
+    }
+
+    /// Has the node make a cluster of itself alone.
+    ///
+    /// # Errors
+    /// The node's refusal, or [`KvError::OutcomeUnknown`].
+    pub async fn init(&self, timeout: Duration) -> Result<ClusterStatus, ClusterError> {
+        let began = Instant::now();
+        match self.call(ControlMessage::Init, timeout).await {
+            Ok(answer) => answer,
+            Err(CallError::NotSent) => Err(KvError::Stopping { reason: NOT_SENT.to_owned() }.into()),
+            Err(CallError::NoAnswer(_) | CallError::Undecodable(_)) => {
+                Err(KvError::OutcomeUnknown { waited_ms: millis_since(began) }.into())
+            }
+        }
+    }
+
+    async fn call<T: Send + 'static>(
+        &self,
+        message: impl FnOnce(RpcReplyPort<Json<T>>) -> ControlMessage,
+        timeout: Duration,
+    ) -> Result<T, CallError> {
+        match self.actor.call(message, Some(timeout)).await {
+            Ok(CallResult::Success(Json(answer))) => answer.map_err(CallError::Undecodable),
+            Ok(CallResult::Timeout) => Err(CallError::NoAnswer("the call timed out")),
+            Ok(CallResult::SenderError) => Err(CallError::NoAnswer("the call ended without an answer")),
+            Err(_) => Err(CallError::NotSent),
+        }
+    }
+}
+
+/// The name by which other members find a node's control actor. It must stay stable.
+fn name_of(node_id: NodeId) -> String {
+    format!("control-{node_id}")
+}
+
+fn millis_since(began: Instant) -> u64 {
+    u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+struct ControlActor {
+    node_id: NodeId,
+}
+
+struct ControlState {
+    handler: futures::future::Shared<oneshot::Receiver<Arc<dyn ControlHandler>>>,
+    operations: Arc<Semaphore>,
+    leader_calls: Arc<Semaphore>,
+    /// The calls in flight. They are aborted when the actor stops.
+    calls: JoinSet<()>,
+}
+
+impl Actor for ControlActor {
+    type Msg = ControlMessage;
+    type State = ControlState;
+    type Arguments = oneshot::Receiver<Arc<dyn ControlHandler>>;
+
+    async fn pre_start(
+        &self,
+        _: ActorRef<ControlMessage>,
+        handler: Self::Arguments,
+    ) -> Result<ControlState, ActorProcessingErr> {
+        let [operations, leader_calls] = [(); 2].map(|()| Arc::new(Semaphore::new(CALLS_MAX_COUNT)));
+        Ok(ControlState { handler: handler.shared(), operations, leader_calls, calls: JoinSet::new() })
+    }
+
+    async fn handle(
+        &self,
+        _: ActorRef<ControlMessage>,
+        message: ControlMessage,
+        state: &mut ControlState,
+    ) -> Result<(), ActorProcessingErr> {
+        // A call that panicked has dropped its reply port, so its caller reports an unknown outcome.
+        while state.calls.try_join_next().is_some() {}
+        let (node_id, handler) = (self.node_id, state.handler.clone().await?);
+        match message {
+            ControlMessage::Agent(Json(request), reply) => {
+                state.spawn(reply, operate(node_id, handler, state.operations.clone(), request));
+            }
+            ControlMessage::Leader(Json(call), reply) => {
+                state.spawn(reply, lead(node_id, handler, state.leader_calls.clone(), call));
+            }
+            ControlMessage::Init(reply) => {
+                tracing::info!("the control actor takes a call from node {node_id}: init");
+                state.spawn(reply, async move { handler.init().await });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ControlState {
+    fn spawn<T: Send + 'static>(
+        &mut self,
+        reply: RpcReplyPort<Json<T>>,
+        answer: impl Future<Output = T> + Send + 'static,
+    ) {
+        self.calls.spawn(async move {
+            reply.send(Json::new(answer.await)).ok();
+        });
+    }
+}
+
+async fn operate(
+    node_id: NodeId,
+    handler: Arc<dyn ControlHandler>,
+    permits: Arc<Semaphore>,
+    request: Result<AgentRequest, String>,
+) -> AgentAnswer {
+    let request = request.map_err(|reason| not_understood(node_id, reason))?;
+    if matches!(request, AgentRequest::Report | AgentRequest::Activity) {
+        return handler.operate(request).await;
+    }
+    let _permit =
+        permits.try_acquire().map_err(|_| AgentError::Busy { node_id, in_work: CALLS_MAX_COUNT })?;
+    tracing::info!("an operator asks node {node_id}: {request:?}");
+    let answer = handler.operate(request).await;
+    // A larger frame would end the session, and with it all other calls.
+    if serde_json::to_vec(&answer).is_ok_and(|bytes| bytes.len() > ANSWER_MAX_BYTES) {
+        let reason = format!("it has more than the {} that can be sent", ByteSize(ANSWER_MAX_BYTES as u64));
+        return Err(AgentError::Failed { node_id, what: "an answer".to_owned(), reason });
+    }
+    answer
+}
+
+/// The answer to a request of another version.
+pub(crate) fn not_understood(node_id: NodeId, reason: String) -> AgentError {
+    AgentError::NotUnderstood { node_id, version: env!("CARGO_PKG_VERSION").to_owned(), reason }
+}
+
+async fn lead(
+    node_id: NodeId,
+    handler: Arc<dyn ControlHandler>,
+    permits: Arc<Semaphore>,
+    call: Result<LeaderCall, String>,
+) -> LeaderAnswer {
+    let unknown = |reason: String| KvError::LeaderVersion { node_id, reason };
+    let LeaderCall { from, request } = call.map_err(unknown)?;
+    let what = describe(&request).ok_or_else(|| unknown("it is no control call".to_owned()))?;
+    let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
+    // A node that does not lead refuses the call, and its caller retries many times a second.
+    if handler.is_leader() {
+        let from =
+            from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
+        tracing::info!("the control actor takes a call from {from}: {what}");
+    }
+    handler.lead(request).await
+}
+
+/// A control call in a few words, without secrets. Returns `None` for any other request.
+fn describe(request: &ForwardRequest) -> Option<String> {
+    Some(match request {
+        ForwardRequest::AddLearner(peer) => format!("add learner {}", peer.node_id),
+        ForwardRequest::ChangeMembership(change) => change.to_string(),
+        ForwardRequest::IssueTicket { hash, .. } => format!("issue ticket {}", TicketId::of(hash)),
+        ForwardRequest::RevokeTicket { id } => format!("revoke ticket {id}"),
+        ForwardRequest::Join(call) => format!("join with ticket {}", TicketId::of(&call.hash)),
+        ForwardRequest::TransferLeader(Some(to)) => format!("transfer the leadership to node {to}"),
+        ForwardRequest::TransferLeader(None) => "transfer the leadership".to_owned(),
+        ForwardRequest::Propose(_)
+        | ForwardRequest::ReadIndex(_)
+        | ForwardRequest::RenewLeases(_)
+        | ForwardRequest::LeaseTime(_)
+        | ForwardRequest::ReportDisk { .. }
+        | ForwardRequest::LeaderView => return None,
+    })
+}

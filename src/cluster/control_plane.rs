@@ -1,0 +1,136 @@
+//! The control actors of all members, as one node calls them.
+//!
+//! # Invariants
+//! A call never dials. Without a session it fails at once, and says that nothing was sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId, limits};
+use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
+use async_trait::async_trait;
+use ractor::SpawnErr;
+use tokio::sync::oneshot;
+
+use super::control_actor::{ControlRef, HandlerSlot};
+use super::legacy;
+use super::messages::{AgentAnswer, LeaderAnswer, LeaderCall};
+use super::node_server::NodeServerHandle;
+use super::reachability::{Lost, Reachability};
+use aspen_transport::Transport;
+
+/// This node's part of the actor cluster. Clones share it.
+#[derive(Clone)]
+pub struct ActorCluster {
+    /// This node's control actor.
+    pub own: ControlRef,
+    /// This node's node server.
+    pub server: NodeServerHandle,
+    pub(crate) transport: Transport,
+    pub(crate) members: Arc<Reachability>,
+}
+
+impl ActorCluster {
+    /// Starts the control actor and the node server. [`Connections`](super::connections::Connections) opens the sessions.
+    ///
+    /// # Errors
+    /// If an actor cannot be started.
+    pub async fn start(transport: Transport) -> Result<(Self, HandlerSlot), SpawnErr> {
+        // First, so that every session announces it before it is ready.
+        let (own, slot) = ControlRef::spawn(transport.node_id()).await?;
+        let server = start_on_own_thread(transport.node_id(), transport.boot()).await?;
+        Ok((Self { own, server, transport, members: Arc::default() }, slot))
+    }
+
+    /// Asks a member, which may be this node, for a report or an operation.
+    pub(crate) async fn operate(
+        &self,
+        node_id: NodeId,
+        request: AgentRequest,
+        timeout: Duration,
+    ) -> AgentAnswer {
+        if node_id == self.own.node_id() {
+            return self.own.operate(request, timeout).await;
+        }
+        let (is_report, began_ms) = (request == AgentRequest::Report, now_ms());
+        let answer = match (self.control_actor_of(node_id), self.members.connection(node_id)) {
+            (Some(actor), _) => actor.operate(request, timeout).await,
+            (None, Some(open)) if legacy::is_spoken_on(&open) => {
+                legacy::operate(node_id, &open, request, timeout).await
+            }
+            (None, _) => {
+                let Lost { since_ms, reason } = self.lost(node_id);
+                return Err(AgentError::Unreachable { node_id, since_ms, reason });
+            }
+        };
+        match &answer {
+            Err(AgentError::NoAnswer { .. }) if is_report => {
+                self.members.note_lost(node_id, began_ms, "it gave no answer in time".to_owned());
+            }
+            // An operation may take longer on a healthy node.
+            Err(AgentError::NoAnswer { .. } | AgentError::Unreachable { .. }) => {}
+            _ => self.members.note_answer(node_id),
+        }
+        answer
+    }
+
+    /// Why a member cannot be called, and since when.
+    pub(crate) fn lost(&self, node_id: NodeId) -> Lost {
+        let lost = self.members.lost(node_id);
+        // The failure of Raft's connections is closer to the cause.
+        Lost { reason: self.transport.last_error(node_id).unwrap_or(lost.reason), ..lost }
+    }
+
+    fn control_actor_of(&self, node_id: NodeId) -> Option<ControlRef> {
+        if node_id == self.own.node_id() {
+            return Some(self.own.clone());
+        }
+        // A session outlives its connection for a moment. A call on it would have an unknown outcome needlessly.
+        self.members.connection(node_id).and_then(|_| ControlRef::of(&self.server, node_id))
+    }
+}
+
+/// Runs the node server and its sessions on a thread of their own, which ends with the server.
+///
+/// A call passes about eight of their tasks on each node. On a runtime that clients saturate, each of them would wait its
+/// turn, and reports would time out.
+async fn start_on_own_thread(node_id: NodeId, boot: u64) -> Result<NodeServerHandle, SpawnErr> {
+    let (started, result) = oneshot::channel();
+    let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(async move {
+            let server = NodeServerHandle::start(node_id, boot).await;
+            let cell = server.as_ref().ok().map(NodeServerHandle::cell);
+            if let (Ok(()), Some(cell)) = (started.send(server), cell) {
+                cell.wait(None).await.ok();
+            }
+        }),
+        Err(error) => drop(started.send(Err(SpawnErr::StartupFailed(error.into())))),
+    };
+    let thread = std::thread::Builder::new().name("node-server".to_owned()).spawn(run);
+    thread.map_err(|error| SpawnErr::StartupFailed(error.into()))?;
+    result.await.map_err(|error| SpawnErr::StartupFailed(error.into()))?
+}
+
+#[async_trait]
+impl ControlPlane for ActorCluster {
+    async fn call_leader(
+        &self,
+        leader: NodeId,
+        request: ForwardRequest,
+        timeout_ms: u64,
+    ) -> Result<LeaderAnswer, ForwardError> {
+        if let Some(actor) = self.control_actor_of(leader) {
+            let call = LeaderCall { from: Some(self.own.node_id()), request };
+            return actor.lead(call, Duration::from_millis(timeout_ms)).await;
+        }
+        if legacy::is_spoken_by(&self.transport, leader) {
+            return legacy::call_leader(&self.transport, leader, request, timeout_ms).await;
+        }
+        Err(ForwardError::Unreachable { node_id: leader, reason: self.lost(leader).reason })
+    }
+
+    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
+        self.own.init(Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS)).await
+    }
+}

@@ -1,0 +1,50 @@
+//! What must hold of the decoders of the control actor's payloads, for the fuzzer and the tests.
+
+use aspen_model::{AgentError, AgentRequest, ClusterError, NodeId};
+use aspen_raft::forward::ForwardRequest;
+use aspen_store::fuzz::Seeds;
+use ractor::BytesConvertable;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
+
+/// A payload, whose kind the first byte chooses. What is accepted survives another encoding.
+pub fn wire_agent(input: &[u8]) -> bool {
+    let Some((&kind, bytes)) = input.split_first() else { return false };
+    match kind {
+        b'q' => survives::<AgentRequest>(bytes),
+        b'a' => survives::<AgentAnswer>(bytes),
+        b'c' => survives::<LeaderCall>(bytes),
+        b'l' => survives::<LeaderAnswer>(bytes),
+        _ => false,
+    }
+}
+
+fn survives<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
+    let decoded = Json::<T>::from_bytes(bytes.to_vec());
+    if decoded.0.is_err() {
+        return false;
+    }
+    let encoded = decoded.into_bytes();
+    assert_eq!(Json::<T>::from_bytes(encoded.clone()).into_bytes(), encoded, "a payload changes on its way");
+    true
+}
+
+/// Real payloads to begin with.
+pub fn agent_seeds() -> Seeds {
+    fn of<T: Serialize + DeserializeOwned>(kind: u8, value: T) -> Vec<u8> {
+        [vec![kind], Json::new(value).into_bytes()].concat()
+    }
+    let not_leading = AgentError::NotLeading { node_id: NodeId(1), leader: Some(NodeId(2)) };
+    vec![
+        ("request", of(b'q', AgentRequest::TransferLeader { to: Some(NodeId(3)) })),
+        ("filter", of(b'q', AgentRequest::SetLogFilter { filter: None })),
+        ("answer", of(b'a', AgentAnswer::Err(not_leading))),
+        (
+            "call",
+            of(b'c', LeaderCall { from: Some(NodeId(2)), request: ForwardRequest::TransferLeader(None) }),
+        ),
+        ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
+    ]
+}

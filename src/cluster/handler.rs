@@ -1,0 +1,86 @@
+//! What the calls to a control actor do: each is passed to a plain function of the agent or of the service.
+//!
+//! # Invariants
+//! Every operation ends within the time that its caller waits, less `AGENT_ANSWER_MARGIN_MS`.
+
+use std::time::Duration;
+
+use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
+use aspen_raft::forward::{ForwardHandler, ForwardRequest};
+use async_trait::async_trait;
+
+use super::agent::Agent;
+use super::control_actor::ControlHandler;
+use super::messages::{AgentAnswer, LeaderAnswer};
+use super::operations::AGENT_ELECTION_WAIT_MS;
+use super::{bundle, operations, report};
+
+/// Time for an agent to report how its node is. All members are asked at once, and the overview must be
+/// complete within a second.
+const AGENT_REPORT_TIMEOUT_MS: u64 = 600;
+
+/// Time for a request that takes a moment, such as an election or another log filter.
+const AGENT_CALL_TIMEOUT_MS: u64 = 5_000;
+
+/// Time for a request that takes longer the more data there is: a snapshot, or smaller files.
+const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
+
+/// Part of that time that an agent leaves for its answer to arrive.
+const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
+
+const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);
+const _: () = assert!(AGENT_ELECTION_WAIT_MS + AGENT_ANSWER_MARGIN_MS < AGENT_CALL_TIMEOUT_MS);
+const _: () = assert!(AGENT_CALL_TIMEOUT_MS < AGENT_SLOW_CALL_TIMEOUT_MS);
+const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
+
+#[async_trait]
+impl ControlHandler for Agent {
+    async fn operate(&self, request: AgentRequest) -> AgentAnswer {
+        answer(self, request).await
+    }
+
+    fn is_leader(&self) -> bool {
+        self.service.is_leader()
+    }
+
+    async fn lead(&self, request: ForwardRequest) -> LeaderAnswer {
+        self.service.handle(request).await
+    }
+
+    async fn init(&self) -> Result<ClusterStatus, ClusterError> {
+        self.cluster.init_here().await
+    }
+}
+
+/// How long a caller waits for the answer to a request.
+pub(crate) fn timeout_of(request: &AgentRequest) -> Duration {
+    Duration::from_millis(match request {
+        AgentRequest::Report => AGENT_REPORT_TIMEOUT_MS,
+        AgentRequest::Activity
+        | AgentRequest::Elect
+        | AgentRequest::TransferLeader { .. }
+        | AgentRequest::SetLogFilter { .. }
+        | AgentRequest::SupportBundle => AGENT_CALL_TIMEOUT_MS,
+        AgentRequest::Snapshot | AgentRequest::CompactFiles => AGENT_SLOW_CALL_TIMEOUT_MS,
+    })
+}
+
+async fn answer(parts: &Agent, request: AgentRequest) -> AgentAnswer {
+    let bound = timeout_of(&request).saturating_sub(Duration::from_millis(AGENT_ANSWER_MARGIN_MS));
+    match request {
+        AgentRequest::Report => Ok(AgentReply::Report(Box::new(report::of(parts)))),
+        AgentRequest::Activity => Ok(AgentReply::Activity(parts.host.activity())),
+        AgentRequest::Snapshot => operations::snapshot(parts, bound).await.map(AgentReply::Snapshot),
+        AgentRequest::CompactFiles => {
+            operations::compact_files(parts, bound).await.map(AgentReply::CompactFiles)
+        }
+        AgentRequest::Elect => operations::elect(parts, bound).await.map(AgentReply::Elect),
+        AgentRequest::TransferLeader { to } => {
+            operations::transfer_leader(parts, to, bound).await.map(AgentReply::TransferLeader)
+        }
+        AgentRequest::SetLogFilter { filter } => {
+            operations::set_log_filter(parts, filter.as_deref()).map(AgentReply::SetLogFilter)
+        }
+        AgentRequest::SupportBundle => Ok(AgentReply::SupportBundle(bundle::of(parts, bound).await)),
+    }
+}

@@ -1,0 +1,149 @@
+//! Control calls with members of release 7a7473f, which have no node server. A rolling upgrade needs it.
+//!
+//! Such a member calls agents on a connection of `aspen/agent/1`: each call is a stream with a request and its answer, both
+//! in JSON. It sends control calls to the leader the way it forwards writes. Here its calls are passed to the control actor.
+//!
+//! # Invariants
+//! - Two members that both have a node server use nothing of this.
+//! - A request has at most [`REQUEST_MAX_BYTES`], an answer at most [`ANSWER_MAX_BYTES`].
+
+use std::time::{Duration, Instant};
+
+use aspen_model::{
+    AgentError, AgentRequest, ClusterError, ClusterVersion, JoinCall, KvError, NodeId, limits,
+};
+use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardRequest, Forwarder};
+use aspen_raft::service::KvService;
+use async_trait::async_trait;
+use bytesize::ByteSize;
+use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};
+use ractor::BytesConvertable;
+use tokio::task::JoinSet;
+
+use super::control_actor::{ControlRef, not_understood};
+use super::handler::timeout_of;
+use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, Json, LeaderAnswer, LeaderCall};
+use aspen_transport::Transport;
+use aspen_transport::connection::control::ControlProtocol;
+
+/// Largest request to an agent. The longest one is a log filter.
+pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
+
+/// Time for a caller to send its request, and again to take the answer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether a member lacks a node server. Every build that supports cluster version 2 has one.
+pub(crate) fn is_spoken_by(transport: &Transport, peer: NodeId) -> bool {
+    transport.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
+}
+
+/// Whether a control connection leads to such a member.
+pub(crate) fn is_spoken_on(connection: &Connection) -> bool {
+    ControlProtocol::of(connection.alpn()) == Some(ControlProtocol::Legacy)
+}
+
+/// Makes a control call to a leader without a control actor.
+pub(crate) async fn call_leader(
+    transport: &Transport,
+    leader: NodeId,
+    request: ForwardRequest,
+    timeout_ms: u64,
+) -> Result<LeaderAnswer, ForwardError> {
+    transport.forward(leader, request, timeout_ms).await
+}
+
+/// Serves what members forward, and diverts the control calls among it to the control actor.
+pub struct Forwarded {
+    /// Serves reads, writes and leases.
+    pub service: KvService,
+    /// This node's control actor.
+    pub own: ControlRef,
+}
+
+#[async_trait]
+impl ForwardHandler for Forwarded {
+    async fn handle(&self, request: ForwardRequest) -> LeaderAnswer {
+        if !request.is_control_call() {
+            return self.service.handle(request).await;
+        }
+        let waited_ms = limits::MEMBERSHIP_TIMEOUT_MS;
+        // Boxed, so that the future of each forwarded write stays small.
+        let call =
+            Box::pin(self.own.lead(LeaderCall { from: None, request }, Duration::from_millis(waited_ms)));
+        call.await.map_err(|error| match error {
+            ForwardError::Unreachable { reason, .. } => KvError::Stopping { reason },
+            ForwardError::NoAnswer { .. } => KvError::OutcomeUnknown { waited_ms },
+        })?
+    }
+
+    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
+        self.service.join(call).await
+    }
+}
+
+/// Asks the agent of a member without a control actor.
+pub(crate) async fn operate(
+    node_id: NodeId,
+    connection: &Connection,
+    request: AgentRequest,
+    timeout: Duration,
+) -> AgentAnswer {
+    let began = Instant::now();
+    match tokio::time::timeout(timeout, exchange(connection, request)).await {
+        Ok(Some(answer)) => answer.map_err(|reason| AgentError::AnswerNotUnderstood { node_id, reason })?,
+        Ok(None) | Err(_) => {
+            let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            Err(AgentError::NoAnswer { node_id, waited_ms })
+        }
+    }
+}
+
+/// Sends a request, and returns the answer or why it cannot be decoded. Returns `None` if the stream ends without one.
+async fn exchange(connection: &Connection, request: AgentRequest) -> Option<Result<AgentAnswer, String>> {
+    let (mut send, mut recv) = connection.open_bi().await.ok()?;
+    // A member that has refused the request reads no more of it.
+    if send.write_all(&Json::new(request).into_bytes()).await.is_ok() {
+        send.finish().ok();
+    }
+    match recv.read_to_end(ANSWER_MAX_BYTES).await {
+        Ok(bytes) if bytes.is_empty() => None,
+        Ok(bytes) => Some(Json::from_bytes(bytes).0),
+        Err(ReadToEndError::TooLong) => Some(Err(too_long(ANSWER_MAX_BYTES))),
+        Err(ReadToEndError::Read(_)) => None,
+    }
+}
+
+/// Answers a member's calls to this node's agent until the connection ends.
+pub(crate) async fn serve(connection: &Connection, own: &ControlRef) {
+    let mut calls = JoinSet::new();
+    while let Ok((send, recv)) = connection.accept_bi().await {
+        while calls.try_join_next().is_some() {}
+        calls.spawn(answer(send, recv, own.clone()));
+    }
+}
+
+/// Answers the one request of a stream. Returns `None` if the caller is gone or too slow.
+async fn answer(mut send: SendStream, mut recv: RecvStream, own: ControlRef) -> Option<()> {
+    let request =
+        match tokio::time::timeout(TRANSFER_TIMEOUT, recv.read_to_end(REQUEST_MAX_BYTES)).await.ok()? {
+            Ok(bytes) => Json::<AgentRequest>::from_bytes(bytes).0,
+            Err(ReadToEndError::TooLong) => Err(too_long(REQUEST_MAX_BYTES)),
+            Err(ReadToEndError::Read(_)) => return None,
+        };
+    let answer = match request {
+        Ok(request) => {
+            let timeout = timeout_of(&request);
+            own.operate(request, timeout).await
+        }
+        Err(reason) => Err(not_understood(own.node_id(), reason)),
+    };
+    tokio::time::timeout(TRANSFER_TIMEOUT, send.write_all(&Json::new(answer).into_bytes()))
+        .await
+        .ok()?
+        .ok()?;
+    send.finish().ok()
+}
+
+fn too_long(max_bytes: usize) -> String {
+    format!("it has more than {}", ByteSize(max_bytes as u64))
+}

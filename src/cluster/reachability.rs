@@ -1,0 +1,104 @@
+//! The control connection with each member, or since when and why the member is unreachable.
+//!
+//! It is known before a call is made, so a status request answers for a dead member at once.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use aspen_model::clock::now_ms;
+use iroh::endpoint::Connection;
+
+/// Why a member cannot be called, and since when.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Lost {
+    /// In milliseconds since 1970.
+    pub since_ms: u64,
+    pub reason: String,
+}
+
+/// What is known of all members.
+pub(crate) struct Reachability {
+    began_ms: u64,
+    members: Mutex<BTreeMap<NodeId, Member>>,
+}
+
+#[derive(Default)]
+struct Member {
+    connection: Option<Connection>,
+    /// Set while the member is unresponsive, which may be noticed before its connection ends.
+    lost: Option<Lost>,
+}
+
+impl Default for Reachability {
+    fn default() -> Self {
+        Self { began_ms: now_ms(), members: Mutex::default() }
+    }
+}
+
+impl Reachability {
+    /// The open connection with a member.
+    pub fn connection(&self, peer: NodeId) -> Option<Connection> {
+        let open = self.lock().get(&peer)?.connection.clone();
+        open.filter(|connection| connection.close_reason().is_none())
+    }
+
+    /// Makes this the member's connection, even if an older one has not been seen to end.
+    pub fn note_open(&self, peer: NodeId, connection: &Connection) {
+        self.lock().insert(peer, Member { connection: Some(connection.clone()), lost: None });
+    }
+
+    /// A connection ended, at most `idle` after the member last sent a packet.
+    pub fn note_end(&self, peer: NodeId, connection: &Connection, idle: Duration, reason: &str) {
+        if self.connection(peer).is_some_and(|newer| newer.stable_id() != connection.stable_id()) {
+            return;
+        }
+        let now_ms = now_ms();
+        // A call that timed out long before that had another cause.
+        let was_alive_ms = now_ms.saturating_sub(u64::try_from((idle * 2).as_millis()).unwrap_or(u64::MAX));
+        if self.lost(peer).since_ms < was_alive_ms {
+            self.note_answer(peer);
+        }
+        self.note_lost(peer, now_ms, format!("the connection to it ended: {reason}"));
+    }
+
+    pub fn note_answer(&self, peer: NodeId) {
+        self.lock().entry(peer).or_default().lost = None;
+    }
+
+    /// A member did not answer. The time of the first failure is kept.
+    pub fn note_lost(&self, peer: NodeId, since_ms: u64, reason: String) {
+        let mut members = self.lock();
+        let lost = &mut members.entry(peer).or_default().lost;
+        let since_ms = lost.as_ref().map_or(since_ms, |before| before.since_ms);
+        *lost = Some(Lost { since_ms, reason });
+    }
+
+    /// Why a member cannot be called, and since when: at the earliest since this process started.
+    pub fn lost(&self, peer: NodeId) -> Lost {
+        let never =
+            || Lost { since_ms: self.began_ms, reason: "there has been no connection to it yet".to_owned() };
+        self.lock().get(&peer).and_then(|member| member.lost.clone()).unwrap_or_else(never)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
+        self.members.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_lost_since_the_first_failure_after_its_last_answer() {
+        let (members, peer) = (Reachability::default(), NodeId(2));
+        members.note_lost(peer, 10, "first".to_owned());
+        members.note_lost(peer, 20, "second".to_owned());
+        assert_eq!(members.lost(peer), Lost { since_ms: 10, reason: "second".to_owned() });
+        members.note_answer(peer);
+        members.note_lost(peer, 30, "third".to_owned());
+        assert_eq!(members.lost(peer).since_ms, 30);
+    }
+}

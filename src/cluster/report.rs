@@ -1,0 +1,55 @@
+//! How a node is, from what it knows at once: nothing here waits for a disk or another node.
+
+use aspen_model::{NodeReport, PathType, Peer, PeerPath};
+use aspen_raft::backend::ClusterController;
+
+use super::agent::Agent;
+use aspen_transport::{PeerConnection, Transport};
+
+pub(crate) fn of(parts: &Agent) -> NodeReport {
+    let status = parts.cluster.status();
+    let mut report = NodeReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_s: parts.started.elapsed().as_secs(),
+        state: status.state,
+        detail: status.detail,
+        role: status.role,
+        term: status.term,
+        leader: status.leader,
+        revision: status.revision,
+        last_log_index: status.last_log_index,
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        snapshot_index: status.snapshot_index,
+        lag_entries: 0,
+        disk: status.disk,
+        state_bytes: Some(parts.reader.last_file_bytes()),
+        log_filter: parts.host.log_filter(),
+        peers: paths(&parts.transport),
+        client_urls: parts.client_urls.clone(),
+    };
+    report.count_lag_from(report.committed_index);
+    report
+}
+
+/// The ways to all known nodes.
+pub(crate) fn paths(transport: &Transport) -> Vec<PeerPath> {
+    let path = |Peer { node_id, info }: Peer| {
+        // One that was just set up may have no path yet. As long as one of them needs the relay, the way there does.
+        let connections = transport.connections_of(info.public_key).into_iter();
+        let used =
+            connections.filter(|connection| connection.path.is_some()).max_by_key(|used| used.is_relayed);
+        let path_type = |used: &PeerConnection| match used.is_relayed {
+            true => PathType::Relay,
+            false => PathType::Direct,
+        };
+        PeerPath {
+            node_id,
+            path_type: used.as_ref().map(path_type),
+            rtt_us: used.as_ref().and_then(|used| u64::try_from(used.rtt?.as_micros()).ok()),
+            path: used.and_then(|used| used.path),
+            last_error: transport.last_error(node_id),
+        }
+    };
+    transport.book().all().into_iter().map(path).collect()
+}

@@ -1,0 +1,170 @@
+//! The sessions of a node server, and whom each is with.
+//!
+//! A session is known by the label that its stream got when it was attached. So its peer is the one that the transport
+//! authenticated, whatever the session itself claims. A session without such a label is killed before it is authenticated.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aspen_model::NodeId;
+use ractor::ActorCell;
+use ractor_cluster::NodeEventSubscription;
+use ractor_cluster::node::NodeServerSessionInformation;
+use tokio::sync::watch;
+
+/// How far a session has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Opening,
+    /// Each side knows the other's actors.
+    Ready,
+    Ended,
+}
+
+/// All sessions of a node server. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Sessions(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    /// The number of labels so far. None is used twice.
+    labels: u64,
+    by_label: HashMap<String, Entry>,
+}
+
+struct Entry {
+    peer: NodeId,
+    stage: watch::Sender<Stage>,
+    /// The session's actor, once the node server has taken the stream.
+    actor: Option<ActorCell>,
+}
+
+/// A session, which ends when this is dropped.
+pub struct Session {
+    sessions: Sessions,
+    label: String,
+    stage: watch::Receiver<Stage>,
+}
+
+impl Sessions {
+    /// Makes an entry for a stream that is about to be attached.
+    pub(crate) fn announce(&self, peer: NodeId) -> Session {
+        let mut table = self.lock();
+        table.labels += 1;
+        let label = format!("node {peer}, session {}", table.labels);
+        let (stage, stage_seen) = watch::channel(Stage::Opening);
+        table.by_label.insert(label.clone(), Entry { peer, stage, actor: None });
+        Session { sessions: self.clone(), label, stage: stage_seen }
+    }
+
+    /// Ends the sessions with a node, and waits until the node server has forgotten them.
+    pub(crate) async fn end_all_with(&self, peer: NodeId) {
+        let stages: Vec<_> = {
+            let mut table = self.lock();
+            // One that has not begun loses its label, and is killed when it begins.
+            table.by_label.retain(|_, entry| entry.peer != peer || entry.actor.is_some());
+            let older = table.by_label.values().filter(|entry| entry.peer == peer);
+            older.map(Entry::stop).collect()
+        };
+        for mut stage in stages {
+            stage.wait_for(|stage| *stage == Stage::Ended).await.ok();
+        }
+    }
+
+    /// The actor of the ready session with a node.
+    pub(crate) fn with(&self, peer: NodeId) -> Option<ActorCell> {
+        let table = self.lock();
+        let is_ready = |entry: &&Entry| entry.peer == peer && *entry.stage.borrow() == Stage::Ready;
+        let actors = table.by_label.values().filter(is_ready).filter_map(|entry| entry.actor.clone());
+        actors.max_by_key(ActorCell::get_id)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Entry {
+    fn stop(&self) -> watch::Receiver<Stage> {
+        if let Some(actor) = &self.actor {
+            actor.stop(None);
+        }
+        self.stage.subscribe()
+    }
+}
+
+impl Session {
+    pub(crate) fn label(&self) -> &str {
+        &self.label
+    }
+
+    /// Waits until the session can be used. Returns false if it ends before that.
+    pub(crate) async fn ready(&mut self) -> bool {
+        let stage = self.stage.wait_for(|stage| *stage != Stage::Opening).await;
+        stage.is_ok_and(|stage| *stage == Stage::Ready)
+    }
+
+    /// Waits until the session has ended.
+    pub async fn ended(&mut self) {
+        // An entry that was removed has ended too.
+        self.stage.wait_for(|stage| *stage == Stage::Ended).await.ok();
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let mut table = self.sessions.lock();
+        match table.by_label.get(&self.label).and_then(|entry| entry.actor.as_ref()) {
+            // Its entry is removed when it has ended.
+            Some(actor) => actor.stop(None),
+            None => drop(table.by_label.remove(&self.label)),
+        }
+    }
+}
+
+/// Keeps the table up to date with a node server's events. The node server drops it when it stops.
+pub(crate) struct Subscription(pub Sessions);
+
+impl Subscription {
+    /// Updates the entry of an attached session, and kills any other session.
+    fn update(&self, session: &NodeServerSessionInformation, update: impl FnOnce(&mut Entry)) {
+        match self.0.lock().by_label.get_mut(&session.peer_addr) {
+            Some(entry) => update(entry),
+            None => {
+                // A kill, unlike a stop, does not let it finish the message that it is handling.
+                session.actor.kill();
+                tracing::debug!(peer = %session.peer_addr, "killed an actor session that was not attached");
+            }
+        }
+    }
+}
+
+impl NodeEventSubscription for Subscription {
+    fn node_session_opened(&self, session: NodeServerSessionInformation) {
+        self.update(&session, |entry| entry.actor = Some(session.actor.get_cell()));
+    }
+
+    fn node_session_authenticated(&self, session: NodeServerSessionInformation) {
+        self.update(&session, |_| {});
+    }
+
+    fn node_session_ready(&self, session: NodeServerSessionInformation) {
+        self.update(&session, |entry| {
+            entry.stage.send_replace(Stage::Ready);
+        });
+    }
+
+    fn node_session_disconnected(&self, session: NodeServerSessionInformation) {
+        if let Some(entry) = self.0.lock().by_label.remove(&session.peer_addr) {
+            entry.stage.send_replace(Stage::Ended);
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        for (_, entry) in self.0.lock().by_label.drain() {
+            entry.stage.send_replace(Stage::Ended);
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The id of one restore.
+
+use serde::Deserialize;
+use serde::Serialize;
+use uuid::Uuid;
+
+/// Names one restore, so that a step which is sent again is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RestoreId(pub Uuid);
+
+impl RestoreId {
+    /// Draws a new id.
+    pub fn random() -> Self {
+        Self(Uuid::new_v4())
+    }
+}
+
+impl std::fmt::Display for RestoreId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}

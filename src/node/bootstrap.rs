@@ -1,0 +1,5 @@
+//! How a node without a cluster founds or joins one.
+
+pub(crate) mod auto;
+pub mod join;
+pub(crate) mod static_cluster;

@@ -1,0 +1,5 @@
+//! What the node asks of the operating system, and tells it.
+
+pub mod malloc;
+pub(crate) mod statvfs;
+pub(crate) mod systemd;

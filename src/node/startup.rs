@@ -1,0 +1,6 @@
+//! The steps of a start, before any background task runs.
+
+pub(crate) mod banner;
+mod migration;
+pub(crate) mod raft;
+pub(crate) mod resources;

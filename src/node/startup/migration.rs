@@ -1,0 +1,29 @@
+//! Migrates the data directory of an earlier release before anything else opens it.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use aspen_store::disk::{Disk, RealDisk};
+use aspen_store::legacy::{self, MigrationError};
+use tokio_util::sync::CancellationToken;
+
+use crate::os::systemd;
+
+/// Migrates the directory if it needs that, with progress in the log and in the status of the systemd unit.
+pub(crate) async fn run(dir: &Path, asked_to_stop: &CancellationToken) -> Result<(), MigrationError> {
+    let (dir, asked_to_stop, began) = (dir.to_owned(), asked_to_stop.clone(), Instant::now());
+    let migration = tokio::task::spawn_blocking(move || {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        legacy::migrate(&disk, &dir, &mut |progress| {
+            tracing::info!("{progress}");
+            systemd::still_starting(progress);
+            if asked_to_stop.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
+    });
+    if migration.await.expect("a migration reports a panic as corruption")? {
+        tracing::info!("migrated the data directory in {:.1} s", began.elapsed().as_secs_f64());
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Starting Raft on what is in the data directory.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::read_quorum::Voters;
+use aspen_raft::consensus::staleness::Freshness;
+use aspen_raft::consensus::start::{self, RaftSettings, Started};
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_store::disk_space::Space;
+use aspen_store::durability::watermarks::Progress;
+use aspen_store::integrity::foreign_state::KnownKeys;
+use aspen_store::integrity::log_gap::{self, Gap};
+use aspen_store::integrity::scrub::Scrubber;
+use aspen_store::metadata::Metadata;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::snapshot::SnapshotInbox;
+use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::{StateMachine, StateReader, store};
+use aspen_store::wal::{self, DiskLog, DiskLogReader, LOG_DIR};
+use aspen_store::{StorageError, StorageOptions};
+use openraft::storage::{RaftLogReader, RaftStateMachine};
+
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+use crate::medium::Medium;
+use aspen_transport::Transport;
+
+pub(crate) fn timings(config: &Config) -> RaftTimings {
+    RaftTimings {
+        heartbeat_interval_ms: config.raft.heartbeat_interval_ms,
+        election_timeout_min_ms: config.raft.election_timeout_min_ms,
+        election_timeout_max_ms: config.raft.election_timeout_max_ms,
+        version_raised_after_ms: config.raft.version_raised_after_ms,
+    }
+}
+
+/// Raft with what others need of its storage.
+pub(crate) struct StartedRaft {
+    pub raft: RaftHandle,
+    pub freshness: Arc<Freshness>,
+    pub voters: Voters,
+    pub reader: StateReader,
+    pub inbox: SnapshotInbox,
+    pub disk: Arc<Pressure>,
+    pub scrubber: Scrubber,
+    pub log: DiskLogReader,
+}
+
+/// Opens the storage, and starts Raft on it.
+pub(crate) async fn start(
+    config: &Config,
+    medium: &Medium,
+    data_dir: &DataDir,
+    metadata: &Metadata,
+    transport: &Transport,
+    timings: RaftTimings,
+) -> Result<StartedRaft, NodeError> {
+    // This is the most entries between two snapshots. `log_bounds` asks for one sooner while the state is small.
+    let entries_max_count =
+        config.raft.snapshot_every_entries * aspen_raft::consensus::snapshot_policy::ENTRIES_FACTOR_MAX;
+    let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
+    let progress = Arc::new(Progress::default());
+    let network = transport.network();
+    let path = data_dir.path().join(LOG_DIR);
+    let is_there = wal::is_there(&*medium.disk(), &path);
+    let is_there = is_there.map_err(|source| NodeError::Storage(StorageError::io("read", &path)(source)))?;
+    if metadata.cluster_id().is_some() && !is_there {
+        return Err(NodeError::LogMissing { path, node_id: metadata.node_id() });
+    }
+    let options = StorageOptions {
+        cache_bytes: medium.cache_bytes(config.storage_options.cache_bytes),
+        checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
+    };
+    let reserve = config.storage_options.disk_reserve_bytes;
+    let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
+    let unknown = StorageError::io("ask for the room in", data_dir.path());
+    let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
+    let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?;
+    let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())
+        .map_err(|source| NodeError::state(data_dir.path(), source))?;
+    if let Some(Gap { applied, purged }) = Gap::between(&log, &state) {
+        return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
+    }
+    state.ensure_supported().map_err(NodeError::NotSupported)?;
+    let mut state = state.within(space.clone());
+    let unreadable =
+        |source| NodeError::Storage(StorageError::io("read the state in", data_dir.path())(source));
+    if is_foreign(metadata, &log, &mut state).await.map_err(unreadable)? {
+        return Err(NodeError::ForeignState { dir: data_dir.path().to_owned() });
+    }
+    let unwritten =
+        |source| NodeError::Storage(StorageError::io("write a snapshot in", data_dir.path())(source));
+    log_gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
+    let reached = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
+    transport.start_from(reached, log.reader());
+    let (reader, inbox) = (state.reader(), state.inbox());
+    let disk = Arc::new(Pressure::new(space, progress, reader.clone()));
+    let (scrubber, log_reader) = (Scrubber::new(&log, &state), log.reader());
+    transport.trust(reader.clone());
+    let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
+    transport.listen_to(raft.clone());
+    Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, log: log_reader })
+}
+
+async fn is_foreign(metadata: &Metadata, log: &DiskLog, state: &mut StateMachine) -> io::Result<bool> {
+    let (_, members) = state.applied_state().await?;
+    let index = members.log_id().map_or(0, |id| id.index);
+    let logged = log.reader().try_get_log_entries(index..=index).await?;
+    let snapshot = state.get_current_snapshot().await?.map(|snapshot| snapshot.meta);
+    Ok(KnownKeys::of(metadata).is_foreign(&members, logged.first(), snapshot.as_ref()))
+}

@@ -1,0 +1,283 @@
+//! What stands before anything of a node runs: its configuration is resolved, its data directory is its own,
+//! and its ports are open.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use aspen_client::token::HttpToken;
+use aspen_model::{Founders, Peer};
+use aspen_store::disk::METADATA_FILE;
+use aspen_store::metadata::Metadata;
+use aspen_store::state::store::STATE_FILE;
+use aspen_store::wal::LOG_DIR;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::bootstrap::join::{ComeIn, ComeInError};
+use crate::config::secret_file::SecretFileError;
+use crate::config::{Bootstrap, Config, NetworkProfile, Paths, PeerSetting, Relay};
+use crate::data_dir::{DataDir, HIQLITE_DIR};
+use crate::error::NodeError;
+use crate::identity::Identity;
+use crate::medium::Medium;
+use aspen_access::{Access, Configured};
+use aspen_api::{ClientPort, Tls, TlsPaths};
+use aspen_transport::address_book::{DeclareError, PeerBook};
+use aspen_transport::relay::{self, Reach};
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::{LinkTimeouts, Transport, TransportSettings};
+
+/// What a node starts from.
+pub(crate) struct Ground {
+    pub(crate) config: Config,
+    pub(crate) data_dir: DataDir,
+    pub(crate) medium: Medium,
+    pub(crate) metadata: Metadata,
+    pub(crate) transport: Transport,
+    pub(crate) access: Access,
+    pub(crate) tls: Option<Tls>,
+    /// The ticket to join a cluster with, if the node was given one.
+    pub(crate) come_in: Option<ComeIn>,
+    pub(crate) listener: TcpListener,
+    pub(crate) http_addr: SocketAddr,
+    /// The port for probes and metrics, if there is one.
+    pub(crate) metrics: Option<TcpListener>,
+    /// Where the relay that this node serves listens, if it serves one.
+    pub(crate) relay: Option<TcpListener>,
+}
+
+impl Ground {
+    /// Prepares it, unless the node is asked to stop while it waits to be let into a cluster.
+    pub(crate) async fn prepare(
+        config: Config,
+        asked_to_stop: &CancellationToken,
+    ) -> Result<Self, NodeError> {
+        let data_dir = DataDir::open(&config.data_dir)?;
+        if data_dir.path().join(HIQLITE_DIR).exists() {
+            let (dir, backend) = (data_dir.path().to_owned(), "hiqlite");
+            return Err(NodeError::OtherBackend { dir, holds: HIQLITE_DIR, backend });
+        }
+        // Only a node on `Medium::DataDir` may migrate or otherwise change the data that the directory holds.
+        let medium = Medium::new(config.storage);
+        if matches!(medium, Medium::DataDir) {
+            super::migration::run(data_dir.path(), asked_to_stop).await?;
+        }
+        let identity = Identity::resolve(
+            data_dir.path(),
+            config.secret_key_file.as_deref(),
+            config.credentials_dir.as_deref(),
+        )?;
+        let come_in = match read_join_ticket(&config) {
+            // The ticket is a secret, which is deleted once it was used.
+            Err(error) if has_joined(&medium, &data_dir, &identity)? => {
+                tracing::info!("the node has joined already, and starts without its join ticket: {error}");
+                None
+            }
+            read => read?,
+        };
+        medium.claim(&config, data_dir.path(), come_in.is_some())?;
+        let pass = come_in.as_ref().map(|come_in| come_in.relay_pass(&identity));
+        let reach = Reach { pass, ..reach(&config) };
+        if let Some(come_in) = &come_in {
+            // On the heap: it holds a whole endpoint, and is run once in a node's life.
+            let settled =
+                Box::pin(come_in.settle(&config, medium.disk(), data_dir.path(), &identity, &reach));
+            asked_to_stop.run_until_cancelled(settled).await.ok_or(ComeInError::Stopped)??;
+        }
+        let metadata = metadata(&config, &medium, &data_dir, &identity)?;
+        let book = book(&config, &metadata)?;
+        let (access, tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
+
+        let listener = ClientPort::listen(config.http_addr);
+        let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
+        let http_addr =
+            listener.local_addr().map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
+        let metrics = listen_for_metrics(&config)?;
+        let relay = match config.serve_relay {
+            Some(addr) => Some(listen_for_relay(addr).await?),
+            None => None,
+        };
+        let founders = founders(&config, &metadata)?;
+        let settings = transport_settings(&config, &identity, reach, http_addr, founders, access.clone());
+        let transport = Box::pin(Transport::bind(settings, metadata.clone(), book)).await?;
+
+        Ok(Self {
+            config,
+            data_dir,
+            medium,
+            metadata,
+            transport,
+            access,
+            tls,
+            come_in,
+            listener,
+            http_addr,
+            metrics,
+            relay,
+        })
+    }
+}
+
+/// Whether a cluster has allotted a node id to the directory. A node that was refused has its metadata already.
+fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Result<bool, NodeError> {
+    if !medium.holds(&data_dir.path().join(METADATA_FILE)) {
+        return Ok(false);
+    }
+    let metadata = Metadata::open_unnamed(data_dir.path(), identity.public_key())?;
+    Ok(metadata.is_named() && metadata.cluster_id().is_some())
+}
+
+/// Refuses secrets that no node could use. A file that cannot be read is let through: a configuration is also checked on
+/// machines that do not have its secrets.
+///
+/// # Errors
+/// [`NodeError`], which names the secret.
+pub fn check_secrets(config: &Config) -> Result<(), NodeError> {
+    if let Some(ticket) = &config.join {
+        ComeIn::new(ticket.expose(), config)?;
+    }
+    let tls_files = [&config.tls_cert, &config.tls_key, &config.client_ca];
+    if tls_files.into_iter().flatten().all(|path| File::open(path).is_ok()) {
+        load_tls(config)?;
+    }
+    match configured_access(config) {
+        Err(NodeError::TokenFile(SecretFileError::Read { .. })) => Ok(()),
+        read => read.map(drop),
+    }
+}
+
+/// Reads the tokens and clients that the settings name. It blocks.
+pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
+    let file = config.read_http_token()?;
+    let tokens =
+        file.iter().flat_map(|file| file.expose().lines()).map(HttpToken::new).collect::<Result<_, _>>()?;
+    Ok(Configured {
+        tokens,
+        clients: config.client_keys.iter().map(|client| Arc::new(client.into())).collect(),
+    })
+}
+
+/// Reads the files for TLS, if the settings name any. It blocks.
+pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
+    let (Some(certificate), Some(key)) = (config.tls_cert.clone(), config.tls_key.clone()) else {
+        return Ok(None);
+    };
+    Ok(Some(Tls::load(TlsPaths { certificate, key, client_authorities: config.client_ca.clone() })?))
+}
+
+fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
+    let ticket = config.read_join_ticket()?;
+    Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
+}
+
+fn metadata(
+    config: &Config,
+    medium: &Medium,
+    data_dir: &DataDir,
+    identity: &Identity,
+) -> Result<Metadata, NodeError> {
+    let path = data_dir.path().join(METADATA_FILE);
+    // The metadata is made first. To make it anew beside a log would give that log another owner.
+    let mut others = [LOG_DIR, STATE_FILE].into_iter();
+    let left = others.find(|name| medium.holds(&data_dir.path().join(name)));
+    if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
+        return Err(NodeError::MetadataMissing { path, holds });
+    }
+    let metadata =
+        Metadata::open_on(&*medium.disk(), data_dir.path(), config.node_id, identity.public_key())?;
+    if metadata.recovery().is_some() {
+        return Err(NodeError::RecoveryUnfinished { dir: data_dir.path().to_owned() });
+    }
+    metadata.count_start()?;
+    Ok(metadata)
+}
+
+/// The peers that the configuration names, and those that were known at the last stop.
+fn book(config: &Config, metadata: &Metadata) -> Result<PeerBook, NodeError> {
+    let book = PeerBook::new(metadata.node_id(), metadata.public_key());
+    for peer in metadata.peers() {
+        if let Err(error) = book.declare(peer) {
+            tracing::warn!("a peer that was known at the last stop is left out: {error}");
+        }
+    }
+    for setting in &config.peers {
+        match book.declare_configured(peer(setting)?) {
+            // One list of peers for all nodes names each of them as well.
+            Ok(()) | Err(DeclareError::Own(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    book.recall_members(&metadata.once_members());
+    book.recall_processes(metadata.processes());
+    Ok(book)
+}
+
+/// The node that a setting names.
+pub(crate) fn peer(setting: &PeerSetting) -> Result<Peer, NodeError> {
+    match setting {
+        PeerSetting::Ticket(ticket) => Ok(ticket.parse::<NodeTicket>()?.into()),
+        PeerSetting::Node(peer) => Ok(peer.clone()),
+    }
+}
+
+/// The nodes that this one is to found a cluster with: those that the configuration names, and no others.
+fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, NodeError> {
+    if config.bootstrap != Bootstrap::Static {
+        return Ok(None);
+    }
+    let own = (metadata.node_id(), metadata.public_key());
+    let mut named = Vec::new();
+    for setting in &config.peers {
+        let Peer { node_id, info } = peer(setting)?;
+        named.push((node_id, info.public_key));
+    }
+    Ok(Some(Founders::new(own, named)))
+}
+
+fn transport_settings(
+    config: &Config,
+    identity: &Identity,
+    reach: Reach,
+    http_addr: SocketAddr,
+    founders: Option<Founders>,
+    access: Access,
+) -> TransportSettings {
+    TransportSettings {
+        secret_key: identity.secret_key().clone(),
+        reach,
+        mdns: config.iroh_mdns,
+        timeouts: match config.network_profile {
+            NetworkProfile::Lan => LinkTimeouts::lan(),
+            NetworkProfile::Wan => LinkTimeouts::wan(),
+        },
+        access,
+        http_addr: Some(http_addr),
+        founders,
+    }
+}
+
+pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>, NodeError> {
+    let listen = |addr| ClientPort::listen(addr).map_err(|source| NodeError::Metrics { addr, source });
+    config.metrics_addr.map(listen).transpose()
+}
+
+async fn listen_for_relay(addr: SocketAddr) -> Result<TcpListener, NodeError> {
+    TcpListener::bind(addr).await.map_err(|source| NodeError::Relay { addr, source })
+}
+
+fn reach(config: &Config) -> Reach {
+    Reach {
+        bind_addr: config.iroh_addr,
+        relay: match config.relay() {
+            Relay::Disabled => relay::Relay::Disabled,
+            Relay::N0 => relay::Relay::N0,
+            Relay::Url(url) => relay::Relay::Url(url),
+        },
+        paths: match config.iroh_paths {
+            Paths::All => relay::Paths::All,
+            Paths::Relay => relay::Paths::RelayOnly,
+        },
+        pass: None,
+    }
+}

@@ -1,0 +1,16 @@
+//! Starts openraft, observes it, and adds what it lacks.
+
+pub(crate) mod check_quorum;
+pub(crate) mod commit_notify;
+pub mod disk_reports;
+pub mod install_snapshot;
+pub mod membership;
+pub mod observe;
+pub mod operations;
+pub mod quorum_clock;
+pub mod read_quorum;
+pub mod rpc_metrics;
+pub mod snapshot_policy;
+pub mod staleness;
+pub mod start;
+pub mod timings;

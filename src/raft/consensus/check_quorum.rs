@@ -1,0 +1,87 @@
+//! Stops the heartbeats of a leader that no majority of the voters answers.
+//!
+//! A node that still hears such a leader never stands for election, although it may reach a majority itself. openraft's
+//! own setting for this, `quorum_loss_probe_interval`, counts one election timeout from the moment at which the last
+//! answered request was sent. A single slow write on the disks of a majority would cost a leader its place.
+//!
+//! # Invariants
+//! A leader that is answered within [`patience`] never falls silent. One that is silent tries again after
+//! [`SILENCE_ELECTION_TIMEOUTS`], for as long.
+
+use std::time::Duration;
+
+use aspen_store::types::TypeConfig;
+use openraft::alias::InstantOf;
+use openraft::{Instant, ServerState};
+
+use super::observe;
+use super::timings::RaftTimings;
+use crate::RaftHandle;
+
+/// How long a leader is silent, in election timeouts. The nodes that heard it need up to two to stand for election, and
+/// one for each further attempt.
+const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
+
+/// Switches the heartbeats of one node off and on.
+#[derive(Debug, Default)]
+pub struct Silence {
+    /// The term in which the node leads, and since when.
+    elected: Option<(u64, InstantOf<TypeConfig>)>,
+}
+
+impl Silence {
+    /// Looks at who has answered the node. It must be called about once in a heartbeat interval.
+    pub fn look(&mut self, raft: &RaftHandle, timings: &RaftTimings) {
+        let (term, answered) = observe::look(raft, |metrics| {
+            let needs_others = metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
+            let leads = metrics.state == ServerState::Leader && needs_others;
+            let answered = metrics.last_quorum_acked.as_ref().map(|at| Instant::elapsed(&**at));
+            (leads.then_some(metrics.current_term), answered)
+        });
+        self.elected = term.map(|term| match self.elected {
+            Some((of, since)) if of == term => (term, since),
+            _ => (term, Instant::now()),
+        });
+        let unanswered = self.elected.map(|(_, since)| {
+            let since = Instant::elapsed(&since);
+            answered.map_or(since, |answered| answered.min(since))
+        });
+        raft.runtime_config().heartbeat(unanswered.is_none_or(|unanswered| speaks(unanswered, timings)));
+    }
+}
+
+/// How long a leader goes on without an answer of a majority.
+fn patience(timings: &RaftTimings) -> Duration {
+    Duration::from_millis(timings.election_timeout_max_ms + 2 * timings.heartbeat_interval_ms)
+}
+
+/// Whether a leader sends heartbeats after so long without an answer of a majority.
+fn speaks(unanswered: Duration, timings: &RaftTimings) -> bool {
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeadsWithoutQuorum) {
+        return true;
+    }
+    let silence = Duration::from_millis(timings.election_timeout_max_ms) * SILENCE_ELECTION_TIMEOUTS;
+    let Some(late) = unanswered.checked_sub(patience(timings)) else { return true };
+    (late.as_millis() / silence.as_millis()) % 2 == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_is_silent_and_tries_again_in_turn_once_nobody_answers() {
+        let timings = RaftTimings {
+            heartbeat_interval_ms: 200,
+            election_timeout_min_ms: 500,
+            election_timeout_max_ms: 800,
+            version_raised_after_ms: 0,
+        };
+        let after = |ms| speaks(Duration::from_millis(ms), &timings);
+        assert!(after(0) && after(1_100), "one slow write is no lost majority");
+        assert!(!after(1_200) && !after(5_199));
+        assert!(after(5_200) && after(9_199));
+        assert!(!after(9_200));
+    }
+}

@@ -1,0 +1,136 @@
+//! The news of commits that a leader has for its followers.
+//!
+//! openraft sends each follower a request of its own for each commit. Such a request, which has no entries, is held back for
+//! a moment. If one with entries follows, it is dropped: the later one tells of the same commit or a newer one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aspen_store::types::TypeConfig;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::Notify;
+
+/// How long a request without entries is held back. A read that waits for the commit on another node ends that.
+pub(crate) const HELD: Duration = Duration::from_millis(1);
+
+/// Ends the wait of the requests that are held back.
+#[derive(Debug, Default)]
+pub(crate) struct CommitNews {
+    release: Notify,
+    has_readers: AtomicBool,
+}
+
+impl CommitNews {
+    /// Sends at once what is held back.
+    pub(crate) fn send(&self) {
+        self.release.notify_waiters();
+    }
+
+    /// Notes that a client or a watch on a follower waits for the next commit.
+    pub(crate) fn expect_reader(&self) {
+        self.has_readers.store(true, Ordering::Relaxed);
+    }
+
+    /// Sends what is held back if a reader is expected.
+    pub(crate) fn send_to_readers(&self) {
+        if self.has_readers.swap(false, Ordering::Relaxed) {
+            self.send();
+        }
+    }
+}
+
+/// The requests of a stream, without those that only tell of a commit and are followed by entries.
+pub(crate) fn with_entries<S>(
+    input: S,
+    news: std::sync::Arc<CommitNews>,
+) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+{
+    futures::stream::unfold((input.fuse(), news), |(mut input, news)| async move {
+        let mut request = input.next().await?;
+        while request.entries.is_empty() {
+            tokio::select! {
+                biased;
+                next = input.next() => match next {
+                    Some(next) => request = next,
+                    None => break,
+                },
+                () = news.release.notified() => break,
+                () = tokio::time::sleep(HELD) => break,
+            }
+        }
+        Some((request, (input, news)))
+    })
+    .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aspen_model::NodeId;
+    use aspen_store::types::{Entry, Vote};
+    use openraft::entry::RaftEntry;
+    use openraft::testing::log_id;
+    use tokio::sync::mpsc;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn request(committed: u64, entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
+        let id = |index| log_id::<TypeConfig>(1, NodeId(1), index);
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, NodeId(1)),
+            prev_log_id: None,
+            leader_commit: Some(id(committed)),
+            entries: entry.map(|index| Entry::new_blank(id(index))).into_iter().collect(),
+        }
+    }
+
+    fn requests() -> (
+        mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>,
+        impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+    ) {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        (sender, futures::stream::poll_fn(move |context| receiver.poll_recv(context)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn news_of_a_commit_travels_with_entries_that_follow_and_alone_if_none_do() {
+        let (sender, input) = requests();
+        let news = Arc::<CommitNews>::default();
+        let mut output = with_entries(input, news.clone());
+        for sent in
+            [request(1, Some(2)), request(2, None), request(3, None), request(3, Some(4)), request(4, None)]
+        {
+            sender.send(sent).unwrap();
+        }
+        let committed = |request: &AppendEntriesRequest<TypeConfig>| request.leader_commit.unwrap().index;
+        let began = Instant::now();
+        let got = [output.next().await.unwrap(), output.next().await.unwrap()];
+        assert_eq!(
+            got.each_ref().map(|request| (committed(request), request.entries.len())),
+            [(1, 1), (3, 1)]
+        );
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(committed(&output.next().await.unwrap()), 4);
+        assert!(began.elapsed() >= HELD);
+
+        sender.send(request(5, None)).unwrap();
+        let (began, next) = (Instant::now(), output.next());
+        let hurried = async {
+            tokio::task::yield_now().await;
+            news.send();
+        };
+        let (next, ()) = futures::join!(next, hurried);
+        assert_eq!((committed(&next.unwrap()), began.elapsed()), (5, Duration::ZERO));
+
+        sender.send(request(6, None)).unwrap();
+        drop(sender);
+        assert_eq!(output.next().await.map(|request| committed(&request)), Some(6), "the last one is sent");
+        assert!(output.next().await.is_none());
+    }
+}

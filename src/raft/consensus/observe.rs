@@ -1,0 +1,143 @@
+//! What a node's Raft metrics say: who leads, whether a quorum follows, how far it has got.
+
+use std::time::Duration;
+
+use aspen_model::{NodeId, Role};
+use aspen_store::types::{LogId, TypeConfig};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant, RaftMetrics, ServerState};
+
+use super::timings::RaftTimings;
+use crate::RaftHandle;
+
+/// A node's view of its Raft at one moment.
+pub type Metrics = RaftMetrics<TypeConfig>;
+
+/// Where a request has to go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// This node leads, and a quorum has followed it lately.
+    Local,
+    /// Another node leads, as far as this one knows.
+    Remote(NodeId),
+    /// Nobody leads right now, for this reason.
+    NoLeader(String),
+    /// The node belongs to no cluster.
+    NotInitialized,
+    /// Raft has stopped for good.
+    Stopped(String),
+}
+
+/// The newest metrics, to keep.
+pub fn metrics(raft: &RaftHandle) -> Metrics {
+    look(raft, Metrics::clone)
+}
+
+/// Looks at the newest metrics, without a copy. Raft waits while it looks.
+pub fn look<T>(raft: &RaftHandle, at: impl FnOnce(&Metrics) -> T) -> T {
+    at(&raft.metrics().borrow_watched())
+}
+
+/// Decides where a request has to go.
+pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
+    if let Err(fatal) = &metrics.running_state {
+        return Route::Stopped(fatal.to_string());
+    }
+    if !is_initialized(metrics) {
+        return Route::NotInitialized;
+    }
+    match metrics.current_leader {
+        Some(leader) if leader != metrics.id => Route::Remote(leader),
+        // A leader that has restarted still finds its own vote, and leads no more.
+        Some(_) if metrics.state != ServerState::Leader => Route::NoLeader(format!(
+            "node {} led in term {} before it was started again, and nobody leads since, as far as it knows",
+            metrics.id, metrics.current_term
+        )),
+        Some(_) => match quorum_lost_for(metrics, timings) {
+            None => Route::Local,
+            Some(lost) => Route::NoLeader(format!(
+                "node {} leads, but no majority of the voters has answered it for {} ms",
+                metrics.id,
+                lost.as_millis()
+            )),
+        },
+        None => Route::NoLeader(format!(
+            "node {} knows no leader in term {}; voters are {}",
+            metrics.id,
+            metrics.current_term,
+            join(metrics.membership_config.voter_ids())
+        )),
+    }
+}
+
+/// Whether a member has answered this node, which leads, lately. A leader answers itself.
+pub fn answers(metrics: &Metrics, node_id: NodeId, within: Duration) -> bool {
+    let heard = metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(&node_id)?.as_ref());
+    node_id == metrics.id || heard.is_some_and(|heard| Instant::elapsed(&**heard) <= within)
+}
+
+/// The last committed entry that a member has acknowledged to this node, if it leads.
+pub fn acknowledged_by(metrics: &Metrics, node_id: NodeId) -> Option<LogId> {
+    let acknowledged = (*metrics.replication.as_ref()?.get(&node_id)?)?;
+    let committed = metrics.local_committed?;
+    Some(if acknowledged.index < committed.index { acknowledged } else { committed })
+}
+
+/// Whether the node belongs to a cluster.
+pub fn is_initialized(metrics: &Metrics) -> bool {
+    voters(metrics).next().is_some()
+}
+
+/// The voters, some of them twice during a change. Unlike openraft's `voter_ids`, this allocates nothing.
+fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
+    metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
+}
+
+/// The node's part in the cluster.
+pub fn role(metrics: &Metrics) -> Role {
+    match metrics.state {
+        ServerState::Leader => Role::Leader,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Learner | ServerState::Shutdown => Role::Learner,
+    }
+}
+
+/// Time since a quorum last answered this leader, if that is longer than it may be.
+fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration> {
+    if voters(metrics).all(|voter| voter == metrics.id) {
+        return None;
+    }
+    // A leader without any acknowledgement has just been elected, by a quorum.
+    let silent = Instant::elapsed(&**metrics.last_quorum_acked.as_ref()?);
+    (silent > Duration::from_millis(timings.quorum_lost_after_ms())).then_some(silent)
+}
+
+/// Logs and counts each change of the leader. Returns when Raft has ended.
+pub async fn log_leaders(raft: RaftHandle) {
+    let mut metrics = raft.server_metrics();
+    let mut logged = None;
+    loop {
+        let (leader, term) = {
+            let metrics = metrics.borrow_and_update();
+            // A leader that was restarted still holds its own vote, and does not lead.
+            let leads = |leader: &NodeId| *leader != metrics.id || metrics.state == ServerState::Leader;
+            (metrics.current_leader.filter(leads), metrics.vote.leader_id().term)
+        };
+        if let Some(leader) = leader
+            && logged != Some((leader, term))
+        {
+            tracing::info!("node {leader} leads in term {term}");
+            ::metrics::counter!("aspen_raft_leader_changes_total").increment(1);
+            logged = Some((leader, term));
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Numbers with commas between them, for sentences.
+pub fn join(ids: impl Iterator<Item = NodeId>) -> String {
+    ids.map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,133 @@
+//! Operations on a node's membership, and their order.
+//!
+//! On a node they pass the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
+//!
+//! # Invariants
+//! - One operation runs at a time; a second one is refused at once. The node also records changed addresses by itself. An
+//!   operation waits for that instead of being refused.
+//! - An operation that has begun goes on when its caller gives up.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, MembershipChange, MembershipChanged, Peer};
+use tokio::sync::{Mutex, oneshot};
+
+use super::{membership, observe};
+use crate::RaftHandle;
+
+/// An operation gave no answer in time. It may still take effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the change of the membership was not finished in time")]
+pub struct Unfinished;
+
+/// A change of the membership. All but `Init` need the leader.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// Makes a cluster whose voters are this node and others.
+    Init {
+        /// This node.
+        own: Peer,
+        /// The other initial members.
+        others: Vec<Peer>,
+    },
+    /// Adds a node without a vote.
+    AddLearner(Peer),
+    /// Changes voters and members.
+    Change(MembershipChange),
+    /// Records the addresses of members.
+    NoteAddresses(Vec<Peer>),
+}
+
+/// The membership after an operation, or why it was refused.
+pub type OperationResult = Result<MembershipChanged, ClusterError>;
+
+/// Where the result of an operation is sent.
+pub type OperationReply = oneshot::Sender<OperationResult>;
+
+impl Operation {
+    async fn apply(self, raft: &RaftHandle) -> OperationResult {
+        match self {
+            Self::Init { own, others } => {
+                membership::init(raft, own, others).await?;
+                Ok(observe::look(raft, membership::current))
+            }
+            Self::AddLearner(peer) => membership::add_learner(raft, peer).await,
+            Self::Change(change) => membership::change(raft, change).await,
+            Self::NoteAddresses(peers) => membership::note_addresses(raft, peers).await,
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Init { .. } => f.write_str("init"),
+            Self::AddLearner(peer) => write!(f, "add learner {}", peer.node_id),
+            Self::Change(change) => change.fmt(f),
+            Self::NoteAddresses(_) => f.write_str("record addresses"),
+        }
+    }
+}
+
+/// Runs operations one at a time.
+pub struct Sequencer {
+    raft: RaftHandle,
+    /// Held by the requested operation that is in progress.
+    requested: Arc<Mutex<()>>,
+    /// Held by whatever changes the membership.
+    change: Arc<Mutex<()>>,
+}
+
+impl Sequencer {
+    /// The sequencer of a node. There must be only one.
+    pub fn new(raft: RaftHandle) -> Self {
+        Self { raft, requested: Arc::default(), change: Arc::default() }
+    }
+
+    /// Starts an operation in a task of its own, or refuses it because another one is in progress. It does not wait.
+    pub fn begin(&self, operation: Operation, reply: OperationReply) {
+        let is_requested = !matches!(operation, Operation::NoteAddresses(_));
+        let lock = if is_requested { &self.requested } else { &self.change };
+        let Ok(permit) = lock.clone().try_lock_owned() else {
+            reply.send(Err(ClusterError::ChangeInProgress)).ok();
+            return;
+        };
+        let (raft, change) = (self.raft.clone(), self.change.clone());
+        tokio::spawn(async move {
+            let turn = if is_requested { Some(change.lock().await) } else { None };
+            let result = operation.apply(&raft).await;
+            // Before the reply, so that the caller's next operation is not refused.
+            drop((turn, permit));
+            reply.send(result).ok();
+        });
+    }
+}
+
+/// Submits operations to a node's [`Sequencer`]. Clones share it.
+#[derive(Clone)]
+pub struct Operations(Arc<dyn Fn(Operation, OperationReply) + Send + Sync>);
+
+impl Operations {
+    /// Submits to a sequencer of its own, without an actor.
+    pub fn on(raft: RaftHandle) -> Self {
+        let sequencer = Sequencer::new(raft);
+        Self::through(move |operation, reply| sequencer.begin(operation, reply))
+    }
+
+    /// Submits through a function, which must not wait.
+    pub(crate) fn through(submit: impl Fn(Operation, OperationReply) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(submit))
+    }
+
+    /// Submits an operation and waits for its result.
+    ///
+    /// # Errors
+    /// The outer error if no result came within `bound`, the inner one if the operation was refused.
+    pub async fn run(&self, operation: Operation, bound: Duration) -> Result<OperationResult, Unfinished> {
+        let (reply, result) = oneshot::channel();
+        (self.0)(operation, reply);
+        tokio::time::timeout(bound, result).await.ok().and_then(Result::ok).ok_or(Unfinished)
+    }
+}

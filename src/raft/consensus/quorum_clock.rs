@@ -1,0 +1,297 @@
+//! The time at which a majority of the voters last accepted this node as their leader.
+//!
+//! openraft keeps such a time as well, but it takes the answer to an append also for the answer to a later append that
+//! carries no entries. A leader that stood still while others elected another one would then be confirmed by answers
+//! from before. Here, each answer counts for the request that it belongs to.
+//!
+//! # Invariants
+//! The time is never later than the truth: it is taken before a request leaves this node.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::{NodeId, NodeInfo};
+use aspen_store::types::{TypeConfig, Vote};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
+use openraft::alias::SnapshotOf;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
+};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory};
+
+use super::commit_notify::{CommitNews, with_entries};
+use super::observe::Metrics;
+
+/// Knows when each other node last accepted this one as its leader.
+#[derive(Debug, Default)]
+pub struct QuorumClock {
+    accepted: Mutex<BTreeMap<NodeId, Accepted>>,
+}
+
+/// The last request of a leader that another node has accepted.
+#[derive(Clone, Copy, Debug)]
+struct Accepted {
+    vote: Vote,
+    sent_at: Instant,
+    /// From then until the answer.
+    took: Duration,
+}
+
+/// A node that has accepted nothing for so long may be gone.
+const SILENT: Duration = Duration::from_secs(1);
+
+impl QuorumClock {
+    /// The latest time at which a majority of the voters is known to have followed this node; absent if it does not
+    /// lead or was not answered yet.
+    pub fn confirmed_at(&self, metrics: &Metrics) -> Option<Instant> {
+        let now = Instant::now();
+        let accepted = self.lock();
+        if metrics.vote.leader_id().node_id != metrics.id {
+            return None;
+        }
+        let last_of = |voter: &NodeId| {
+            if *voter == metrics.id {
+                return Some(now);
+            }
+            let last = accepted.get(voter)?;
+            (last.vote.leader_id() == metrics.vote.leader_id()).then_some(last.sent_at)
+        };
+        // While the membership changes, a majority of the old voters and one of the new voters are needed.
+        let majorities = metrics.membership_config.membership().get_joint_config().iter().map(|voters| {
+            let mut times: Vec<Option<Instant>> = voters.iter().map(last_of).collect();
+            times.sort_unstable();
+            times.reverse();
+            times.get(voters.len() / 2).copied().flatten()
+        });
+        majorities.min().flatten()
+    }
+
+    /// The nodes in the order in which an answer is likely, and how long the first one took to answer last.
+    pub(crate) fn soonest_first(&self, mut nodes: Vec<NodeId>) -> (VecDeque<NodeId>, Duration) {
+        let accepted = self.lock();
+        let expected = |node: &NodeId| match accepted.get(node) {
+            Some(last) if last.sent_at.elapsed() < SILENT => last.took,
+            _ => Duration::MAX,
+        };
+        nodes.sort_by_cached_key(expected);
+        let first = nodes.first().map_or(Duration::ZERO, expected);
+        (nodes.into(), if first == Duration::MAX { Duration::ZERO } else { first })
+    }
+
+    fn note(&self, by: NodeId, accepted: Accepted) {
+        let mut all = self.lock();
+        let is_news = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
+        if all.get(&by).is_none_or(is_news) {
+            all.insert(by, accepted);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Accepted>> {
+        self.accepted.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// A network that tells the clock which requests were answered, and has the news of commits travel with entries.
+#[derive(Clone)]
+pub(crate) struct TimedNetwork<N> {
+    network: N,
+    clock: Arc<QuorumClock>,
+    news: Arc<CommitNews>,
+}
+
+impl<N> TimedNetwork<N> {
+    pub(crate) fn new(network: N, clock: Arc<QuorumClock>, news: Arc<CommitNews>) -> Self {
+        Self { network, clock, news }
+    }
+
+    fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
+        TimedClient { client, target, clock: self.clock.clone(), news: None }
+    }
+}
+
+impl<N: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for TimedNetwork<N> {
+    type Network = TimedClient<N::Network>;
+
+    async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
+        let client = self.network.new_client(target, node).await;
+        TimedClient { news: Some(self.news.clone()), ..self.timed(client, target) }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
+        let client = self.network.new_heartbeat_client(target, node).await;
+        self.timed(client, target)
+    }
+
+    async fn new_snapshot_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
+        let client = self.network.new_snapshot_client(target, node).await;
+        self.timed(client, target)
+    }
+}
+
+/// A client of one other node on such a network.
+pub(crate) struct TimedClient<C> {
+    client: C,
+    target: NodeId,
+    clock: Arc<QuorumClock>,
+    /// Absent for heartbeats, which are not to wait.
+    news: Option<Arc<CommitNews>>,
+}
+
+/// The requests of one stream that wait for their answers, which come in the same order.
+#[derive(Default)]
+struct Unanswered(Mutex<VecDeque<(Vote, Instant)>>);
+
+impl Unanswered {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Vote, Instant)>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+type RpcError = RPCError<TypeConfig>;
+type AppendResult = StreamAppendResult<TypeConfig>;
+
+impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient<C> {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let unanswered = Arc::new(Unanswered::default());
+        let sent = unanswered.clone();
+        let input = match &self.news {
+            Some(news) => with_entries(input, news.clone()),
+            None => input.boxed(),
+        };
+        let requests = input.inspect(move |request| {
+            sent.lock().push_back((request.vote, Instant::now()));
+        });
+        async move {
+            let answers = self.client.stream_append(requests, option).await?;
+            let (target, clock) = (self.target, &self.clock);
+            let timed = answers.inspect(move |answer| {
+                let request = unanswered.lock().pop_front();
+                let is_accepted = matches!(answer, Ok(Ok(_) | Err(StreamAppendError::Conflict(_))));
+                if let Some((vote, sent_at)) = request.filter(|_| is_accepted) {
+                    clock.note(target, Accepted { vote, sent_at, took: sent_at.elapsed() });
+                }
+            });
+            Ok(timed.boxed())
+        }
+        .boxed()
+    }
+}
+
+impl<C: NetBackoff<TypeConfig>> NetBackoff<TypeConfig> for TimedClient<C> {
+    fn backoff(&self) -> Option<Backoff> {
+        self.client.backoff()
+    }
+}
+
+impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.client.vote(rpc, option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.client.pre_vote(rpc, option).await
+    }
+}
+
+impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for TimedClient<C> {
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        self.client.transfer_leader(req, option).await
+    }
+}
+
+impl<C: NetSnapshot<TypeConfig>> NetSnapshot<TypeConfig> for TimedClient<C> {
+    type SnapshotData = C::SnapshotData;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, Self::SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.client.full_snapshot(vote, snapshot, cancel, option).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use aspen_store::types::StoredMembership;
+
+    use super::*;
+
+    /// Node 1 leads in a term, among these sets of voters.
+    fn leader_in(term: u64, voters: &[&[u64]]) -> Metrics {
+        let mut metrics = Metrics::new_initial(NodeId(1));
+        metrics.vote = Vote::new_committed(term, NodeId(1));
+        let sets: Vec<BTreeSet<NodeId>> =
+            voters.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
+        let all: BTreeMap<_, _> = sets.iter().flatten().map(|id| (*id, NodeInfo::default())).collect();
+        let membership = openraft::Membership::new(sets, all).unwrap();
+        metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
+        metrics
+    }
+
+    #[test]
+    fn leader_is_confirmed_at_the_latest_time_that_a_majority_has_reached() {
+        // The leader follows itself now, which is after all answers.
+        let start = Instant::now().checked_sub(Duration::from_secs(10)).expect("the machine runs for longer");
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let clock = QuorumClock::default();
+        let accept = |by, term, seconds| {
+            let vote = Vote::new_committed(term, NodeId(1));
+            clock.note(NodeId(by), Accepted { vote, sent_at: after(seconds), took: Duration::ZERO });
+        };
+        let five = leader_in(1, &[&[1, 2, 3, 4, 5]]);
+        assert_eq!(clock.confirmed_at(&five), None);
+        accept(2, 1, 3);
+        assert_eq!(clock.confirmed_at(&five), None, "two of five are no majority");
+        accept(3, 1, 1);
+        assert_eq!(clock.confirmed_at(&five), Some(after(1)));
+        accept(3, 1, 0);
+        assert_eq!(clock.confirmed_at(&five), Some(after(1)), "time does not go back");
+        accept(4, 1, 2);
+        assert_eq!(clock.confirmed_at(&five), Some(after(2)));
+
+        let joint = leader_in(1, &[&[1, 2, 3], &[1, 5, 6]]);
+        assert_eq!(clock.confirmed_at(&joint), None, "no majority of the new voters");
+        accept(6, 1, 1);
+        assert_eq!(clock.confirmed_at(&joint), Some(after(1)));
+        assert_eq!(
+            clock.confirmed_at(&leader_in(2, &[&[1, 2, 3]])),
+            None,
+            "nobody has followed it in this term"
+        );
+        accept(2, 2, 0);
+        assert_eq!(clock.confirmed_at(&leader_in(2, &[&[1, 2, 3]])), Some(start));
+        assert!(clock.confirmed_at(&leader_in(3, &[&[1]])) >= Some(start), "it follows itself");
+    }
+}

@@ -1,0 +1,230 @@
+//! Asks voters whether they still follow this node, so that a linearizable read can trust its state.
+//!
+//! openraft's own round sends a heartbeat to every voter. This round asks only as many voters as a majority needs, the
+//! fastest first. It asks the others if an answer is late or a voter refuses.
+//!
+//! # Invariants
+//! - A voter counts only if it has followed this node, in this term, after the read began.
+//! - A question is a heartbeat, and a heartbeat keeps a voter from standing for election. So a leader asks only while
+//!   its lease from a majority is valid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aspen_model::{NodeId, NodeInfo, limits};
+use aspen_store::types::{StoredMembership, TypeConfig, Vote};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use openraft::RaftNetworkFactory;
+use openraft::network::{NetStreamAppend, RPCOption};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use tokio::time::Instant;
+
+use super::quorum_clock::{QuorumClock, TimedNetwork};
+
+/// How late an answer may be before the other voters are asked as well, beyond twice the time of the last one.
+const LATE: Duration = Duration::from_millis(5);
+
+/// The other voters are asked no later than after this time.
+const LATE_MAX: Duration = Duration::from_millis(100);
+
+/// Longest wait for one voter's answer. The read's own limit usually ends the round earlier.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Time after which a client is not used again. The other side ends a stream without requests after twice this time.
+const KEPT: Duration = Duration::from_millis(limits::STREAM_IDLE_MS);
+
+/// Asks a node whether it follows a vote.
+type Ask = dyn Fn(NodeId, NodeInfo, Vote) -> BoxFuture<'static, bool> + Send + Sync;
+
+/// The voters as this node reaches them. Clones share the connections.
+#[derive(Clone)]
+pub struct Voters {
+    ask: Arc<Ask>,
+    clock: Arc<QuorumClock>,
+}
+
+impl Voters {
+    pub(crate) fn over<N>(network: TimedNetwork<N>, clock: Arc<QuorumClock>) -> Self
+    where
+        N: RaftNetworkFactory<TypeConfig> + Clone,
+    {
+        let clients = Clients { network, idle: Arc::default() };
+        let ask = move |voter, node, vote| clients.clone().ask(voter, node, vote).boxed();
+        Self { ask: Arc::new(ask), clock }
+    }
+
+    /// Whether a majority follows this node's vote. `followers` are the nodes already known to follow it, this node
+    /// included.
+    pub async fn follow(
+        &self,
+        vote: Vote,
+        membership: &StoredMembership,
+        mut followers: BTreeSet<NodeId>,
+    ) -> bool {
+        if is_majority(membership, &followers) {
+            return true;
+        }
+        let others = membership.voter_ids().filter(|voter| !followers.contains(voter)).collect();
+        let (mut others, expected) = self.clock.soonest_first(others);
+        let mut late = std::pin::pin!(tokio::time::sleep((expected * 2 + LATE).min(LATE_MAX)));
+        let mut is_late = false;
+        // Those who follow, and those who are asked and have not answered yet.
+        let mut hoped_for = followers.clone();
+        let mut answers = FuturesUnordered::new();
+        loop {
+            while is_late || !is_majority(membership, &hoped_for) {
+                let Some(voter) = others.pop_front() else { break };
+                let node = membership.get_node(&voter).cloned().unwrap_or_default();
+                let answer = (self.ask)(voter, node, vote);
+                answers.push(async move { (voter, answer.await) });
+                hoped_for.insert(voter);
+            }
+            tokio::select! {
+                biased;
+                answer = answers.next() => match answer {
+                    Some((voter, true)) => {
+                        followers.insert(voter);
+                        if is_majority(membership, &followers) {
+                            return true;
+                        }
+                    }
+                    Some((voter, false)) => {
+                        hoped_for.remove(&voter);
+                    }
+                    None => return false,
+                },
+                () = &mut late, if !is_late => is_late = true,
+            }
+        }
+    }
+}
+
+/// While the membership changes, a majority of the old voters and one of the new voters are needed.
+fn is_majority(membership: &StoredMembership, nodes: &BTreeSet<NodeId>) -> bool {
+    let sets = membership.membership().get_joint_config();
+    sets.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
+}
+
+/// Clients of other nodes, kept from one question to the next.
+struct Clients<N: RaftNetworkFactory<TypeConfig>> {
+    network: TimedNetwork<N>,
+    idle: Arc<Mutex<Idle<N>>>,
+}
+
+type Client<N> = <TimedNetwork<N> as RaftNetworkFactory<TypeConfig>>::Network;
+
+/// Clients that wait for a question, with the time of their last answer.
+type Idle<N> = BTreeMap<NodeId, Vec<(Client<N>, Instant)>>;
+
+impl<N: RaftNetworkFactory<TypeConfig> + Clone> Clone for Clients<N> {
+    fn clone(&self) -> Self {
+        Self { network: self.network.clone(), idle: self.idle.clone() }
+    }
+}
+
+impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
+    async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
+        let kept = {
+            let mut idle = self.idle.lock().expect(UNPOISONED);
+            let kept = idle.entry(voter).or_default();
+            kept.retain(|(_, used_at)| used_at.elapsed() < KEPT);
+            kept.pop()
+        };
+        let mut client = match kept {
+            Some((client, _)) => client,
+            None => self.network.new_heartbeat_client(voter, &node).await,
+        };
+        let follows = follows(&mut client, vote).await;
+        if follows {
+            let mut idle = self.idle.lock().expect(UNPOISONED);
+            idle.entry(voter).or_default().push((client, Instant::now()));
+        }
+        follows
+    }
+}
+
+const UNPOISONED: &str = "no code panics while it holds this lock";
+
+async fn follows(client: &mut impl NetStreamAppend<TypeConfig>, vote: Vote) -> bool {
+    let question = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
+    let answer = async {
+        let mut answers =
+            client.stream_append(futures::stream::iter([question]), RPCOption::new(PATIENCE)).await.ok()?;
+        answers.next().await?.ok()
+    };
+    let answer = tokio::time::timeout(PATIENCE, answer).await;
+    matches!(answer, Ok(Some(Ok(_) | Err(StreamAppendError::Conflict(_)))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Voters of whom some follow at once, some refuse, and the others never answer. Also tells who was asked.
+    fn voters(follow: &'static [u64], refuse: &'static [u64]) -> (Voters, Arc<Mutex<Vec<u64>>>) {
+        let asked = Arc::<Mutex<Vec<u64>>>::default();
+        let ask = {
+            let asked = asked.clone();
+            move |voter: NodeId, _, _| {
+                asked.lock().unwrap().push(voter.0);
+                async move {
+                    if !follow.contains(&voter.0) && !refuse.contains(&voter.0) {
+                        std::future::pending::<()>().await;
+                    }
+                    follow.contains(&voter.0)
+                }
+                .boxed()
+            }
+        };
+        (Voters { ask: Arc::new(ask), clock: Arc::default() }, asked)
+    }
+
+    fn membership(sets: &[&[u64]]) -> StoredMembership {
+        let sets: Vec<BTreeSet<NodeId>> =
+            sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
+        let nodes: BTreeMap<_, _> = sets.iter().flatten().map(|id| (*id, NodeInfo::default())).collect();
+        StoredMembership::new(None, openraft::Membership::new(sets, nodes).unwrap())
+    }
+
+    async fn follow(voters: &Voters, sets: &[&[u64]], followers: &[u64]) -> bool {
+        let followers = followers.iter().copied().map(NodeId).collect();
+        voters.follow(Vote::new_committed(1, NodeId(1)), &membership(sets), followers).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_more_voters_are_asked_than_a_majority_takes() {
+        let (voters, asked) = voters(&[2, 3, 4, 5], &[]);
+        assert!(follow(&voters, &[&[1]], &[1]).await);
+        assert!(follow(&voters, &[&[1, 2, 3]], &[1, 3]).await, "the node that reads follows");
+        assert_eq!(*asked.lock().unwrap(), [0; 0]);
+        assert!(follow(&voters, &[&[1, 2, 3]], &[1]).await);
+        assert_eq!(*asked.lock().unwrap(), [2]);
+        assert!(follow(&voters, &[&[1, 2, 3, 4, 5]], &[1]).await);
+        assert_eq!(*asked.lock().unwrap(), [2, 2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_voters_are_asked_where_the_first_refuse_or_are_late() {
+        let began = Instant::now();
+        let (unwilling, asked) = voters(&[], &[2, 3]);
+        assert!(!follow(&unwilling, &[&[1, 2, 3]], &[1]).await);
+        assert_eq!(*asked.lock().unwrap(), [2, 3]);
+        assert_eq!(began.elapsed(), Duration::ZERO, "a refusal is not waited out");
+
+        let (silent, _) = voters(&[3], &[]);
+        assert!(follow(&silent, &[&[1, 2, 3]], &[1]).await);
+        assert!((LATE..LATE_MAX).contains(&began.elapsed()), "{:?}", began.elapsed());
+        let minority = follow(&silent, &[&[1, 2, 3, 4, 5]], &[1]);
+        assert!(tokio::time::timeout(PATIENCE, minority).await.is_err(), "two of five are no majority");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_changing_membership_takes_a_majority_of_the_old_and_of_the_new_voters() {
+        let (voters, _) = voters(&[2, 5], &[3, 4, 6]);
+        assert!(!follow(&voters, &[&[1, 2, 3], &[4, 6, 3]], &[1]).await);
+        assert!(follow(&voters, &[&[1, 2, 3], &[1, 5, 6]], &[1]).await);
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides when a snapshot is made and how far the log is purged. openraft knows only a fixed number of entries.
+//!
+//! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state waits for more
+//! entries, because each snapshot copies all of it. One is also made after the state's file has shrunk, so that the old
+//! snapshot and the log give their space back too.
+//!
+//! # Invariants
+//! Looks every `SNAPSHOT_CHECK_INTERVAL_MS`. What was applied before the node started is not
+//! counted, so the log may be longer by as much once after a start.
+
+use std::time::Duration;
+
+use aspen_store::state::StateReader;
+use aspen_store::types::TypeConfig;
+use openraft::errors::Fatal;
+use tokio::time::MissedTickBehavior;
+
+use super::observe::{self, Metrics};
+use super::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
+use crate::RaftHandle;
+
+/// Bytes of applied requests after which a snapshot is made, by default. The log that is kept is checked at
+/// each start, and sent to followers that were away.
+pub const SNAPSHOT_EVERY_BYTES: u64 = 128 * 1024 * 1024;
+
+/// Bytes of log entries kept although a snapshot covers them. A follower that was briefly away needs no
+/// snapshot.
+const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Size of the state's file for which the configured number of entries holds. Twice the size waits for twice as many.
+const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Limit of that factor. A start reads all of the log.
+pub const ENTRIES_FACTOR_MAX: u64 = 10;
+
+/// Pause between two checks of how many bytes were applied since the last snapshot.
+const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Makes snapshots and purges until Raft ends.
+///
+/// # Errors
+/// Raft has stopped.
+pub async fn keep_bounded(
+    raft: RaftHandle,
+    reader: StateReader,
+    every_entries: u64,
+    every_bytes: u64,
+) -> Result<(), Fatal<TypeConfig>> {
+    let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut bounds = LogBounds::new(every_bytes);
+    let mut state_bytes = 0;
+    loop {
+        ticks.tick().await;
+        let snapshot = observe::metrics(&raft).snapshot.map(|last| last.index());
+        let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
+        let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
+        if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
+            bounds.shrunk_at = now.index;
+        }
+        bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
+        match bounds.look(snapshot, now) {
+            None => {}
+            Some(Need::Snapshot) => raft.trigger().snapshot().await?,
+            Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
+        }
+    }
+}
+
+/// Makes a snapshot that covers an index, and returns the snapshot's last index. The caller bounds the time.
+///
+/// # Errors
+/// Raft has stopped.
+pub async fn snapshot_up_to(raft: &RaftHandle, index: Option<u64>) -> Result<Option<u64>, Fatal<TypeConfig>> {
+    let last_of = |metrics: &Metrics| metrics.snapshot.as_ref().map(|last| last.index());
+    let mut covered = observe::look(raft, last_of);
+    loop {
+        // openraft ignores this while it builds an older snapshot, so it is repeated after that one.
+        raft.trigger().snapshot().await?;
+        let has_moved = |metrics: &Metrics| last_of(metrics) != covered || covered >= index;
+        let metrics = raft.wait(None).metrics(has_moved, "a snapshot is made").await;
+        covered = last_of(&metrics.map_err(|_| Fatal::Stopped)?);
+        if covered >= index {
+            return Ok(covered);
+        }
+    }
+}
+
+fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
+    configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
+}
+
+/// How far the state has got.
+#[derive(Clone, Copy, Debug, Default)]
+struct Applied {
+    bytes: u64,
+    index: Option<u64>,
+}
+
+/// What the log needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    Snapshot,
+    Purge { upto: u64 },
+}
+
+/// What was seen at the last looks.
+struct LogBounds {
+    every_entries: u64,
+    every_bytes: u64,
+    snapshot: Option<u64>,
+    /// The applied index at which a snapshot was last asked for.
+    asked_at: Option<u64>,
+    /// The applied index at which the state's file last shrank.
+    shrunk_at: Option<u64>,
+    /// Where the state was when the last snapshot was seen or asked for.
+    since: Applied,
+    /// The same for the snapshot before.
+    since_before: Applied,
+}
+
+impl LogBounds {
+    fn new(every_bytes: u64) -> Self {
+        Self {
+            every_entries: u64::MAX,
+            asked_at: None,
+            shrunk_at: None,
+            every_bytes,
+            snapshot: None,
+            since: Applied::default(),
+            since_before: Applied::default(),
+        }
+    }
+
+    fn look(&mut self, snapshot: Option<u64>, now: Applied) -> Option<Need> {
+        if snapshot != self.snapshot {
+            // openraft has ignored requests while it built this one.
+            (self.snapshot, self.asked_at) = (snapshot, None);
+            let kept = kept_entries(self.since_before, now);
+            self.since = now;
+            self.since_before = now;
+            let upto = snapshot.and_then(|last| last.checked_sub(kept?));
+            return upto.map(|upto| Need::Purge { upto });
+        }
+        let covered = snapshot.max(self.asked_at);
+        let entries = now.index.unwrap_or(0).saturating_sub(covered.unwrap_or(0));
+        if covered < self.shrunk_at
+            || entries >= self.every_entries
+            || now.bytes - self.since.bytes >= self.every_bytes
+        {
+            // Asked for once: one that fails is asked for again after as much.
+            (self.since, self.asked_at) = (now, now.index);
+            return Some(Need::Snapshot);
+        }
+        None
+    }
+}
+
+/// The entries behind a snapshot that fit into their bytes, if that is less than openraft keeps. Their
+/// size is that of the entries applied lately.
+fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
+    let entries = to.index?.checked_sub(from.index?).filter(|entries| *entries > 0)?;
+    let entry_bytes = (to.bytes - from.bytes) / entries;
+    let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes)?;
+    (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1024 * 1024;
+
+    fn at(index: u64, bytes: u64) -> Applied {
+        Applied { bytes, index: Some(index) }
+    }
+
+    #[test]
+    fn a_snapshot_is_asked_for_once_in_so_many_bytes() {
+        let mut bounds = LogBounds::new(10 * MIB);
+        assert_eq!(bounds.look(None, at(5, 10 * MIB - 1)), None);
+        assert_eq!(bounds.look(None, at(6, 10 * MIB)), Some(Need::Snapshot));
+        assert_eq!(bounds.look(None, at(7, 11 * MIB)), None, "it is under way");
+        assert_eq!(bounds.look(None, at(20, 20 * MIB)), Some(Need::Snapshot), "it failed");
+    }
+
+    #[test]
+    fn a_file_that_shrank_gets_a_snapshot_even_while_an_older_one_is_built() {
+        let mut bounds = LogBounds { shrunk_at: Some(9), ..LogBounds::new(MIB) };
+        let needs = [None, None, Some(5), Some(5), Some(9), Some(9)].map(|last| bounds.look(last, at(9, 0)));
+        assert_eq!(needs, [Some(Need::Snapshot), None, None, Some(Need::Snapshot), None, None]);
+    }
+
+    #[test]
+    fn a_larger_state_waits_for_more_entries() {
+        assert_eq!(
+            [0, 63, 100, 5_000].map(|mib| entries_between_snapshots(100, mib * MIB)),
+            [100, 100, 300, 1_000]
+        );
+        let mut bounds = LogBounds { every_entries: 300, ..LogBounds::new(MIB) };
+        let needs = [300, 309, 310, 311].map(|index| bounds.look(Some(10), at(index, 0)));
+        assert_eq!(needs, [None, None, Some(Need::Snapshot), None]);
+    }
+
+    #[test]
+    fn a_snapshot_made_for_its_entries_counts() {
+        let mut bounds = LogBounds::new(10 * MIB);
+        assert_eq!(bounds.look(None, at(1, 9 * MIB)), None);
+        bounds.look(Some(20_000), at(20_000, 9 * MIB));
+        assert_eq!(bounds.look(Some(20_000), at(20_001, 18 * MIB)), None);
+        assert_eq!(bounds.look(Some(20_000), at(20_002, 19 * MIB)), Some(Need::Snapshot));
+    }
+
+    #[test]
+    fn large_entries_are_purged_closer_to_the_snapshot_than_small_ones() {
+        let mut bounds = LogBounds::new(128 * MIB);
+        assert_eq!(bounds.look(Some(10), at(10, 0)), None);
+        let need = bounds.look(Some(200), at(210, 200 * MIB));
+        assert_eq!(need, Some(Need::Purge { upto: 200 - 64 }), "64 entries of a megabyte are kept");
+        assert_eq!(bounds.look(Some(30_000), at(30_000, 203 * MIB)), None, "openraft's count is fewer bytes");
+    }
+}

@@ -1,0 +1,191 @@
+//! How old this node's applied state may be, for reads that do not ask the leader.
+//!
+//! A leader's state holds every write that was acknowledged before a majority of the voters last followed it. What
+//! this node learns of that comes as pairs of a log index and a moment: once the index is applied, the state is as
+//! fresh as the moment. All moments are on this node's own clock.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use aspen_model::NodeId;
+use aspen_store::types::{TypeConfig, Vote};
+use futures::{Stream, StreamExt};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::Notify;
+
+use super::commit_notify::CommitNews;
+use super::quorum_clock::QuorumClock;
+use crate::RaftHandle;
+
+/// What this node knows of its leader, and of itself while it leads.
+#[derive(Debug, Default)]
+pub struct Freshness {
+    /// When a majority last followed this node.
+    pub quorum: Arc<QuorumClock>,
+    /// What this node has to tell its followers while it leads.
+    pub(crate) commit_news: Arc<CommitNews>,
+    heard: Mutex<Heard>,
+    /// Notified when a leader speaks that has not spoken before.
+    new_leader: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Heard {
+    /// The applied state holds every write that was acknowledged before this moment.
+    fresh_at: Option<Instant>,
+    /// The oldest moment that is not reached yet, with the index that has to be applied for it.
+    pending: Option<(u64, Instant)>,
+    /// At this moment a majority still followed the leader.
+    confirmed_at: Option<Instant>,
+    /// When the leader last spoke.
+    heard_at: Option<Instant>,
+    /// The last leader that spoke, with its term.
+    leader: Option<(u64, NodeId)>,
+}
+
+impl Freshness {
+    /// Listens to a stream of appends on its way to Raft.
+    pub fn listen<S>(
+        self: Arc<Self>,
+        raft: &RaftHandle,
+        requests: S,
+    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + use<S>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
+    {
+        let metrics = raft.metrics();
+        requests.inspect(move |request| {
+            let vote = metrics.borrow_watched().vote;
+            self.note(request, &vote);
+        })
+    }
+
+    /// Notes a request of a leader to this node, which has given `vote`.
+    pub fn note(&self, request: &AppendEntriesRequest<TypeConfig>, vote: &Vote) {
+        // A deposed leader may not know yet that it is deposed.
+        if request.vote < *vote {
+            return;
+        }
+        let leader = request.vote.leader_id();
+        self.heard_leader(leader.term, leader.node_id);
+        self.lock().heard_at = Some(Instant::now());
+    }
+
+    /// A state that is applied up to `index` holds every write that was acknowledged before `moment`, when a majority
+    /// followed the leader.
+    pub fn confirmed(&self, index: u64, moment: Instant, applied_index: Option<u64>) {
+        let mut heard = self.lock();
+        heard.settle(applied_index);
+        heard.confirmed_at = heard.confirmed_at.max(Some(moment));
+        if applied_index >= Some(index) {
+            heard.fresh_at = heard.fresh_at.max(Some(moment));
+        } else if heard.pending.is_none() {
+            heard.pending = Some((index, moment));
+        }
+    }
+
+    /// A leader of this term speaks.
+    pub fn heard_leader(&self, term: u64, leader: NodeId) {
+        let speaks = Some((term, leader));
+        let mut heard = self.lock();
+        if speaks > heard.leader {
+            heard.leader = speaks;
+            drop(heard);
+            self.new_leader.notify_waiters();
+        }
+    }
+
+    /// The leader that spoke last, if it is of a later term. Raft itself learns of it only once it has
+    /// noted the term on disk, which may hang.
+    pub fn leader_after(&self, term: u64) -> Option<NodeId> {
+        self.lock().leader.filter(|(heard, _)| *heard > term).map(|(_, leader)| leader)
+    }
+
+    /// Ends once `leader` leads no more, as far as this node knows. It wakes up for elections and changes of
+    /// the membership, and not for every entry, as whoever waits for Raft's metrics does.
+    pub async fn deposed(&self, raft: &RaftHandle, leader: NodeId) {
+        let mut raft_says = raft.server_metrics();
+        loop {
+            let mut new_leader = pin!(self.new_leader.notified());
+            new_leader.as_mut().enable();
+            let (current, term) = {
+                let metrics = raft_says.borrow_watched();
+                (metrics.current_leader, metrics.vote.leader_id().term)
+            };
+            if current != Some(leader) && self.leader_after(term) != Some(leader) {
+                return;
+            }
+            tokio::select! {
+                biased;
+                changed = raft_says.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
+                () = new_leader => {}
+            }
+        }
+    }
+
+    /// The applied state holds every write that was acknowledged before this moment; absent if nothing is known yet.
+    pub fn fresh_at(&self, applied_index: Option<u64>) -> Option<Instant> {
+        let mut heard = self.lock();
+        heard.settle(applied_index);
+        heard.fresh_at
+    }
+
+    /// Time since a majority is known to have followed the leader; absent if that was never heard of.
+    pub fn last_confirmed(&self) -> Option<Duration> {
+        self.lock().confirmed_at.map(|at| at.elapsed())
+    }
+
+    /// Time since the leader last spoke; absent if it never did.
+    pub fn last_heard(&self) -> Option<Duration> {
+        self.lock().heard_at.map(|at| at.elapsed())
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Heard> {
+        self.heard.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Heard {
+    fn settle(&mut self, applied_index: Option<u64>) {
+        if let Some((index, moment)) = self.pending
+            && applied_index >= Some(index)
+        {
+            self.fresh_at = self.fresh_at.max(Some(moment));
+            self.pending = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_is_as_fresh_as_the_moment_whose_index_is_applied() {
+        let freshness = Freshness::default();
+        let first = Instant::now();
+        let [second, third] = [1, 2].map(|seconds| first + Duration::from_secs(seconds));
+        assert_eq!(freshness.fresh_at(Some(9)), None);
+        freshness.confirmed(5, second, Some(3));
+        assert_eq!(freshness.fresh_at(Some(4)), None, "index 5 is not applied yet");
+        freshness.confirmed(7, third, Some(4));
+        assert_eq!(freshness.fresh_at(Some(6)), Some(second), "index 7 is not applied yet");
+        freshness.confirmed(6, first, Some(6));
+        assert_eq!(freshness.fresh_at(Some(9)), Some(second), "older news makes no state older");
+    }
+
+    #[test]
+    fn leader_of_a_later_term_is_known_before_raft_knows_it() {
+        let freshness = Freshness::default();
+        assert_eq!(freshness.leader_after(0), None);
+        freshness.heard_leader(4, NodeId(2));
+        assert_eq!(freshness.leader_after(3), Some(NodeId(2)));
+        assert_eq!(freshness.leader_after(4), None);
+    }
+}

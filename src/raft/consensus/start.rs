@@ -1,0 +1,165 @@
+//! Builds a Raft node from its parts, with the settings that keep acknowledged writes.
+//!
+//! # Invariants
+//! - A restarted leader never restores itself: it could reuse a log id that a quorum has committed
+//!   while its own flush was still under way.
+//! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
+//! - A leader that no majority answers falls silent (`silence.rs`), so that the nodes which still hear it elect another
+//!   one.
+
+use std::sync::Arc;
+
+use aspen_model::{NodeId, limits};
+use aspen_store::corruption::WHAT_TO_DO;
+use aspen_store::snapshot::SnapshotData;
+use aspen_store::state::StateMachine;
+use aspen_store::types::TypeConfig;
+use openraft::network::NetSnapshot;
+use openraft::storage::RaftLogStorage;
+use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
+
+use super::quorum_clock::TimedNetwork;
+use super::read_quorum::Voters;
+use super::staleness::Freshness;
+use super::timings::RaftTimings;
+use crate::RaftHandle;
+
+/// Applied entries after which a snapshot is made, by default.
+pub const SNAPSHOT_EVERY_ENTRIES: u64 = 20_000;
+
+/// Log entries kept although a snapshot covers them. A follower that was briefly away needs no snapshot.
+pub const LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES: u64 = 5_000;
+
+/// Lag within which openraft takes a new learner for caught up.
+pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
+
+/// Entries of one append-entries message.
+pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
+
+/// Heartbeat interval on one network, where a round trip takes a few milliseconds at most.
+pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
+
+/// Election timeout on one network, from and to. Two heartbeats may be lost, and a dead leader is replaced
+/// well within two seconds.
+pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
+
+/// Heartbeat interval over relays and between sites, where a round trip takes up to 250 ms.
+pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
+
+/// Election timeout over relays and between sites, from and to. A connection that moves to another path is
+/// silent for about two seconds, which must not cost a leader its leadership.
+pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
+
+/// Time after the last start of a member at which the cluster's version is raised, by default. An operator sees within it
+/// whether the new program runs, and can still go back to the old one.
+pub const VERSION_RAISED_AFTER_MS: u64 = 600_000;
+
+const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
+const _: () = assert!(HEARTBEAT_LAN_INTERVAL_MS * 2 <= ELECTION_LAN_TIMEOUT_MS.0);
+const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);
+const _: () = assert!(HEARTBEAT_WAN_INTERVAL_MS * 2 <= ELECTION_WAN_TIMEOUT_MS.0);
+const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.0 < ELECTION_WAN_TIMEOUT_MS.1);
+
+/// What a node needs to know to take part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftSettings {
+    /// Its id.
+    pub node_id: NodeId,
+    /// The protocol's timings.
+    pub timings: RaftTimings,
+    /// Applied entries after which a snapshot is made.
+    pub snapshot_every_entries: u64,
+    /// Log entries kept although a snapshot covers them.
+    pub log_kept_entries: u64,
+    /// Lag within which a new learner counts as caught up.
+    pub replication_lag_max_entries: u64,
+}
+
+impl RaftSettings {
+    /// Settings with the bounds that suit real nodes.
+    pub fn new(node_id: NodeId, timings: RaftTimings, snapshot_every_entries: u64) -> Self {
+        Self {
+            node_id,
+            timings,
+            snapshot_every_entries,
+            log_kept_entries: LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES,
+            replication_lag_max_entries: REPLICATION_LAG_MAX_ENTRIES,
+        }
+    }
+}
+
+/// Why Raft did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RaftStartError {
+    /// The timings contradict each other.
+    #[error("the Raft settings are not valid: {0}")]
+    Config(#[from] ConfigError),
+    /// The stored log, vote or state could not be read.
+    #[error("Raft could not start from what is stored: {0}. {WHAT_TO_DO}")]
+    Storage(#[from] openraft::errors::Fatal<TypeConfig>),
+}
+
+/// A node that takes part.
+pub struct Started {
+    /// Its Raft.
+    pub raft: RaftHandle,
+    /// How fresh its state is.
+    pub freshness: Arc<Freshness>,
+    /// The voters, for its reads.
+    pub voters: Voters,
+}
+
+/// Starts Raft on a log, a state machine and a network. It takes part as soon as this returns, and its
+/// metrics tell what is stored.
+///
+/// # Errors
+/// [`RaftStartError`] if the settings or what is stored are not valid.
+pub async fn start<L, N>(
+    settings: &RaftSettings,
+    network: N,
+    log: L,
+    state: StateMachine,
+) -> Result<Started, RaftStartError>
+where
+    L: RaftLogStorage<TypeConfig>,
+    N: RaftNetworkFactory<TypeConfig> + Clone,
+    N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>,
+{
+    let config = Arc::new(config(settings).validate()?);
+    let freshness = Arc::new(Freshness::default());
+    let network = TimedNetwork::new(network, freshness.quorum.clone(), freshness.commit_news.clone());
+    let voters = Voters::over(network.clone(), freshness.quorum.clone());
+    let raft = RaftHandle::new(settings.node_id, config, network, log, state).await?;
+    // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would
+    // take this one for a new one, or for one that has nothing to recover.
+    raft.with_raft_state(|_| ()).await?;
+    Ok(Started { raft, freshness, voters })
+}
+
+fn config(settings: &RaftSettings) -> Config {
+    let timings = &settings.timings;
+    Config {
+        cluster_name: "aspen".to_owned(),
+        heartbeat_interval: timings.heartbeat_interval_ms,
+        election_timeout_min: timings.election_timeout_min_ms,
+        election_timeout_max: timings.election_timeout_max_ms,
+        enable_leader_restore: Some(restores_leader()),
+        enable_pre_vote: Some(true),
+        allow_log_reversion: Some(false),
+        install_snapshot_timeout: limits::MEMBERSHIP_TIMEOUT_MS,
+        max_payload_entries: APPEND_BATCH_MAX_ENTRIES,
+        replication_lag_threshold: settings.replication_lag_max_entries,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_every_entries),
+        max_in_snapshot_log_to_keep: settings.log_kept_entries,
+        ..Config::default()
+    }
+}
+
+/// Whether a leader that restarts within its lease leads on. It must not.
+fn restores_leader() -> bool {
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LeaderRestored) {
+        return true;
+    }
+    false
+}

@@ -1,0 +1,21 @@
+//! The timeouts of Raft.
+
+/// Timings of the protocol, in milliseconds. They must fit the links between the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftTimings {
+    /// Between two heartbeats of a leader.
+    pub heartbeat_interval_ms: u64,
+    /// The least time without a leader before an election.
+    pub election_timeout_min_ms: u64,
+    /// The most time without a leader before an election; also the leader's lease.
+    pub election_timeout_max_ms: u64,
+    /// Between the last start of a member and a higher cluster version.
+    pub version_raised_after_ms: u64,
+}
+
+impl RaftTimings {
+    /// How long a leader may go without a quorum's acknowledgement before it stops taking writes.
+    pub fn quorum_lost_after_ms(&self) -> u64 {
+        self.election_timeout_max_ms * 2
+    }
+}

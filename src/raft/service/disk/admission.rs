@@ -1,0 +1,203 @@
+//! Whether a write may be proposed, as far as disks are concerned.
+//!
+//! The leader decides, before the write is in any log: what is in the log must be applied, whatever room
+//! there is. It must never refuse a read, and never let a write wait for a disk that will not take it.
+
+use std::time::{Duration, Instant};
+
+use aspen_model::request::Op;
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::restore_step::Step;
+use aspen_model::{DiskState, DiskStatus, KeyRange, KvError, NodeId, Reply, Request, RequestOp, limits};
+use aspen_store::apply::COPY_CEILING_BYTES;
+use aspen_store::disk_space::{
+    DISK_BYTES_PER_DELETED_BYTE, DISK_BYTES_PER_REQUEST_BYTE, DISK_LAST_RESERVE_DIVISOR, Growth, NoRoom,
+    ReservedRoom,
+};
+use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::types::Proposal;
+
+use crate::consensus::disk_reports::{self, Unwell};
+use crate::consensus::observe::{self, Route};
+use crate::service::retry::Attempt;
+use crate::service::{KvService, unreadable};
+
+/// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
+const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
+
+impl KvService {
+    /// Reserves disk room for a proposal, or returns how the attempt ends without it.
+    pub(crate) async fn reserve_room(
+        &self,
+        proposal: &Proposal,
+    ) -> Result<ReservedRoom, Attempt<(u64, Reply)>> {
+        let now = Instant::now();
+        self.refuse_if_hanging(now)?;
+        let parts = &self.0.parts;
+        let unwell = self.0.disk_reports.unwell(now);
+        let encoded = proposal.0.len() as u64 * DISK_BYTES_PER_REQUEST_BYTE;
+        if unwell.is_empty()
+            && parts.disk.space().fits_any_request()
+            && let Ok(room) = parts.disk.space().reserve(Growth::Adds, encoded)
+        {
+            return Ok(room);
+        }
+        let request = decode_request(proposal)
+            .map_err(|error| Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())))?;
+        let (growth, deleted) =
+            Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
+        let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
+        let reserved = match self.refuse_without_quorum(&unwell, growth, needed_bytes) {
+            Ok(()) => {
+                let reserved = parts.disk.reserve(growth, needed_bytes).await;
+                reserved.map_err(|no_room| self.refusal(no_room, growth, &unwell))
+            }
+            Err(refused) => Err(refused),
+        };
+        let can_be_split =
+            request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
+        match reserved {
+            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
+            Err(Attempt::Done(_)) if can_be_split => {
+                let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
+                Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
+            }
+            reserved => reserved,
+        }
+    }
+
+    /// A change of the membership goes on for as long as deletes do.
+    pub(crate) async fn reserve_room_for_membership<T>(&self) -> Result<ReservedRoom, Attempt<T>> {
+        self.refuse_if_hanging(Instant::now())?;
+        let reserved = self.0.parts.disk.reserve(Growth::Frees, 0).await;
+        reserved.map_err(|no_room| self.refused(self.disk_full(no_room)))
+    }
+
+    /// A disk that hangs keeps nothing: what is proposed now might be committed by the others, but
+    /// nobody could be told.
+    fn refuse_if_hanging<T>(&self, now: Instant) -> Result<(), Attempt<T>> {
+        match self.0.parts.disk.hanging(now) {
+            None => Ok(()),
+            Some(time) => Err(Attempt::NotDelivered(format!(
+                "node {} leads, but its disk has not finished a write for {} ms",
+                self.node_id(),
+                time.as_millis()
+            ))),
+        }
+    }
+
+    /// Refuses what a majority has no room for: it would wait in the log, neither kept nor refused.
+    fn refuse_without_quorum<T>(
+        &self,
+        unwell: &Unwell,
+        growth: Growth,
+        needed_bytes: u64,
+    ) -> Result<(), Attempt<T>> {
+        let lacks_room = |status: &DiskStatus| match growth {
+            Growth::Adds => matches!(status.state, DiskState::Full | DiskState::Exhausted),
+            Growth::Frees => status.state == DiskState::Exhausted,
+        };
+        let takes = |node_id: NodeId| !unwell.get(&node_id).is_some_and(&lacks_room);
+        if observe::look(&self.0.parts.raft, |metrics| disk_reports::is_majority(metrics, takes)) {
+            return Ok(());
+        }
+        let (node_id, status) = unwell
+            .iter()
+            .filter(|(_, status)| lacks_room(status))
+            .min_by_key(|(_, status)| status.free_bytes)
+            .expect("voters without room are missing in the majority");
+        let reserve = status.reserve_bytes.unwrap_or(0);
+        let kept_bytes = match growth {
+            Growth::Adds => reserve,
+            Growth::Frees => reserve / DISK_LAST_RESERVE_DIVISOR,
+        };
+        let free_bytes = status.free_bytes.unwrap_or(0);
+        Err(self.refused(KvError::DiskFull { node_id: *node_id, free_bytes, kept_bytes, needed_bytes }))
+    }
+
+    /// While another node can take the leadership over, the write waits for it; otherwise it fails.
+    fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unwell: &Unwell) -> Attempt<T> {
+        let error = self.disk_full(no_room);
+        // A busy follower may answer late, and still take over within the time that a write waits.
+        let answered_within = Duration::from_millis(self.0.parts.timings.quorum_lost_after_ms());
+        let has_successor = || {
+            observe::look(&self.0.parts.raft, |metrics| {
+                disk_reports::successor(metrics, unwell, answered_within).is_some()
+            })
+        };
+        if growth == Growth::Adds && !self.is_well() && has_successor() {
+            return Attempt::NotDelivered(format!("{error}; it hands the leadership over"));
+        }
+        self.refused(error)
+    }
+
+    /// Fails a write for want of room, unless this node has lost the leadership since it took the write: another
+    /// leader may have room.
+    fn refused<T>(&self, error: KvError) -> Attempt<T> {
+        match self.route() {
+            Route::Local => Attempt::Done(Err(error.into())),
+            _ => Attempt::NotDelivered(format!("{error}; it does not lead any more")),
+        }
+    }
+
+    pub(crate) fn disk_full(&self, no_room: NoRoom) -> KvError {
+        let NoRoom { free_bytes, kept_bytes, needed_bytes } = no_room;
+        KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
+    }
+
+    /// What a request does to the disk, and how many bytes it may write beside its own: the keys that it deletes, and values
+    /// that it keeps.
+    async fn growth(&self, request: &Request) -> Result<(Growth, u64), KvError> {
+        let (adds, lists) = match request.op() {
+            Op::Compaction(_) | Op::HistoryPurge(_) | Op::Admission(_) | Op::Auth(_) | Op::Noop(_) => {
+                return Ok((Growth::Frees, 0));
+            }
+            Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),
+            Op::LeaseRevoke(revoke) => {
+                let (keys, _) = self.keys_of_lease(revoke.id, limits::DELETE_CEILING_KEYS).await?;
+                let bytes = keys.iter().map(|key| key.len() + limits::KV_OVERHEAD_BYTES);
+                return Ok((Growth::Frees, bytes.sum::<usize>() as u64));
+            }
+            Op::Restore(step) => {
+                let adds = matches!(step.step, Some(Step::Begin(_) | Step::Chunk(_)));
+                return Ok((if adds { Growth::Adds } else { Growth::Frees }, 0));
+            }
+            Op::Put(put) => return Ok((Growth::Adds, self.copied_bytes(put.ignore_value.into()))),
+            Op::DeleteRange(delete) => (false, vec![vec![delete.range()]]),
+            Op::Txn(txn) => (txn.puts(), vec![deleted(&txn.success), deleted(&txn.failure)]),
+        };
+        let copies =
+            if let Op::Txn(txn) = request.op() { copies(&txn.success).max(copies(&txn.failure)) } else { 0 };
+        // One of the lists runs.
+        let mut most = 0;
+        for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
+            most = most.max(self.0.parts.reader.key_bytes(ranges).await.map_err(unreadable)?);
+        }
+        Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
+    }
+
+    /// The bytes that so many copies of values are expected to take at most.
+    fn copied_bytes(&self, copies: usize) -> u64 {
+        copies.saturating_mul(self.0.parts.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
+    }
+}
+
+/// The ranges that operations may delete, those of nested transactions too.
+fn deleted(ops: &[RequestOp]) -> Vec<KeyRange> {
+    let by = |op: &RequestOp| match &op.request {
+        Some(OneOf::RequestDeleteRange(delete)) => vec![delete.range()],
+        Some(OneOf::RequestTxn(txn)) => [deleted(&txn.success), deleted(&txn.failure)].concat(),
+        Some(OneOf::RequestPut(_) | OneOf::RequestRange(_)) | None => Vec::new(),
+    };
+    ops.iter().flat_map(by).collect()
+}
+
+/// How many puts with `ignore_value` may copy an existing value.
+fn copies(ops: &[RequestOp]) -> usize {
+    let by = |op: &RequestOp| match &op.request {
+        Some(OneOf::RequestPut(put)) => put.ignore_value.into(),
+        Some(OneOf::RequestTxn(txn)) => copies(&txn.success).max(copies(&txn.failure)),
+        _ => 0,
+    };
+    ops.iter().map(by).sum()
+}

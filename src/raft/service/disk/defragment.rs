@@ -1,0 +1,150 @@
+//! Returns this node's unused disk space on request: compacted history, free pages of the state's file, the previous
+//! snapshot, and the log that the new one covers. Reads and writes go on meanwhile.
+//!
+//! # Invariants
+//! - It succeeds only after the smaller file has replaced the old one.
+//! - A leader keeps the log entries that a member still lacks.
+//! - It takes as long as the data needs, and fails once a write to the disk hangs.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use aspen_model::KvError;
+use aspen_store::runtime;
+use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use aspen_store::state::store::ShrinkError;
+
+use crate::consensus::observe::{self, Metrics};
+use crate::consensus::snapshot_policy::snapshot_up_to;
+use crate::service::leader_view::millis;
+use crate::service::{KvService, compactor, stopping, unreadable};
+
+/// Attempts at the purge. A step over large values can take longer than a request may, and is applied all the same.
+const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
+
+/// Pause between two checks whether another copy of the state has ended.
+const BUSY_RETRY_MS: u64 = 1_000;
+
+/// Time for a snapshot of an empty state. Raft defers a snapshot that finds no disk space without saying so.
+const SNAPSHOT_MIN_TIMEOUT_MS: u64 = 60_000;
+
+/// Bytes of the state for each further millisecond: 1 MB a second, which is slower than any working disk.
+const SNAPSHOT_BYTES_PER_MS: u64 = 1_000;
+
+/// Time for Raft to purge the log. It defers that while it sends those entries to a follower.
+const LOG_PURGE_WAIT_MS: u64 = 5_000;
+
+/// Why disk space was not returned, or not all of it.
+#[derive(Debug, thiserror::Error)]
+pub enum DefragmentError {
+    /// The node stops, or its disk hangs.
+    #[error(transparent)]
+    Node(#[from] KvError),
+    /// Deleting history takes a quorum.
+    #[error("nothing was defragmented, because the compacted history could not be deleted first: {0}")]
+    Purge(KvError),
+    /// No smaller file was made.
+    #[error("the state's file was not defragmented: {0}")]
+    Shrink(#[from] ShrinkError),
+    /// The state's file is smaller, but the log and the snapshot are not.
+    #[error(
+        "the state's file was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
+    )]
+    Snapshot(io::Error),
+}
+
+impl KvService {
+    /// Returns this node's unused disk space.
+    ///
+    /// # Errors
+    /// [`DefragmentError`], which says how far it got.
+    pub async fn defragment(&self) -> Result<(), DefragmentError> {
+        let steps = async {
+            self.purge_here().await.map_err(DefragmentError::Purge)?;
+            // This needs no disk space, and frees some for the copy.
+            self.purge_covered_log().await?;
+            self.shrink_state().await?;
+            self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
+            Ok(self.purge_covered_log().await?)
+        };
+        tokio::select! {
+            ended = steps => ended,
+            stalled = self.disk_hangs() => Err(stalled.into()),
+        }
+    }
+
+    async fn disk_hangs(&self) -> KvError {
+        loop {
+            if let Some(time) = self.0.parts.disk.hanging(Instant::now()) {
+                return KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) };
+            }
+            tokio::time::sleep(Duration::from_millis(DISK_WATCH_INTERVAL_MS)).await;
+        }
+    }
+
+    /// Waits until this node has deleted the compacted history. It needs no quorum if nothing is left to delete.
+    async fn purge_here(&self) -> Result<(), KvError> {
+        // Another member may have acknowledged a compaction a moment ago.
+        if self.has_leader() {
+            self.catch_up().await.ok();
+        }
+        if self.reader().is_purged().await.map_err(unreadable)? {
+            return Ok(());
+        }
+        let mut attempts = 1;
+        loop {
+            match compactor::purge_history(self).await {
+                Ok(()) => return self.catch_up().await,
+                Err(KvError::OutcomeUnknown { .. }) if attempts < PURGE_ATTEMPTS_MAX_COUNT => attempts += 1,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn shrink_state(&self) -> Result<(), ShrinkError> {
+        loop {
+            let reader = self.reader().clone();
+            match runtime::blocking(move || reader.shrink()).await? {
+                // The other copy may have begun before the purge.
+                Err(ShrinkError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
+                ended => return ended.map(drop),
+            }
+        }
+    }
+
+    async fn renew_snapshot(&self) -> io::Result<()> {
+        let (raft, applied) = (&self.0.parts.raft, self.reader().applied_index());
+        if observe::look(raft, snapshot_index) >= applied {
+            return Ok(());
+        }
+        self.reader().ensure_room_for_snapshot().await?;
+        let timeout_ms = SNAPSHOT_MIN_TIMEOUT_MS + self.reader().last_file_bytes() / SNAPSHOT_BYTES_PER_MS;
+        match tokio::time::timeout(Duration::from_millis(timeout_ms), snapshot_up_to(raft, applied)).await {
+            Ok(made) => made.map(drop).map_err(io::Error::other),
+            Err(_) => {
+                Err(io::Error::other(format!("it was not done after {timeout_ms} ms; see the node's log")))
+            }
+        }
+    }
+
+    async fn purge_covered_log(&self) -> Result<(), KvError> {
+        let raft = &self.0.parts.raft;
+        let Some(up_to) = observe::look(raft, purgeable_index) else { return Ok(()) };
+        raft.trigger().purge_log(up_to).await.map_err(|fatal| stopping(&fatal.to_string()))?;
+        let is_purged = |metrics: &Metrics| metrics.purged.as_ref().is_some_and(|last| last.index() >= up_to);
+        let wait = raft.wait(Some(Duration::from_millis(LOG_PURGE_WAIT_MS)));
+        // Entries that are being sent are still needed, so it is no failure if they stay.
+        wait.metrics(is_purged, "the log is purged").await.ok();
+        Ok(())
+    }
+}
+
+fn snapshot_index(metrics: &Metrics) -> Option<u64> {
+    metrics.snapshot.as_ref().map(|last| last.index())
+}
+
+/// The last entry that the snapshot covers and that, if this node leads, all members have.
+fn purgeable_index(metrics: &Metrics) -> Option<u64> {
+    let matched = metrics.replication.iter().flat_map(|members| members.values());
+    matched.map(|last| last.as_ref().map(|last| last.index())).fold(snapshot_index(metrics), Ord::min)
+}

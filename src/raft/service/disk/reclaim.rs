@@ -1,0 +1,82 @@
+//! Makes room on this node's disk while that has too little for data.
+//!
+//! What was deleted and compacted leaves free pages in the state's file, and entries that a snapshot covers stay in the
+//! log for a while. Both are given back here, so that writes are taken again without anybody's help.
+//!
+//! # Invariants
+//! - Nothing is done while the disk has room for data.
+//! - One attempt is made when room gets short, and up to two for each compaction since. An attempt is followed by a pause of
+//!   `ROOM_PAUSE_FACTOR` times as long.
+
+use std::time::{Duration, Instant};
+
+use aspen_model::Revision;
+use aspen_store::disk_space::Fullness;
+use aspen_store::runtime;
+use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use tokio::time::MissedTickBehavior;
+
+use crate::consensus::observe;
+use crate::consensus::snapshot_policy::snapshot_up_to;
+use crate::service::{KvService, ServiceParts};
+
+/// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
+/// longer serves the next attempt.
+const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
+
+/// Pause after an attempt to free space, as a multiple of the time that the attempt took. An attempt reads
+/// all of the state, and other requests need the disk.
+const ROOM_PAUSE_FACTOR: u32 = 4;
+
+/// Makes room whenever it is short. Runs until it is dropped.
+pub async fn make(service: KvService) {
+    let parts = &service.0.parts;
+    let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tried: Option<(Revision, bool)> = None;
+    loop {
+        ticks.tick().await;
+        if parts.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
+            tried = None;
+            continue;
+        }
+        // A compaction frees its space only once the history is purged.
+        let compacted = (parts.reader.compacted_revision(), parts.reader.is_purged().await.unwrap_or(false));
+        if tried == Some(compacted) {
+            continue;
+        }
+        tried = Some(compacted);
+        let began = Instant::now();
+        give_back(parts).await;
+        tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
+    }
+}
+
+/// Gives back what takes no room first.
+async fn give_back(parts: &ServiceParts) {
+    purge_log(parts).await;
+    let reader = parts.reader.clone();
+    match runtime::blocking(move || reader.give_back()).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::warn!("the state's file was not made smaller to make room: {error}"),
+        Err(error) => tracing::error!("making the state's file smaller ended early: {error}"),
+    }
+    // One that has no room would be put off, and waited for in vain.
+    if let Err(reason) = parts.reader.ensure_room_for_snapshot().await {
+        tracing::debug!("no snapshot is made to shorten the log: {reason}");
+        return;
+    }
+    let made = snapshot_up_to(&parts.raft, parts.reader.applied_index());
+    // If Raft has ended, its actor says why.
+    if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS), made).await {
+        purge_log(parts).await;
+    }
+}
+
+/// Removes all entries from the log that the current snapshot covers.
+async fn purge_log(parts: &ServiceParts) {
+    let covered = observe::look(&parts.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
+    if let Some(covered) = covered {
+        parts.raft.trigger().purge_log(covered).await.ok();
+    }
+}

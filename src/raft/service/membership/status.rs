@@ -1,0 +1,235 @@
+//! The cluster as this node sees it, in figures and in a sentence.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId, NodeInfo, NodeState, Role};
+use aspen_store::metadata::Metadata;
+use bytesize::ByteSize;
+
+use super::bootstrap_status::FoundingProgress;
+use crate::consensus::observe::{self, Metrics, Route};
+use crate::service::KvService;
+
+pub(crate) fn status(
+    service: &KvService,
+    metadata: &Metadata,
+    founding: Option<&FoundingProgress>,
+) -> ClusterStatus {
+    let parts = &service.0.parts;
+    let metrics = observe::metrics(&parts.raft);
+    let now = std::time::Instant::now();
+    let disk = parts.disk.status(now);
+    let (mut state, mut detail) = state(service, &metrics);
+    if service.is_removed() && state != NodeState::Stopping {
+        state = NodeState::Removed;
+        detail = format!(
+            "node {} was removed from the cluster: stop it, and let the machine join on an empty data directory",
+            metrics.id
+        );
+    }
+    if state == NodeState::WaitingForInit {
+        detail = match founding {
+            Some(progress) => progress.sentence(),
+            None => {
+                format!("{detail}: {}", how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty()))
+            }
+        };
+    }
+    if let Some(time) = parts.disk.hanging(now)
+        && matches!(state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering)
+    {
+        state = NodeState::DiskStalled;
+        detail = format!("{detail}, but its disk has not finished a write for {} ms", time.as_millis());
+    }
+    if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
+        detail.push_str(&full(&disk));
+    }
+    if let Some(trouble) = parts.forwarder.refusal().or_else(|| parts.forwarder.trouble())
+        && !matches!(state, NodeState::Removed | NodeState::Stopping)
+    {
+        detail = format!("{detail}; {trouble}");
+    }
+    // It takes no entries, so it would answer with what is older than the read.
+    if disk.state == DiskState::Exhausted
+        && state == NodeState::Serving
+        && observe::role(&metrics) != Role::Leader
+    {
+        state = NodeState::DiskExhausted;
+    }
+    let applied_index = parts.reader.applied_index();
+    ClusterStatus {
+        node_id: metrics.id,
+        cluster_id: metadata.cluster_id(),
+        cluster_version: parts.reader.cluster_version().ok(),
+        state,
+        detail,
+        role: observe::role(&metrics),
+        term: metrics.current_term,
+        leader: metrics.current_leader,
+        revision: parts.reader.revision(),
+        compacted_revision: parts.reader.compacted_revision(),
+        // openraft reports its indexes a moment later than an entry is applied.
+        last_log_index: metrics.last_log_index.max(applied_index),
+        committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
+        applied_index,
+        snapshot_index: metrics.snapshot.as_ref().map(|log_id| log_id.index()),
+        purged_index: metrics.purged.as_ref().map(|log_id| log_id.index()),
+        disk: Some(disk),
+        members: members(service, &metrics),
+    }
+}
+
+fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
+    let first = if has_peers {
+        "run `aspen member add-learner` with this node's ticket on a member. Where its peers have no cluster either, run `aspen init` on one node alone"
+    } else {
+        "run `aspen init` here to start one, or `aspen member add-learner` with this node's ticket on a member"
+    };
+    format!(
+        "{first}. A former member must not be added again: remove it there (`aspen member remove {id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+    )
+}
+
+fn full(disk: &DiskStatus) -> String {
+    let advice = match disk.state {
+        DiskState::Exhausted => "takes no writes, not even deletes: make room on the disk",
+        _ => "takes no writes that add data: make room, or delete keys and compact the history",
+    };
+    format!(
+        "; its disk is full ({} are free, {} are kept in reserve), so it {advice}",
+        ByteSize(disk.free_bytes.unwrap_or(0)),
+        ByteSize(disk.reserve_bytes.unwrap_or(0))
+    )
+}
+
+fn state(service: &KvService, metrics: &Metrics) -> (NodeState, String) {
+    let timings = &service.0.parts.timings;
+    match observe::route(metrics, timings) {
+        Route::Stopped(reason) => (NodeState::Stopping, format!("Raft has stopped: {reason}")),
+        Route::NotInitialized => {
+            (NodeState::WaitingForInit, format!("node {} belongs to no cluster yet", metrics.id))
+        }
+        Route::NoLeader(_) if metrics.membership_config.voter_ids().eq([metrics.id]) => {
+            (NodeState::NoLeader, format!("node {} is the only voter, and leads in a moment", metrics.id))
+        }
+        Route::NoLeader(reason) => (
+            NodeState::NoLeader,
+            format!("{reason}; waiting for a majority of the voters to reach each other"),
+        ),
+        Route::Local if !service.is_recovered() => recovering(),
+        Route::Local => {
+            (NodeState::Serving, format!("node {} leads in term {}", metrics.id, metrics.current_term))
+        }
+        Route::Remote(leader) => {
+            let (state, detail) = following(service, metrics, leader);
+            // Without a leader, the node does not wait for its own replay. A leader speaks soon after the start.
+            let may_have_leader =
+                state == NodeState::Serving || service.0.started_at.elapsed() < silent_after(service);
+            if may_have_leader && !service.is_recovered() { recovering() } else { (state, detail) }
+        }
+    }
+}
+
+fn recovering() -> (NodeState, String) {
+    (NodeState::Recovering, "the node replays its log after a start".to_owned())
+}
+
+/// Why this node serves no reads of its own state yet: it has not caught up with its log.
+pub(crate) fn not_recovered(service: &KvService) -> KvError {
+    let (state, reason) = observe::look(&service.0.parts.raft, |metrics| state(service, metrics));
+    if state != NodeState::NoLeader {
+        return KvError::Recovering;
+    }
+    let silent = service.0.parts.freshness.last_heard().unwrap_or(service.0.started_at.elapsed());
+    KvError::NoQuorum {
+        waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
+        reason: format!(
+            "{reason}. This node was started again, and learns only from a leader which entries of its log count"
+        ),
+    }
+}
+
+/// Time without a leader's word after which there is none.
+fn silent_after(service: &KvService) -> Duration {
+    Duration::from_millis(service.0.parts.timings.quorum_lost_after_ms())
+}
+
+/// A follower names its last leader until there is a new one, and hears also a leader that has lost its majority. So what
+/// counts is when the leader was last heard, and last confirmed by a majority.
+fn following(service: &KvService, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
+    let silent_after = silent_after(service);
+    let freshness = &service.0.parts.freshness;
+    let Some(silent) = freshness.last_heard() else {
+        let detail = format!("node {} has not heard from leader {leader} since it was started", metrics.id);
+        return (NodeState::NoLeader, detail);
+    };
+    if silent > silent_after {
+        let detail = format!("leader {leader} has been silent for {} ms", silent.as_millis());
+        return (NodeState::NoLeader, detail);
+    }
+    match freshness.last_confirmed() {
+        Some(unconfirmed) if unconfirmed <= silent_after => (
+            NodeState::Serving,
+            format!("node {} follows {leader} in term {}", metrics.id, metrics.current_term),
+        ),
+        Some(unconfirmed) => (
+            NodeState::NoLeader,
+            format!(
+                "leader {leader} speaks, but no majority of the voters is known to have answered it for {} ms",
+                unconfirmed.as_millis()
+            ),
+        ),
+        None => (
+            NodeState::NoLeader,
+            format!(
+                "leader {leader} speaks, and is not known yet to be answered by a majority of the voters"
+            ),
+        ),
+    }
+}
+
+fn members(service: &KvService, metrics: &Metrics) -> Vec<Member> {
+    let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+    let recorded: BTreeMap<_, _> = service.recorded_members().into_iter().flatten().collect();
+    let mut members: Vec<Member> = metrics
+        .membership_config
+        .nodes()
+        .map(|(node_id, info)| Member {
+            supports_version: recorded.get(node_id).copied().flatten().map(|known| known.supports),
+            ..member(service, metrics, &voters, *node_id, info)
+        })
+        .collect();
+    members.sort_by_key(|member| member.node_id);
+    members
+}
+
+fn member(
+    service: &KvService,
+    metrics: &Metrics,
+    voters: &[NodeId],
+    node_id: NodeId,
+    info: &NodeInfo,
+) -> Member {
+    let role = if metrics.current_leader == Some(node_id) {
+        Role::Leader
+    } else if voters.contains(&node_id) {
+        Role::Follower
+    } else {
+        Role::Learner
+    };
+    let progress = service.progress_of(metrics, node_id);
+    let NodeInfo { public_key, addresses, relay_url, http_addr } = info.clone();
+    Member {
+        node_id,
+        role,
+        public_key: Some(public_key),
+        addresses,
+        relay_url,
+        http_addr,
+        backend: None,
+        matched_index: progress.matched_index,
+        last_heard_ms: progress.last_heard_ms,
+        supports_version: None,
+    }
+}

@@ -1,0 +1,194 @@
+//! Memory for replies, so that many large ones at once, or clients that are slow to take theirs, do not use up the node's.
+//!
+//! A reply holds memory for the bytes that it has, until they are sent. If there is too little, requests wait in order.
+//! Small replies have a pool of their own, so they never wait behind large ones.
+//!
+//! # Invariants
+//! A request that holds memory of one of these pools does not wait for more of the same pool.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aspen_model::{KvError, RangeResponse, ReplyShare, Request, limits};
+use aspen_store::state::query::FIRST_STEP_MAX_BYTES;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Keys and values in the pages, and in the chunks of long replies, that are being read or sent.
+pub const REPLIES_MAX_BYTES: usize = 128 * 1024 * 1024;
+
+/// Keys and values in replies that were complete after their first step.
+const SMALL_REPLIES_MAX_BYTES: usize = 64 * 1024 * 1024;
+
+/// Chunks that are kept while the length of their reply is measured, so that they are read once.
+const KEPT_CHUNKS_MAX_BYTES: usize = 128 * 1024 * 1024;
+
+/// Memory that is reserved for writes whose replies hold all of their keys, and whose size is not known before they are
+/// applied. They come from Aspen's own API, or from a cluster of version 1.
+const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
+
+/// Memory for the operations of large transactions, beside their keys.
+const OPERATIONS_MAX_BYTES: usize = 128 * 1024 * 1024;
+
+/// Memory for sorting a large range, or for listing a lease with many keys.
+pub const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
+
+/// Time that a request waits for memory. A client that takes nothing of its reply loses its connection sooner.
+const WAIT_MS: u64 = 28_000;
+
+const _: () = assert!(limits::ENTRY_MAX_BYTES * 4 <= KEPT_CHUNKS_MAX_BYTES);
+const _: () = assert!(WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
+
+/// The memory of one node.
+#[derive(Debug)]
+pub struct ReplyMemory {
+    pub(crate) small: Pool,
+    pub(crate) large: Pool,
+    pub(crate) kept_chunks: Pool,
+    whole_writes: Pool,
+    pub(crate) workspaces: Pool,
+    pub(crate) operations: Pool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    free: Arc<Semaphore>,
+    max_bytes: usize,
+    waiting: AtomicUsize,
+}
+
+/// Memory that is held until this is dropped.
+#[derive(Debug)]
+pub struct Reserved(OwnedSemaphorePermit);
+
+/// Counts a request as waiting until it is dropped.
+struct Waiting<'p>(&'p AtomicUsize);
+
+impl Default for ReplyMemory {
+    fn default() -> Self {
+        Self {
+            small: Pool::new(SMALL_REPLIES_MAX_BYTES),
+            large: Pool::new(REPLIES_MAX_BYTES),
+            kept_chunks: Pool::new(KEPT_CHUNKS_MAX_BYTES),
+            whole_writes: Pool::new(WHOLE_WRITES_MAX_BYTES),
+            operations: Pool::new(OPERATIONS_MAX_BYTES),
+            workspaces: Pool::new(2 * WORKSPACE_BYTES),
+        }
+    }
+}
+
+impl ReplyMemory {
+    /// Reserves the most that the reply to a write may hold, if that holds all of its keys. It must be called before the
+    /// write is proposed.
+    ///
+    /// # Errors
+    /// [`KvError::RepliesFull`] if memory stays short.
+    pub async fn reserve_for_write(&self, request: &Request) -> Result<Option<Reserved>, KvError> {
+        match request.reads() && !request.may_defer_keys {
+            true => self.whole_writes.reserve(limits::TXN_READ_MAX_BYTES).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Holds memory for a page that was read already.
+    ///
+    /// # Errors
+    /// [`KvError::RepliesFull`] if memory stays short.
+    pub async fn hold_page(&self, page: &RangeResponse) -> Result<ReplyShare, KvError> {
+        let bytes = page.encoded_len();
+        let pool = if bytes <= FIRST_STEP_MAX_BYTES { &self.small } else { &self.large };
+        Ok(pool.reserve(bytes).await?.keep(bytes))
+    }
+
+    /// Whether a request is waiting for memory.
+    pub(crate) fn is_short(&self) -> bool {
+        let pools = [&self.small, &self.large, &self.whole_writes, &self.workspaces, &self.operations];
+        pools.iter().any(|pool| pool.waiting.load(Ordering::Relaxed) > 0)
+    }
+}
+
+impl Pool {
+    fn new(max_bytes: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(max_bytes)), max_bytes, waiting: AtomicUsize::new(0) }
+    }
+
+    /// Reserves memory if it is free and no other request waits for it.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reserved> {
+        self.free.clone().try_acquire_many_owned(self.permits(bytes)).ok().map(Reserved)
+    }
+
+    /// Reserves memory after the requests that came earlier.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved, KvError> {
+        if let Some(reserved) = self.try_reserve(bytes) {
+            return Ok(reserved);
+        }
+        let _waiting = Waiting::among(&self.waiting);
+        let acquired = self.free.clone().acquire_many_owned(self.permits(bytes));
+        // Boxed, so that the requests that need not wait do not carry a timer.
+        let acquired = Box::pin(tokio::time::timeout(Duration::from_millis(WAIT_MS), acquired)).await;
+        let acquired = acquired.map_err(|_| KvError::RepliesFull { max_bytes: self.max_bytes })?;
+        Ok(Reserved(acquired.expect("the semaphore is never closed")))
+    }
+
+    fn permits(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.max_bytes)).expect("a pool's size fits 32 bits")
+    }
+}
+
+impl<'p> Waiting<'p> {
+    fn among(waiting: &'p AtomicUsize) -> Self {
+        waiting.fetch_add(1, Ordering::Relaxed);
+        metrics::gauge!("aspen_replies_waiting").increment(1);
+        Self(waiting)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+        metrics::gauge!("aspen_replies_waiting").decrement(1);
+    }
+}
+
+impl Reserved {
+    /// Releases all but so many bytes. Those are held until the share is dropped.
+    pub fn keep(mut self, bytes: usize) -> ReplyShare {
+        drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
+        ReplyShare::new(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_replies_wait_in_order_and_small_ones_pass_them() {
+        let memory = ReplyMemory::default();
+        let all = memory.large.reserve(REPLIES_MAX_BYTES).await.unwrap();
+        let (mut first, mut second) = (pin!(memory.large.reserve(1_000)), pin!(memory.large.reserve(1)));
+        assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending() && memory.is_short());
+        assert!(memory.small.try_reserve(1_000).is_some());
+
+        let share = all.keep(REPLIES_MAX_BYTES - 999);
+        assert!(poll!(&mut second).is_pending(), "there is enough for it, but the first one came earlier");
+        drop(share);
+        assert!(first.await.is_ok() && second.await.is_ok() && !memory.is_short());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_memory_ends_and_names_the_pool() {
+        let memory = ReplyMemory::default();
+        let _all = memory.large.reserve(REPLIES_MAX_BYTES).await.unwrap();
+        let refused = memory.large.reserve(1).await.unwrap_err();
+        assert_eq!(
+            (refused, memory.is_short()),
+            (KvError::RepliesFull { max_bytes: REPLIES_MAX_BYTES }, false)
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! Spare room: a file in the data directory that is removed when log or state cannot be written for want of room.
+//!
+//! Votes, checkpoints and what a start needs are written even where nothing else is taken any more, and one failed write
+//! ends the node. A disk that others have filled to the last byte has no room for that.
+//!
+//! # Invariants
+//! - Only the log and a state in use may take the spare room. A copy that is being made is given up instead.
+//! - The file is made again once there is `SPARE_ROOM_FREE_FACTOR` times as much room as it takes.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bytesize::ByteSize;
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+use tracing::warn;
+
+use super::METADATA_FILE;
+use crate::disk;
+
+/// Size of the file whose space is used when other programs have filled the disk. Votes, checkpoints and a
+/// start write some hundred kilobytes.
+const SPARE_ROOM_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Free space that the disk must have for this file to be made, as a multiple of its size.
+const SPARE_ROOM_FREE_FACTOR: u64 = 8;
+
+/// The file's name in a data directory. Must stay stable.
+pub const SPARE_ROOM_FILE: &str = "spare-room";
+
+/// Makes the file, if it is missing and there is plenty of room. It must never be the reason for a full disk.
+pub(super) fn keep(dir: &Path, free_bytes: u64) -> io::Result<()> {
+    let path = dir.join(SPARE_ROOM_FILE);
+    if path.try_exists()? || free_bytes < SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR {
+        return Ok(());
+    }
+    // Zeros that are written take room on most file systems, where a length that is only set does not.
+    let made = File::create_new(&path).and_then(|mut file| {
+        io::copy(&mut io::repeat(0).take(SPARE_ROOM_BYTES), &mut file)?;
+        file.sync_all()
+    });
+    if made.is_err() {
+        fs::remove_file(&path).ok();
+    }
+    fill_holes(&dir.join(METADATA_FILE));
+    made
+}
+
+/// Gives the file up. Returns whether there was one.
+pub(super) fn take(dir: &Path) -> bool {
+    let is_taken = fs::remove_file(dir.join(SPARE_ROOM_FILE)).is_ok();
+    if is_taken {
+        warn!(
+            "no byte is free on the disk of {}: the node goes on with the {} that it had kept for this. Make room, or it ends with one of the next writes",
+            dir.display(),
+            ByteSize(SPARE_ROOM_BYTES)
+        );
+    }
+    is_taken
+}
+
+/// Has a file take all the room that its length promises, where the file system can do that. Each start writes to the
+/// metadata, also after the spare room was used up.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+fn fill_holes(path: &Path) {
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = File::options().write(true).open(path)
+        && let Ok(metadata) = file.metadata()
+    {
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, metadata.len()).ok();
+    }
+}
+
+/// The file of a database, which takes the spare room where it finds no other.
+#[derive(Debug)]
+pub(super) struct SparedFile {
+    file: FileBackend,
+    inode: u64,
+    /// The name that the file has while it is in use.
+    path: PathBuf,
+}
+
+impl SparedFile {
+    pub(super) fn new(file: File, path: &Path) -> io::Result<Self> {
+        let inode = file.metadata()?.ino();
+        let path = path_in_use(path);
+        Ok(Self { file: FileBackend::new(file).map_err(io::Error::other)?, inode, path })
+    }
+
+    fn with_room(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        disk::with_room(write, || self.take_spare_room())
+    }
+
+    /// Returns whether there was any.
+    fn take_spare_room(&self) -> bool {
+        let is_in_use = fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode);
+        is_in_use && take(disk::parent(&self.path))
+    }
+}
+
+/// `state.redb` for `state.redb.new`: a database is made under a longer name than it has later.
+fn path_in_use(path: &Path) -> PathBuf {
+    match path.extension() {
+        Some(extension) if extension != "redb" => path.with_extension(""),
+        _ => path.to_owned(),
+    }
+}
+
+impl StorageBackend for SparedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.file.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.with_room(|| self.file.set_len(len))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.with_room(|| self.file.write(offset, data))
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.file.close()
+    }
+
+    super::locks::locks_of!(self.file);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_room_is_made_only_where_there_is_plenty() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(SPARE_ROOM_FILE);
+        let plenty = SPARE_ROOM_BYTES * SPARE_ROOM_FREE_FACTOR;
+        keep(dir.path(), plenty - 1).unwrap();
+        assert!(!path.exists());
+        keep(dir.path(), plenty).unwrap();
+        assert!(fs::metadata(&path).unwrap().blocks() * 512 >= SPARE_ROOM_BYTES);
+    }
+
+    #[test]
+    fn only_a_database_in_use_takes_the_spare_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let (spare, copy) = (dir.path().join(SPARE_ROOM_FILE), dir.path().join("state.redb.shrunk"));
+        fs::write(&spare, b"room").unwrap();
+        fs::write(dir.path().join("state.redb"), b"").unwrap();
+        let file = SparedFile::new(File::create_new(&copy).unwrap(), &copy).unwrap();
+        let full_once = || match spare.exists() {
+            true => Err(io::ErrorKind::StorageFull.into()),
+            false => Ok(()),
+        };
+        assert!(file.with_room(full_once).is_err() && spare.exists(), "the copy is given up");
+        fs::rename(&copy, dir.path().join("state.redb")).unwrap();
+        file.with_room(full_once).unwrap();
+    }
+}

@@ -1,0 +1,4 @@
+//! How records and blocks are framed and checksummed in files.
+
+pub(crate) mod blocks;
+pub mod record;

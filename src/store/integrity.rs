@@ -1,0 +1,6 @@
+//! Checks that log and state are whole and belong together: at a start, and while the node runs.
+
+pub mod foreign_state;
+pub mod log_gap;
+mod reached;
+pub mod scrub;

@@ -1,0 +1,67 @@
+//! Entries that are missing from the log when a node starts.
+//!
+//! If the state lacks them too, Raft would start from the older state and say nothing. If only the snapshot lacks them,
+//! Raft could not bring a follower up to date.
+
+use std::io;
+
+use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+
+use crate::state::StateMachine;
+use crate::wal::DiskLog;
+
+/// A log that begins behind the end of the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The last entry in the state or in a snapshot; none if both are empty.
+    pub applied: Option<u64>,
+    /// The last entry that was purged from the log.
+    pub purged: u64,
+}
+
+impl Gap {
+    /// The gap between a log and a state, if there is one.
+    pub fn between(log: &DiskLog, state: &StateMachine) -> Option<Self> {
+        let applied = state.reader().applied_index().max(state.snapshot_index());
+        log.purged_index().filter(|purged| applied < Some(*purged)).map(|purged| Self { applied, purged })
+    }
+}
+
+/// Builds a snapshot if the state has entries that are neither in the log nor in the current snapshot.
+///
+/// That happens when a snapshot was lost, or when the end of the log was wiped and Raft is about to purge the log up to the
+/// state. Raft itself builds a snapshot only if there is none at all.
+///
+/// # Errors
+/// If the snapshot cannot be written.
+pub async fn cover_with_snapshot(log: &DiskLog, state: &mut StateMachine) -> io::Result<()> {
+    let applied = state.reader().applied_index();
+    let is_state_ahead = applied > log.last_log_id().map(|last| last.index);
+    let last_missing = if is_state_ahead { applied } else { log.purged_index() };
+    if state.snapshot_index() < last_missing {
+        let force = true;
+        let builder = state.try_create_snapshot_builder(force).await;
+        builder.expect("a forced snapshot is not put off").build_snapshot().await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::offline::verify::tests::store::{Closed, Open, Store};
+    use crate::state::store::STATE_FILE;
+
+    #[test]
+    fn lost_state_leaves_a_gap_unless_a_snapshot_fills_it() {
+        let store = Store::written(Closed::Cleanly);
+        std::fs::remove_file(store.dir().join(STATE_FILE)).unwrap();
+        let Open { log, state, .. } = Open::at(store.dir()).unwrap();
+        assert_eq!(Gap::between(&log, &state), None);
+        drop((log, state));
+
+        std::fs::remove_file(store.snapshot()).unwrap();
+        let Open { log, state, .. } = Open::at(store.dir()).unwrap();
+        assert_eq!(Gap::between(&log, &state), Some(Gap { applied: None, purged: 20 }));
+    }
+}

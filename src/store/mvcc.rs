@@ -1,0 +1,15 @@
+//! The tables of the state, their rows, and reads of them at any revision that is not compacted.
+
+pub(crate) mod admissions;
+pub(crate) mod audit;
+pub mod auth;
+pub(crate) mod check;
+pub mod encoding;
+pub mod error;
+pub(crate) mod head;
+pub(crate) mod leases;
+pub mod listing;
+pub(crate) mod read;
+pub(crate) mod sessions;
+pub(crate) mod table;
+pub mod tables;

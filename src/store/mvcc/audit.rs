@@ -1,0 +1,85 @@
+//! The audit log: a row in [`Table::Meta`] for each operation, in the order of time.
+//!
+//! # Invariants
+//! There are at most `RECORDS_MAX_COUNT` rows. An outcome that was recorded is never replaced.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+use aspen_model::AuditRecord;
+use prost::Message;
+
+use super::encoding::{seal, unseal_message};
+use super::error::StateError;
+use super::head;
+use super::table::Table;
+use super::tables::{RowBounds, TableWriter, Tables};
+
+/// Records that are kept. They usually take a megabyte, and at most fifteen.
+pub(crate) const RECORDS_MAX_COUNT: u64 = 10_000;
+
+// The keys must stay stable. That of a record is the prefix, the time and the id.
+const COUNT: &[u8] = b"audit";
+const PREFIX: &[u8] = b"audit/";
+const RECORDS: RowBounds<'static> = (Bound::Included(PREFIX), Bound::Excluded(b"audit0"));
+
+/// Adds a record, or the outcome of one that is there.
+pub(crate) fn add(tables: &mut TableWriter, record: &AuditRecord) -> Result<(), StateError> {
+    let key = [PREFIX, &record.at_ms.to_be_bytes(), &record.id.to_be_bytes()].concat();
+    match tables.get(Table::Meta, &key)? {
+        Some(known) if unseal_message::<AuditRecord>(Table::Meta, &key, &known)?.outcome.is_empty() => {}
+        Some(_) => return Ok(()),
+        None => make_room(tables)?,
+    }
+    tables.put(Table::Meta, &key, seal(Table::Meta, &key, &(), &record.encode_to_vec()));
+    Ok(())
+}
+
+fn make_room(tables: &mut TableWriter) -> Result<(), StateError> {
+    let count: u64 = head::load(tables, COUNT)?;
+    if count < RECORDS_MAX_COUNT {
+        tables.put_header(Table::Meta, COUNT, &(count + 1));
+    } else if let Some((oldest, _)) = tables.rows(Table::Meta, RECORDS)?.next().transpose()? {
+        tables.remove(Table::Meta, &oldest);
+    }
+    Ok(())
+}
+
+/// The newest records, the oldest of them first.
+pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, StateError> {
+    let mut rows = VecDeque::new();
+    for row in tables.rows(Table::Meta, RECORDS)? {
+        rows.push_back(row?);
+        if rows.len() > count {
+            rows.pop_front();
+        }
+    }
+    rows.iter().map(|(key, sealed)| unseal_message(Table::Meta, key, sealed)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn begun(at_ms: u64) -> AuditRecord {
+        AuditRecord { at_ms, ..AuditRecord::default() }
+    }
+
+    #[test]
+    fn an_outcome_completes_its_record_and_a_late_beginning_does_not_undo_it() {
+        let mut tables = TableWriter::default();
+        for record in [begun(2), begun(1), begun(2).done(), begun(2)] {
+            add(&mut tables, &record).unwrap();
+        }
+        assert_eq!(newest(&tables, 10).unwrap(), [begun(1), begun(2).done()]);
+        assert_eq!(newest(&tables, 1).unwrap(), [begun(2).done()]);
+    }
+
+    #[test]
+    fn the_oldest_records_make_room() {
+        let mut tables = TableWriter::default();
+        (0..RECORDS_MAX_COUNT + 2).for_each(|at_ms| add(&mut tables, &begun(at_ms)).unwrap());
+        let all = newest(&tables, usize::MAX).unwrap();
+        assert_eq!((all.len() as u64, all[0].at_ms), (RECORDS_MAX_COUNT, 2));
+    }
+}

@@ -1,0 +1,205 @@
+//! What must hold for each row of the state, whoever looks: the scrub and the check of a stopped store.
+//!
+//! A row is whole if its checksum fits, its content decodes, a look-up by its key finds it, and the
+//! rows that it points to are there. The look-up matters: a damaged inner page of a table leaves every
+//! row readable in order, and hides some from those who ask for them by name.
+//!
+//! A damaged inner page can also lead a scan to a page that belongs elsewhere. Each row there is whole, and
+//! those that it hides are never looked at. So rows must grow, and be as many as their table says.
+//!
+//! # Invariants
+//! The change behind each live key has its row, and so has the one behind each tombstone that is not compacted, and every
+//! change that these lead back to up to the compacted revision. A lease and its keys know each other.
+
+use aspen_model::Revision;
+use bytes::Bytes;
+
+use super::encoding::{self, Change, Changed, Live, Previous};
+use super::error::StateError;
+use super::head::{Head, Revisions};
+use super::leases::{Lease, lease_id, lease_key};
+use super::sessions::{Answer, SessionRow};
+use super::table::Table;
+use super::tables::Tables;
+use super::{admissions, auth, read};
+
+/// A scan of a table, which must see its rows in order, and all of them.
+#[derive(Clone, Debug)]
+pub(crate) struct RowOrder {
+    table: Table,
+    last: Option<Vec<u8>>,
+    rows: u64,
+}
+
+impl RowOrder {
+    /// A scan that begins at the first row.
+    pub(crate) const fn begin(table: Table) -> Self {
+        Self { table, last: None, rows: 0 }
+    }
+
+    /// The table.
+    pub(crate) const fn table(&self) -> Table {
+        self.table
+    }
+
+    /// The key of the last row.
+    pub(crate) fn last(&self) -> Option<&[u8]> {
+        self.last.as_deref()
+    }
+
+    /// Takes the next row, whose key must be above the last one.
+    pub(crate) fn next(&mut self, key: &[u8]) -> Result<(), StateError> {
+        if self.last().is_some_and(|last| last >= key) {
+            let last = self.last().unwrap_or_default().escape_ascii();
+            let reason =
+                format!("it comes after key \"{last}\" and is not above it: a page is in the wrong place");
+            return Err(StateError::Malformed {
+                table: self.table,
+                key: Bytes::copy_from_slice(key),
+                reason,
+            });
+        }
+        key.clone_into(self.last.get_or_insert_default());
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// Checks at the end that the table has no other rows. The tables must be those that all of the scan
+    /// saw.
+    pub(crate) fn ensure_all(&self, tables: &Tables) -> Result<(), StateError> {
+        let (table, found) = (self.table, self.rows);
+        match tables.count_on_disk(table)? {
+            Some(expected) if found != expected => Err(StateError::Rows { table, expected, found }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Checks one row as it stands in a scan of its table.
+pub(crate) fn check_row(
+    tables: &Tables,
+    head: &Head,
+    table: Table,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(), StateError> {
+    let malformed =
+        |reason: String| StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason };
+    match table {
+        Table::Keys => {
+            let (live, _): (Live, _) = encoding::unseal_open(table, key, value)?;
+            check_versions(table, key, live)?;
+            let length = read::ValueRow::find(tables, key, &live)?.verify(key, &live)?.len();
+            if read::stored_value_length(tables, key, &live)?.is_some_and(|stored| stored != length) {
+                return Err(malformed(format!("its value has {length} bytes, and it names another length")));
+            }
+            let attached = [&lease_key(live.lease)[..], key].concat();
+            if live.lease != 0 && tables.get(Table::LeaseKeys, &attached)?.is_none() {
+                return Err(malformed("its lease does not know it".to_owned()));
+            }
+        }
+        Table::Tombstones => {
+            let (deleted, _): (Change, _) = encoding::unseal_open(table, key, value)?;
+            if deleted.revision > head.revisions.compacted {
+                ensure_change(tables, key, deleted, false)?;
+            }
+        }
+        Table::Changes => check_changed(tables, head, key, value)?,
+        Table::Sessions => {
+            let (session, reply): (SessionRow, _) = encoding::unseal_open(table, key, value)?;
+            let (_, rest): (Answer, _) = encoding::open(table, key, reply)?;
+            let ordered = tables.get(Table::SessionOrder, &session.stamp.to_be_bytes())?;
+            if !rest.is_empty() || ordered.is_none_or(|id| *id != *key) {
+                return Err(malformed("its place in the order of use is another session's".to_owned()));
+            }
+        }
+        Table::SessionOrder => {
+            let Some(sealed) = tables.get(Table::Sessions, value)? else {
+                return Err(malformed("the session that it names is not known".to_owned()));
+            };
+            let (session, _): (SessionRow, _) = encoding::unseal_open(Table::Sessions, value, &sealed)?;
+            let stamps = head.sessions.first_stamp..head.sessions.next_stamp;
+            if session.stamp.to_be_bytes() != *key || !stamps.contains(&session.stamp) {
+                return Err(malformed("the session that it names was used at another time".to_owned()));
+            }
+        }
+        Table::StagedKeys => {
+            let (live, _): (Live, _) = encoding::unseal_open(table.sealed_for(), key, value)?;
+            check_versions(table, key, live)?;
+        }
+        Table::StagedChanges => {
+            encoding::unseal_open::<Changed<'_>>(table.sealed_for(), key, value)?;
+        }
+        Table::Admissions => admissions::check(key, value)?,
+        Table::Leases | Table::StagedLeases => {
+            lease_id(key)?;
+            encoding::unseal_open::<Lease>(table.sealed_for(), key, value)?;
+        }
+        Table::LeaseKeys => {
+            encoding::unseal(table, key, value)?;
+            let (id, attached) = key.split_at_checked(8).unwrap_or_default();
+            let is_attached = read::live(tables, attached)?.is_some_and(|live| lease_key(live.lease) == *id);
+            if !is_attached || tables.get(Table::Leases, id)?.is_none() {
+                return Err(malformed(
+                    "the key is not attached to the lease, or there is no such lease".to_owned(),
+                ));
+            }
+        }
+        Table::Auth => auth::check(key, value)?,
+        Table::StagedLeaseKeys | Table::Meta => {
+            encoding::unseal(table.sealed_for(), key, value)?;
+        }
+    }
+    match tables.get(table, key)? {
+        Some(found) if *found == *value => Ok(()),
+        _ => Err(malformed("a look-up by its key does not find it".to_owned())),
+    }
+}
+
+fn check_versions(table: Table, row: &[u8], live: Live) -> Result<(), StateError> {
+    if live.create_revision <= live.changed.revision && live.version > 0 {
+        return Ok(());
+    }
+    let reason = format!(
+        "version {} of a key that was created at revision {} cannot have been written at {}",
+        live.version, live.create_revision, live.changed.revision
+    );
+    Err(StateError::Malformed { table, key: Bytes::copy_from_slice(row), reason })
+}
+
+/// Checks that the row of a change is there, and that the change set the key or deleted it.
+fn ensure_change(tables: &Tables, key: &[u8], at: Change, is_put: bool) -> Result<(), StateError> {
+    match read::change(tables, key, at)? {
+        (live, _) if live.is_some() == is_put => Ok(()),
+        _ => Err(read::broken(key, at)),
+    }
+}
+
+fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+    let table = Table::Changes;
+    let malformed = |reason| StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason };
+    let at = Change::from_key(key)?;
+    let (changed, _): (Changed<'_>, _) = encoding::unseal_open(table, key, value)?;
+    let Revisions { current, compacted } = head.revisions;
+    if at.revision > current || at.revision == Revision(0) {
+        let reason = format!("it is a change of revision {}, and the store is at {current}", at.revision);
+        return Err(malformed(reason));
+    }
+    if let Some(live) = changed.live {
+        check_versions(table, key, live)?;
+        if live.changed != at {
+            return Err(malformed("it says that it is another change".to_owned()));
+        }
+    }
+    match changed.previous {
+        // What it leads back to may be gone.
+        _ if at.revision <= compacted => Ok(()),
+        Previous::None => Ok(()),
+        Previous::Put(before) => ensure_change(tables, changed.key, before, true),
+        Previous::Deleted(before) if before.revision <= compacted => Ok(()),
+        Previous::Deleted(before) => ensure_change(tables, changed.key, before, false),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,29 @@
+//! Rows that a scan meets in the wrong order, and rows that nobody finds by their key.
+
+use super::*;
+use crate::mvcc::encoding::seal;
+use crate::mvcc::tables::TableWriter;
+
+#[test]
+fn a_page_in_the_wrong_place_is_noticed_by_the_order_of_its_rows() {
+    let mut order = RowOrder::begin(Table::Keys);
+    for key in [b"a", b"b", b"d"] {
+        order.next(key).unwrap();
+    }
+    for key in [b"d", b"c"] {
+        let error = order.next(key).unwrap_err().to_string();
+        assert!(error.contains("is not above it: a page is in the wrong place"), "{error}");
+    }
+}
+
+#[test]
+fn a_row_that_a_look_up_does_not_find_is_damage() {
+    let (mut tables, deleted) = (TableWriter::default(), Change { revision: Revision(1), sub: 0 });
+    let row = seal(Table::Tombstones, b"key", &deleted, b"");
+    let head =
+        Head { revisions: Revisions { current: Revision(2), compacted: Revision(2) }, ..Head::default() };
+    let error = check_row(&tables, &head, Table::Tombstones, b"key", &row).unwrap_err().to_string();
+    assert!(error.contains("a look-up by its key does not find it"), "{error}");
+    tables.put(Table::Tombstones, b"key", row.clone());
+    check_row(&tables, &head, Table::Tombstones, b"key", &row).unwrap();
+}

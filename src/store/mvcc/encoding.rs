@@ -1,0 +1,392 @@
+//! How requests and stored values are encoded.
+//!
+//! A request is in the log as its message is encoded. A stored value is sealed: a checksum in front, over its
+//! table, its key and its content, so that a value which is damaged or stands in the wrong place is an
+//! error and never an answer. A sealed value is a postcard header and, behind it, raw bytes: values of
+//! a megabyte are neither encoded byte by byte nor copied to be read.
+//!
+//! # Invariants
+//! Everything here is on disk. Structures are never changed; a new form gets a new version.
+
+use aspen_model::{KvError, Request, Revision, limits};
+use bytes::Bytes;
+use prost::Message;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::error::{DecodeRequestError, StateError};
+use super::table::Table;
+use crate::types::Proposal;
+
+/// Encodes a request for the log.
+///
+/// # Errors
+/// [`KvError::RequestTooLarge`].
+pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
+    let (bytes, max_bytes) = (request.encoded_len(), limits::ENTRY_MAX_BYTES);
+    if bytes > max_bytes {
+        return Err(KvError::RequestTooLarge { bytes, max_bytes });
+    }
+    Ok(Proposal(request.encode_to_vec().into()))
+}
+
+/// Decodes a request from the log, or one that is to go there.
+///
+/// # Errors
+/// Where this version cannot know for sure what the request says. A field that it left out would be applied by newer
+/// members, and the replicas would differ.
+pub fn decode_request(proposal: &Proposal) -> Result<Request, DecodeRequestError> {
+    let bytes = proposal.0.len();
+    let request = Request::decode(proposal.0.clone())
+        .map_err(|error| DecodeRequestError { bytes, reason: error.to_string() })?;
+    if request.encoded_len() != bytes || !request.is_known() {
+        return Err(DecodeRequestError {
+            bytes,
+            reason: "it says something that this version does not know".to_owned(),
+        });
+    }
+    Ok(request)
+}
+
+/// A change of one key: the revision, and the change's number inside it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Change {
+    pub(crate) revision: Revision,
+    pub(crate) sub: u32,
+}
+
+impl Change {
+    /// Length of a change's key.
+    pub(crate) const KEY_BYTES: usize = 12;
+
+    /// The first change after a revision.
+    pub(crate) fn after(revision: Revision) -> Self {
+        Self { revision: revision.next(), sub: 0 }
+    }
+
+    /// The change's key in [`Table::Changes`], ordered as changes are.
+    pub(crate) fn to_key(self) -> [u8; Self::KEY_BYTES] {
+        let mut key = [0; Self::KEY_BYTES];
+        key[..8].copy_from_slice(&self.revision.0.to_be_bytes());
+        key[8..].copy_from_slice(&self.sub.to_be_bytes());
+        key
+    }
+
+    pub(crate) fn from_key(key: &[u8]) -> Result<Self, StateError> {
+        let malformed = || StateError::Malformed {
+            table: Table::Changes,
+            key: Bytes::copy_from_slice(key),
+            reason: "the key has not 12 bytes".to_owned(),
+        };
+        let (revision, sub) = key.split_first_chunk().ok_or_else(malformed)?;
+        let sub = sub.try_into().map_err(|_| malformed())?;
+        Ok(Self { revision: Revision(u64::from_be_bytes(*revision)), sub: u32::from_be_bytes(sub) })
+    }
+}
+
+/// Length from which a value's length is also stored in its key's row. A shorter value shares its page with others.
+pub(crate) const LARGE_VALUE_MIN_BYTES: usize = if cfg!(test) { 16 } else { 2_048 };
+
+/// A live key's row. Its value stands in the row of the change.
+///
+/// From cluster version 2 on, a put of a large value adds the value's length behind this header, as a postcard `u64`. It
+/// lets a reply be measured without reading its values. Any row may lack it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Live {
+    pub(crate) create_revision: Revision,
+    pub(crate) changed: Change,
+    pub(crate) version: u64,
+    pub(crate) lease: u64,
+}
+
+/// Header of a change's row. The value that the key got stands behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Changed<'k> {
+    #[serde(borrow, serialize_with = "as_bytes")]
+    pub(crate) key: &'k [u8],
+    /// What the key became; none if it was deleted.
+    pub(crate) live: Option<Live>,
+    pub(crate) previous: Previous,
+}
+
+fn as_bytes<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(key)
+}
+
+/// The change of a key before another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Previous {
+    /// There was none, or it deleted the key and is compacted.
+    None,
+    /// It set the key.
+    Put(Change),
+    /// It deleted the key.
+    Deleted(Change),
+}
+
+/// Encodes and seals a value of a header and raw bytes.
+pub(crate) fn seal<H: Serialize>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Vec<u8> {
+    seal_in(Vec::new(), table, key, header, tail)
+}
+
+/// [`seal`] in a buffer that is used again.
+pub(crate) fn seal_in<H: Serialize>(
+    mut sealed: Vec<u8>,
+    table: Table,
+    key: &[u8],
+    header: &H,
+    tail: &[u8],
+) -> Vec<u8> {
+    const CHECKSUM_BYTES: usize = size_of::<u32>();
+    const ENCODES: &str = "a header has only types that postcard can encode";
+    let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
+    sealed.clear();
+    sealed.reserve_exact(CHECKSUM_BYTES + header_bytes + tail.len());
+    sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
+    let mut sealed = postcard::to_extend(header, sealed).expect(ENCODES);
+    sealed.extend_from_slice(tail);
+    let checksum = checksum(table, key, &sealed[CHECKSUM_BYTES..]);
+    sealed[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
+    sealed
+}
+
+/// Checks a sealed value and decodes the protobuf message in it.
+pub(crate) fn unseal_message<M: Message + Default>(
+    table: Table,
+    key: &[u8],
+    sealed: &[u8],
+) -> Result<M, StateError> {
+    M::decode(unseal(table, key, sealed)?).map_err(|error| StateError::Malformed {
+        table,
+        key: Bytes::copy_from_slice(key),
+        reason: error.to_string(),
+    })
+}
+
+/// Checks a sealed value and returns its content: header and raw bytes.
+pub(crate) fn unseal<'a>(table: Table, key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
+    match sealed.split_first_chunk() {
+        Some((stored, content)) if u32::from_le_bytes(*stored) == checksum(table, key, content) => {
+            Ok(content)
+        }
+        _ => Err(StateError::Checksum { table, key: Bytes::copy_from_slice(key) }),
+    }
+}
+
+/// Checks a row as far as it carries a checksum: all but the order of sessions, which holds ids alone.
+pub(crate) fn check_row(table: Table, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+    match table {
+        Table::SessionOrder => Ok(()),
+        _ => unseal(table.sealed_for(), key, value).map(drop),
+    }
+}
+
+/// Splits the content of a value into header and raw bytes.
+pub(crate) fn open<'a, H: Deserialize<'a>>(
+    table: Table,
+    key: &[u8],
+    content: &'a [u8],
+) -> Result<(H, &'a [u8]), StateError> {
+    postcard::take_from_bytes(content).map_err(|error| StateError::Malformed {
+        table,
+        key: Bytes::copy_from_slice(key),
+        reason: error.to_string(),
+    })
+}
+
+/// Checks a sealed value and splits it.
+pub(crate) fn unseal_open<'a, H: Deserialize<'a>>(
+    table: Table,
+    key: &[u8],
+    sealed: &'a [u8],
+) -> Result<(H, &'a [u8]), StateError> {
+    open(table, key, unseal(table, key, sealed)?)
+}
+
+fn checksum(table: Table, key: &[u8], content: &[u8]) -> u32 {
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&[table.id()]), key);
+    crc32c::crc32c_append(checksum, content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use aspen_model::{
+        Admitted, BackupTotals, ClusterVersion, DeleteRangeResponse, NodeId, PublicKey, PutRequest, Reply,
+        RequestOp, RestoreId, SecretHash, reply,
+    };
+    use proptest::prelude::*;
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::apply::tests::requests;
+    use crate::mvcc::admissions::{self, FormerMember, IssuedTicket};
+    use crate::mvcc::head::{Restored, Restoring, SessionTotals};
+    use crate::mvcc::sessions::{Answer, SessionRow};
+
+    #[test]
+    fn request_comes_back_and_its_form_is_stable() {
+        let request = Request::put("k", "v");
+        let encoded = encode_request(&request).unwrap();
+        // Field 3, 6 bytes: field 1 with "k", field 2 with "v".
+        assert_eq!(&encoded.0[..], [0x1a, 6, 0x0a, 1, b'k', 0x12, 1, b'v']);
+        assert_eq!(decode_request(&encoded).unwrap(), request);
+    }
+
+    #[test]
+    fn request_over_the_limit_is_refused() {
+        let half: RequestOp = PutRequest::new("k", vec![0; limits::REQUEST_CEILING_BYTES / 2]).into();
+        assert!(encode_request(&Request::all(vec![half.clone(), half.clone()])).is_ok());
+        let error = encode_request(&Request::all(vec![half.clone(), half.clone(), half])).unwrap_err();
+        assert!(matches!(error, KvError::RequestTooLarge { bytes, .. } if bytes > limits::ENTRY_MAX_BYTES));
+    }
+
+    #[test]
+    fn request_of_a_newer_version_or_garbage_is_refused_and_never_applied_in_part() {
+        let mut newer = encode_request(&Request::put("k", "v")).unwrap().0.to_vec();
+        // Field 99, a number.
+        newer.extend([0x98, 6, 1]);
+        let only_new = vec![0x98, 6, 1];
+        let mut inside = encode_request(&Request::put("k", "v")).unwrap().0.to_vec();
+        inside[1] += 3;
+        inside.extend([0x98, 6, 1]);
+        for unknown in [newer, only_new, inside, vec![], vec![1, 9, 9, 9]] {
+            let error = decode_request(&Proposal(unknown.clone().into())).unwrap_err();
+            assert!(error.to_string().contains("a newer node wrote them"), "{unknown:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn changes_sort_as_their_keys() {
+        let low = Change { revision: Revision(1), sub: u32::MAX };
+        let high = Change { revision: Revision(2), sub: 0 };
+        assert!(low.to_key() < high.to_key());
+        assert_eq!(Change::from_key(&high.to_key()).unwrap(), high);
+        assert!(Change::from_key(b"short").is_err());
+    }
+
+    /// Whether a header comes back as it was sealed, with what stands behind it.
+    fn comes_back<H>(table: Table, key: &[u8], header: &H, tail: &[u8]) -> Result<(), TestCaseError>
+    where
+        H: Serialize + DeserializeOwned + PartialEq + Debug,
+    {
+        let sealed = seal(table, key, header, tail);
+        let (opened, rest): (H, _) = unseal_open(table, key, &sealed).unwrap();
+        prop_assert_eq!(&opened, header);
+        prop_assert_eq!(rest, tail);
+        Ok(())
+    }
+
+    fn any_answer() -> impl Strategy<Value = Answer> {
+        let done = (0..i64::MAX, any::<bool>(), 0..i64::MAX).prop_map(|(revision, replayed, deleted)| {
+            let deleted = DeleteRangeResponse { deleted, ..DeleteRangeResponse::default() };
+            Ok(Reply { revision, replayed, outcome: Some(reply::Outcome::DeleteRange(deleted)) })
+        });
+        let refused = any::<(usize, usize)>()
+            .prop_map(|(bytes, max_bytes)| Err(KvError::KeyTooLarge { bytes, max_bytes }));
+        let forgotten =
+            any::<u64>().prop_map(|revision| Err(KvError::SessionExpired { forgotten: Revision(revision) }));
+        prop_oneof![done, refused, forgotten, Just(Err(KvError::EmptyKey))]
+    }
+
+    proptest! {
+        #[test]
+        fn any_request_comes_back(requests in requests()) {
+            for request in requests {
+                prop_assert_eq!(decode_request(&encode_request(&request).unwrap()).unwrap(), request);
+            }
+        }
+
+        #[test]
+        fn headers_of_records_round_trip(
+            created: u64, changed: (u64, u32), version: u64, lease: u64, key: Vec<u8>, value: Vec<u8>, kind in 0..3_usize,
+        ) {
+            let changed = Change { revision: Revision(changed.0), sub: changed.1 };
+            prop_assert_eq!(Change::from_key(&changed.to_key()).unwrap(), changed);
+            let live = Live { create_revision: Revision(created), changed, version, lease };
+            comes_back(Table::Keys, &key, &live, &[])?;
+            comes_back(Table::Tombstones, &key, &changed, &[])?;
+            let previous = [Previous::None, Previous::Put(changed), Previous::Deleted(changed)][kind];
+            let header = Changed { key: &key, live: (kind > 0).then_some(live), previous };
+            let sealed = seal(Table::Changes, &changed.to_key(), &header, &value);
+            let opened: (Changed<'_>, _) = unseal_open(Table::Changes, &changed.to_key(), &sealed).unwrap();
+            prop_assert_eq!(opened, (header, &value[..]));
+        }
+
+        #[test]
+        fn sessions_and_their_replies_round_trip(
+            id: u128, sequence: u64, stamp: u64, before: u64, reply in any_answer(), totals: (u64, u64, u64, u64, u64),
+        ) {
+            let session = SessionRow { sequence, stamp, revision_before: Revision(before) };
+            let key = id.to_be_bytes();
+            let encoded = postcard::to_stdvec(&reply).unwrap();
+            comes_back(Table::Sessions, &key, &session, &encoded)?;
+            prop_assert_eq!(open::<Answer>(Table::Sessions, &key, &encoded).unwrap(), (reply, &[][..]));
+            let (count, reply_bytes, forgotten, next_stamp, first_stamp) = totals;
+            let forgotten = Revision(forgotten);
+            let totals = SessionTotals { count, reply_bytes, forgotten, next_stamp, first_stamp };
+            comes_back(Table::Meta, b"sessions", &totals, &[])?;
+        }
+
+        #[test]
+        fn facts_of_restores_round_trip(
+            id: u128, revisions: (u64, u64), replace: bool, staged: (u64, u32, u32), last_key: Vec<u8>,
+        ) {
+            let id = RestoreId(uuid::Uuid::from_u128(id));
+            let (keys, chunks, checksum) = staged;
+            let restoring = Restoring {
+                id,
+                backup_revision: Revision(revisions.0),
+                revision: Revision(revisions.1),
+                replace,
+                staged: BackupTotals { keys, chunks: chunks.into(), checksum },
+                staged_leases: keys,
+                last_key: last_key.into(),
+            };
+            comes_back(Table::Meta, b"restoring", &Some(restoring), &[])?;
+            comes_back(Table::Meta, b"restored", &Some(Restored { id, revision: Revision(revisions.1) }), &[])?;
+        }
+
+        #[test]
+        fn rows_of_admissions_round_trip(
+            hash: [u8; 32], key: [u8; 32], numbers: (u64, u32, u64, u64), wants_vote: bool, is_member: bool,
+            has_ticket: bool,
+        ) {
+            let (hash, public_key) = (SecretHash(hash), PublicKey(key));
+            let (at_ms, uses_left, node_id, incarnation) = numbers;
+            let ticket = IssuedTicket { expires_at_ms: at_ms, uses_left };
+            comes_back(Table::Admissions, &admissions::ticket_key(&hash), &ticket, &[])?;
+            let ticket = has_ticket.then_some(hash);
+            let supports = ClusterVersion(uses_left);
+            let node = Admitted {
+                public_key,
+                incarnation,
+                starts: at_ms,
+                supports,
+                wants_vote,
+                is_member,
+                ticket,
+                since_ms: at_ms,
+            };
+            comes_back(Table::Admissions, &admissions::node_key(NodeId(node_id)), &node, &[])?;
+            let former = FormerMember { node_id: NodeId(node_id), removed_at: at_ms };
+            comes_back(Table::Admissions, &admissions::former_key(&public_key), &former, &[])?;
+            comes_back(Table::Admissions, admissions::VERSION_KEY, &supports, &[])?;
+        }
+
+        #[test]
+        fn sealed_values_round_trip_and_refuse_every_bit_flip(
+            key: Vec<u8>, tail: Vec<u8>, revision: u64, bit: prop::sample::Index,
+        ) {
+            let header = Change { revision: Revision(revision), sub: 7 };
+            let mut sealed = seal(Table::Keys, &key, &header, &tail);
+            let (opened, rest): (Change, _) = unseal_open(Table::Keys, &key, &sealed).unwrap();
+            prop_assert_eq!(opened, header);
+            prop_assert_eq!(rest, &tail[..]);
+            prop_assert!(unseal(Table::Changes, &key, &sealed).is_err(), "another table");
+            let bit = bit.index(sealed.len() * 8);
+            sealed[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(unseal(Table::Keys, &key, &sealed).is_err());
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Why the tables cannot be read or written.
+
+use std::path::Path;
+
+use aspen_model::ClusterVersion;
+use bytes::Bytes;
+
+use super::table::Table;
+use crate::corruption::{Damage, Kind, Place, is_io_failure};
+use crate::db::checksummed_file::CheckedFile;
+
+/// The state cannot be read or written any more: the node must stop.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    /// The storage engine failed.
+    #[error("the state database failed: {0}")]
+    Database(Box<redb::Error>),
+    /// A stored value is not what was written.
+    #[error("the value of {key:?} in table '{table}' fails its checksum: the state on disk is damaged")]
+    Checksum {
+        /// Where it stands.
+        table: Table,
+        /// Its key.
+        key: Bytes,
+    },
+    /// A stored value has its checksum but no known form.
+    #[error("the value of {key:?} in table '{table}' cannot be decoded: {reason}")]
+    Malformed {
+        /// Where it stands.
+        table: Table,
+        /// Its key.
+        key: Bytes,
+        /// What the decoder said.
+        reason: String,
+    },
+    /// A table holds other rows than it says.
+    #[error("table '{table}' says that it has {expected} rows and has {found}: the state on disk is damaged")]
+    Rows {
+        /// The table.
+        table: Table,
+        /// Its own count.
+        expected: u64,
+        /// The rows there are.
+        found: u64,
+    },
+    /// A change that is not compacted is missing, or belongs to another key.
+    #[error("the history lacks change {sub} of revision {revision}, which key {key:?} needs")]
+    BrokenHistory {
+        /// The key whose history is broken.
+        key: Bytes,
+        /// The change's revision.
+        revision: u64,
+        /// The change's number in its revision.
+        sub: u32,
+    },
+    /// A log entry cannot be applied.
+    #[error(
+        "a log entry cannot be applied: {0}. If other nodes run a newer version, upgrade this one, and it continues where it stopped; otherwise replace it"
+    )]
+    Request(#[from] DecodeRequestError),
+    /// A newer Aspen wrote the file.
+    #[error(
+        "the state has format {found}, and this program knows formats up to {known}. Start the node with the Aspen that wrote it, or a newer one"
+    )]
+    NewerFormat {
+        /// The file's format.
+        found: u32,
+        /// The newest that this program knows.
+        known: u32,
+    },
+    /// The rows may have to be read from the disk, for which the caller must not wait.
+    #[error("the rows are not in memory")]
+    NotInMemory,
+    /// The cluster logs requests that this program does not know.
+    #[error(
+        "the cluster has version {version}, and this program supports versions up to {supports}: nothing was lost. Install the program that the other members run, and the node continues where it stopped"
+    )]
+    ClusterVersion {
+        /// The cluster's.
+        version: ClusterVersion,
+        /// The newest that this program supports.
+        supports: ClusterVersion,
+    },
+}
+
+impl StateError {
+    pub(crate) fn database(error: impl Into<redb::Error>) -> Self {
+        Self::Database(Box::new(error.into()))
+    }
+
+    /// Whether the disk failed, and nothing says that what is on it is wrong.
+    pub(crate) fn is_io_failure(&self) -> bool {
+        matches!(self, Self::Database(error) if is_io_failure(error))
+    }
+
+    /// This error, or the earlier one in the state's file that it only points back to.
+    pub(crate) fn with_cause(self, file: &CheckedFile) -> Self {
+        match self {
+            Self::Database(error) => Self::Database(Box::new(file.cause_of(*error))),
+            other => other,
+        }
+    }
+
+    /// The damage of a state in `file`, or the failure of its disk, that this error tells of; none where it
+    /// tells of something else.
+    pub(crate) fn damage_in(&self, file: &Path) -> Option<Damage> {
+        let (place, problem) = match self {
+            Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory => return None,
+            Self::Database(error) if matches!(**error, redb::Error::DatabaseClosed) => return None,
+            Self::Database(error) => return Some(Damage::of_database(file, Place::File, error)),
+            Self::Checksum { table, key } => (Place::row(table, key), "its checksum is wrong".to_owned()),
+            Self::Malformed { table, key, reason } => (Place::row(table, key), reason.clone()),
+            Self::NewerFormat { .. } => {
+                return Some(Damage { kind: Kind::Newer, ..Damage::new(file, Place::File, self) });
+            }
+            Self::Rows { .. } => (Place::File, self.to_string()),
+            Self::BrokenHistory { key, .. } => (Place::row(Table::Changes, key), self.to_string()),
+        };
+        Some(Damage::new(file, place, problem))
+    }
+}
+
+/// A log entry that this version of Aspen cannot apply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{bytes} bytes hold no request that this version knows ({reason}): they are damaged, or a newer node wrote them"
+)]
+pub struct DecodeRequestError {
+    /// Their number.
+    pub bytes: usize,
+    /// What the decoder said.
+    pub reason: String,
+}

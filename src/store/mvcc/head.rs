@@ -1,0 +1,193 @@
+//! The single facts of the state, in [`Table::Meta`]: revisions, session counters, log
+//! position, restores.
+//!
+//! They are read once before a batch of requests and written once behind it, so that how entries are
+//! batched leaves no trace in the tables.
+
+use aspen_model::{BackupTotals, NodeId, RestoreId, Revision};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::encoding;
+use super::encoding::Change;
+use super::error::StateError;
+use super::table::Table;
+use super::tables::{TableWriter, Tables};
+use crate::types::{LogId, SnapshotMeta, StoredMembership};
+
+// Names in the table of facts. They are on disk: they must stay stable.
+pub(crate) const HEAD: &[u8] = b"head";
+const APPLIED: &[u8] = b"applied";
+pub(crate) const PURGED: &[u8] = b"purged";
+pub(crate) const RESTORING: &[u8] = b"restoring";
+const RESTORED: &[u8] = b"restored";
+pub(crate) const MEMBERSHIP: &[u8] = b"membership";
+const HIGHEST_ID: &[u8] = b"highest_node_id";
+
+/// How far the data goes, and back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revisions {
+    /// The newest revision.
+    pub(crate) current: Revision,
+    /// The oldest revision that can be read.
+    pub(crate) compacted: Revision,
+}
+
+impl Default for Revisions {
+    /// Those of an empty store, as etcd has them.
+    fn default() -> Self {
+        Self { current: Revision(1), compacted: Revision(0) }
+    }
+}
+
+/// What the session table holds in all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SessionTotals {
+    /// Sessions remembered.
+    pub(crate) count: u64,
+    /// Bytes of their encoded replies.
+    pub(crate) reply_bytes: u64,
+    /// A session that is not known is new if its `since` is at least this.
+    pub(crate) forgotten: Revision,
+    /// The stamp of the next use of a session.
+    pub(crate) next_stamp: u64,
+    /// No session has an older stamp. The search for the oldest one begins here, and not among those that were removed.
+    pub(crate) first_stamp: u64,
+}
+
+/// The facts that requests change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) revisions: Revisions,
+    /// Live keys.
+    pub(crate) keys: u64,
+    /// Leases that have not ended.
+    pub(crate) leases: u64,
+    pub(crate) sessions: SessionTotals,
+    pub(crate) auth: AuthMark,
+}
+
+/// Whether authentication is on, and how often users and roles were changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthMark {
+    /// The number of changes.
+    pub revision: u64,
+    /// Requests need a user.
+    pub is_enabled: bool,
+}
+
+impl Head {
+    pub(crate) fn load(tables: &Tables) -> Result<Self, StateError> {
+        load(tables, HEAD)
+    }
+
+    pub(crate) fn store(&self, tables: &mut TableWriter) {
+        store(tables, HEAD, self);
+    }
+}
+
+/// The restore that is under way. Its keys are in [`Table::StagedKeys`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restoring {
+    pub(crate) id: RestoreId,
+    /// The revision that the backup holds.
+    pub(crate) backup_revision: Revision,
+    /// The revision at which its keys will be there.
+    pub(crate) revision: Revision,
+    /// Whether keys that are there may be replaced.
+    pub(crate) replace: bool,
+    /// What is staged.
+    pub(crate) staged: BackupTotals,
+    /// The leases of the keys that are staged.
+    pub(crate) staged_leases: u64,
+    /// The last key that is staged; empty if there is none.
+    pub(crate) last_key: Bytes,
+}
+
+/// The restore that ended last, so that its commit is known when it is sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    pub(crate) id: RestoreId,
+    /// The revision at which its keys came.
+    pub(crate) revision: Revision,
+}
+
+/// The restore that is under way, if one is.
+pub(crate) fn load_restoring(tables: &Tables) -> Result<Option<Restoring>, StateError> {
+    load(tables, RESTORING)
+}
+
+/// Sets the restore that is under way.
+pub(crate) fn store_restoring(tables: &mut TableWriter, restoring: Option<&Restoring>) {
+    match restoring {
+        Some(_) => store(tables, RESTORING, &restoring),
+        None => tables.remove(Table::Meta, RESTORING),
+    }
+}
+
+/// The restore that ended last, if one did.
+pub(crate) fn load_restored(tables: &Tables) -> Result<Option<Restored>, StateError> {
+    load(tables, RESTORED)
+}
+
+/// Sets the restore that ended last.
+pub(crate) fn store_restored(tables: &mut TableWriter, restored: Restored) {
+    store(tables, RESTORED, &Some(restored));
+}
+
+/// The last log entry in the state; none if it is empty.
+pub(crate) fn load_applied(tables: &Tables) -> Result<Option<LogId>, StateError> {
+    load(tables, APPLIED)
+}
+
+/// Sets the last log entry in the state.
+pub(crate) fn store_applied(tables: &mut TableWriter, applied: LogId) {
+    store(tables, APPLIED, &Some(applied));
+}
+
+/// The last change whose predecessor was deleted after a compaction.
+pub(crate) fn load_purged(tables: &Tables) -> Result<Option<Change>, StateError> {
+    load(tables, PURGED)
+}
+
+/// Sets that change.
+pub(crate) fn store_purged(tables: &mut TableWriter, purged: Change) {
+    store(tables, PURGED, &Some(purged));
+}
+
+/// The last membership in the state.
+pub(crate) fn load_membership(tables: &Tables) -> Result<StoredMembership, StateError> {
+    load(tables, MEMBERSHIP)
+}
+
+/// Sets the last membership in the state.
+pub(crate) fn store_membership(tables: &mut TableWriter, membership: &StoredMembership) {
+    store(tables, MEMBERSHIP, membership);
+}
+
+/// The highest node id that was allotted, or that a member has had.
+pub(crate) fn load_highest_id(tables: &Tables) -> Result<NodeId, StateError> {
+    load(tables, HIGHEST_ID)
+}
+
+/// Sets the highest node id.
+pub(crate) fn store_highest_id(tables: &mut TableWriter, node_id: NodeId) {
+    store(tables, HIGHEST_ID, &node_id);
+}
+
+/// What a snapshot of this state is a snapshot of.
+pub(crate) fn snapshot_meta(tables: &Tables) -> Result<SnapshotMeta, StateError> {
+    Ok(SnapshotMeta { last_log_id: load_applied(tables)?, last_membership: load_membership(tables)? })
+}
+
+pub(crate) fn load<T: Default + DeserializeOwned>(tables: &Tables, name: &[u8]) -> Result<T, StateError> {
+    match tables.get(Table::Meta, name)? {
+        Some(sealed) => Ok(encoding::unseal_open(Table::Meta, name, &sealed)?.0),
+        None => Ok(T::default()),
+    }
+}
+
+fn store<T: Serialize>(tables: &mut TableWriter, name: &[u8], fact: &T) {
+    tables.put_header(Table::Meta, name, fact);
+}

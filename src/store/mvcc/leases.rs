@@ -1,0 +1,86 @@
+//! The rows of leases, and of the keys that are attached to them.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use aspen_model::KeyRange;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::Serialize;
+
+use super::error::StateError;
+use super::table::Table;
+use super::tables::Tables;
+use super::{auth, encoding};
+
+/// A lease's row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    /// Its time to live.
+    pub(crate) ttl_s: u64,
+    /// It was revoked, and further requests delete the rest of its keys.
+    pub(crate) is_ending: bool,
+}
+
+/// A lease's key in [`Table::Leases`], with which those of its keys in [`Table::LeaseKeys`] begin.
+pub(crate) fn lease_key(id: u64) -> [u8; 8] {
+    id.to_be_bytes()
+}
+
+/// The id in such a key.
+pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
+    let malformed = || StateError::Malformed {
+        table: Table::Leases,
+        key: Bytes::copy_from_slice(key),
+        reason: "the key has not 8 bytes".to_owned(),
+    };
+    Ok(i64::from_be_bytes(key.try_into().map_err(|_| malformed())?))
+}
+
+/// A lease; none if it does not exist, and for the id 0.
+pub(crate) fn lease(tables: &Tables, id: u64) -> Result<Option<Lease>, StateError> {
+    if id == 0 {
+        return Ok(None);
+    }
+    let key = lease_key(id);
+    let Some(sealed) = tables.get(Table::Leases, &key)? else { return Ok(None) };
+    Ok(Some(encoding::unseal_open(Table::Leases, &key, &sealed)?.0))
+}
+
+/// The first keys of a lease, and whether there are more.
+pub(crate) fn keys_of_lease(
+    tables: &Tables,
+    id: u64,
+    max_count: usize,
+    max_bytes: usize,
+) -> Result<(Vec<Bytes>, bool), StateError> {
+    let (from, mut keys, mut bytes) = (lease_key(id), Vec::new(), 0);
+    for row in tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))? {
+        let (row, _) = row?;
+        let Some(key) = row.strip_prefix(&from[..]) else { break };
+        bytes += key.len();
+        if keys.len() == max_count || bytes > max_bytes {
+            return Ok((keys, true));
+        }
+        keys.push(Bytes::copy_from_slice(key));
+    }
+    Ok((keys, false))
+}
+
+/// One key of a lease for each part into which the starts and ends of some ranges divide all keys.
+pub(crate) fn sample_lease(tables: &Tables, id: u64, ranges: &[KeyRange]) -> Result<Vec<Bytes>, StateError> {
+    let spans = ranges.iter().map(auth::span);
+    let borders: BTreeSet<Bytes> = spans.flat_map(|(start, end)| end.into_iter().chain([start])).collect();
+    let (prefix, mut keys) = (lease_key(id), Vec::new());
+    let mut from = prefix.to_vec();
+    while let Some(row) =
+        tables.rows(Table::LeaseKeys, (Bound::Included(&from[..]), Bound::Unbounded))?.next()
+    {
+        let (row, _) = row?;
+        let Some(key) = row.strip_prefix(&prefix[..]) else { break };
+        keys.push(Bytes::copy_from_slice(key));
+        let Some(border) = borders.iter().find(|border| **border > key) else { break };
+        from = [&prefix[..], border].concat();
+    }
+    Ok(keys)
+}

@@ -1,0 +1,349 @@
+//! Reads the keys of a range in steps, each of bounded work and bounded memory.
+//!
+//! All steps see the same point of the history, so a reply of any size is consistent. Between steps a listing holds no
+//! lock and no view of the tables.
+
+mod count;
+mod scan;
+mod sort;
+#[cfg(test)]
+mod tests;
+
+use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, Revision, limits};
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::encoded_len_varint;
+
+pub(crate) use self::count::Censuses;
+use self::count::Count;
+pub(crate) use self::scan::{Pause, Scan};
+pub(crate) use self::sort::Order;
+use self::sort::Sort;
+use super::encoding::{Change, Live};
+use super::error::StateError;
+use super::head::{Head, Revisions};
+use super::read;
+use super::tables::Tables;
+
+/// Keys and changes that one step goes through. It takes a few milliseconds if they are cached, and seconds on a slow disk.
+pub(crate) const STEP_MAX_ROWS: usize = 8_192;
+
+/// The state that a step reads.
+pub(crate) struct Source<'t> {
+    pub(crate) tables: &'t Tables,
+    /// The first change that the tables do not hold.
+    pub(crate) next: Change,
+    pub(crate) compacted: Revision,
+    pub(crate) censuses: Option<&'t Censuses>,
+}
+
+impl<'t> Source<'t> {
+    pub(crate) fn new(tables: &'t Tables, revisions: Revisions, censuses: Option<&'t Censuses>) -> Self {
+        Self { tables, next: Change::after(revisions.current), compacted: revisions.compacted, censuses }
+    }
+
+    /// The point of the history that a request reads: after the revision that it names, or else the newest.
+    pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<Change, KvError> {
+        let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
+        match request.at_revision() {
+            Some(requested) if requested > current => Err(KvError::FutureRevision { requested, current }),
+            Some(requested) if requested < compacted => Err(KvError::Compacted { requested, compacted }),
+            requested => Ok(requested.map_or(self.next, Change::after)),
+        }
+    }
+}
+
+/// What a step may still do. The listings of one request share it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// Keys and values to return, by [`read::cost`].
+    pub(crate) bytes: usize,
+    pub(crate) rows: usize,
+}
+
+/// A read of a range in progress.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    request: RangeRequest,
+    before: Change,
+    phase: Phase,
+    /// Keys that the limit still allows.
+    keys_left: usize,
+    /// Whether the keys beyond the limit are counted.
+    counts_all: bool,
+    count: u64,
+    more: bool,
+    needs_bytes: Option<usize>,
+    /// Present if keys are measured and not returned.
+    measured_bytes: Option<usize>,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    Keys(Scan),
+    Sorted(Box<Sort>),
+    Counting(Count),
+    Done,
+}
+
+impl Listing {
+    /// Lists a range as it was before a change, with its exact count.
+    pub(crate) fn new(request: RangeRequest, before: Change) -> Self {
+        let scan = Scan::new(request.range(), before);
+        let phase = match Order::of(&request) {
+            _ if request.count_only => Phase::Counting(Count::new(scan)),
+            Some(order) => Phase::Sorted(Box::new(Sort::new(order, scan))),
+            None => Phase::Keys(scan),
+        };
+        let keys_left = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        Self {
+            request,
+            before,
+            phase,
+            keys_left,
+            counts_all: true,
+            count: 0,
+            more: false,
+            needs_bytes: None,
+            measured_bytes: None,
+        }
+    }
+
+    /// Lists one page of Aspen's own API, which has a count only if it is the last one.
+    pub(crate) fn page(request: RangeRequest, before: Change) -> Self {
+        let listing = Self::new(request, before);
+        Self { keys_left: listing.keys_left.min(limits::RANGE_MAX_KEYS), counts_all: false, ..listing }
+    }
+
+    /// The same listing from its start. It holds no slice of the request that it came from, which may be large.
+    pub(crate) fn restarted(&self) -> Self {
+        let [key, range_end] =
+            [&self.request.key, &self.request.range_end].map(|key| Bytes::copy_from_slice(key));
+        let request = RangeRequest { key, range_end, ..self.request };
+        let restarted = if self.counts_all { Self::new } else { Self::page };
+        Self { needs_bytes: self.needs_bytes, ..restarted(request, self.before) }
+    }
+
+    /// The oldest revision that must not be compacted while the listing continues.
+    pub(crate) fn oldest_revision(&self) -> Revision {
+        Revision(self.before.revision.0 - 1)
+    }
+
+    pub fn is_done(&self) -> bool {
+        matches!(self.phase, Phase::Done)
+    }
+
+    /// Whether the range has more keys than the limit allows. It is known once the listing is done.
+    pub fn more(&self) -> bool {
+        self.more
+    }
+
+    /// The number of keys in the range, whatever the limit and the filters. It is known once the listing is done.
+    pub fn count(&self) -> i64 {
+        self.count.cast_signed()
+    }
+
+    /// The memory for the next key, if the last step ended because that did not fit.
+    pub fn needs_bytes(&self) -> Option<usize> {
+        self.needs_bytes
+    }
+
+    /// Whether a sort cannot continue before [`Self::grant_sort_memory`].
+    pub fn needs_sort_memory(&self) -> bool {
+        matches!(&self.phase, Phase::Sorted(sort) if sort.needs_memory())
+    }
+
+    /// Lets a sort hold up to 64 MiB until the listing is dropped.
+    pub fn grant_sort_memory(&mut self) {
+        if let Phase::Sorted(sort) = &mut self.phase {
+            sort.grant_memory();
+        }
+    }
+
+    /// Makes all further steps measure their keys instead of returning them. Most large values are not read for that.
+    pub fn begin_measuring(&mut self) {
+        self.measured_bytes = Some(0);
+    }
+
+    /// The length of the measured keys as a repeated protobuf field whose number is below 16.
+    pub fn measured_bytes(&self) -> usize {
+        self.measured_bytes.unwrap_or(0)
+    }
+
+    /// Ends a page before its limit.
+    pub fn end_page(&mut self) {
+        (self.phase, self.more, self.count) = (Phase::Done, true, 0);
+    }
+
+    /// Adds the next keys to `kvs`, until the listing is done or the allowance is used up.
+    pub(crate) fn step(
+        &mut self,
+        source: &Source<'_>,
+        allowance: &mut Allowance,
+        kvs: &mut Vec<KeyValue>,
+    ) -> Result<(), StateError> {
+        assert!(source.compacted <= self.oldest_revision(), "a listing's history is kept");
+        self.needs_bytes = None;
+        loop {
+            let (phase, may_continue) = match std::mem::replace(&mut self.phase, Phase::Done) {
+                Phase::Keys(scan) => self.list(scan, source, allowance, kvs)?,
+                Phase::Sorted(sort) => self.list_sorted(sort, source, allowance, kvs)?,
+                Phase::Counting(mut count) => {
+                    let is_done = count.run(source, &mut allowance.rows, &mut self.count)?;
+                    (if is_done { Phase::Done } else { Phase::Counting(count) }, false)
+                }
+                Phase::Done => (Phase::Done, false),
+            };
+            self.phase = phase;
+            if !may_continue {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the next phase, and whether this step can continue with it.
+    fn list(
+        &mut self,
+        mut scan: Scan,
+        source: &Source<'_>,
+        Allowance { bytes, rows }: &mut Allowance,
+        kvs: &mut Vec<KeyValue>,
+    ) -> Result<(Phase, bool), StateError> {
+        let pause = scan.run(source.tables, source.next, rows, |key, live| {
+            let is_wanted = is_within(&self.request, &live);
+            self.more = is_wanted && self.keys_left == 0;
+            let is_taken = !is_wanted || (!self.more && self.take(source.tables, key, live, bytes, kvs)?);
+            self.count += u64::from(is_taken);
+            Ok(is_taken)
+        })?;
+        Ok(match pause {
+            Pause::Ended => (Phase::Done, false),
+            _ if !self.more => (Phase::Keys(scan), false),
+            _ if self.counts_all => (Phase::Counting(Count::new(scan)), true),
+            _ => {
+                self.count = 0;
+                (Phase::Done, false)
+            }
+        })
+    }
+
+    /// The same for another order.
+    fn list_sorted(
+        &mut self,
+        mut sort: Box<Sort>,
+        source: &Source<'_>,
+        Allowance { bytes, rows }: &mut Allowance,
+        kvs: &mut Vec<KeyValue>,
+    ) -> Result<(Phase, bool), StateError> {
+        if !sort.select(source, &self.request, self.keys_left, rows)? {
+            return Ok((Phase::Sorted(sort), false));
+        }
+        while let Some((kv, live)) = sort.peek() {
+            if !self.take(source.tables, &kv.key, *live, bytes, kvs)? {
+                return Ok((Phase::Sorted(sort), false));
+            }
+            sort.advance();
+        }
+        if sort.has_more() && self.keys_left > 0 {
+            sort.begin_pass();
+            return Ok((Phase::Sorted(sort), true));
+        }
+        (self.more, self.count) = (sort.has_more(), sort.count);
+        Ok((Phase::Done, false))
+    }
+
+    /// Adds a key to `kvs` if it fits into `bytes_left`.
+    fn take(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: Live,
+        bytes_left: &mut usize,
+        kvs: &mut Vec<KeyValue>,
+    ) -> Result<bool, StateError> {
+        if self.measured_bytes.is_some() {
+            return self.measure(tables, key, live, bytes_left);
+        }
+        let row = (!self.request.keys_only).then(|| read::ValueRow::find(tables, key, &live)).transpose()?;
+        let most = row.as_ref().map_or(key.len(), read::ValueRow::bytes) + limits::KV_OVERHEAD_BYTES;
+        if most > *bytes_left {
+            self.needs_bytes = Some(most);
+            return Ok(false);
+        }
+        let kv = read::key_value(key, live, row.map_or(Ok(Bytes::new()), |row| row.open(key, &live))?);
+        *bytes_left -= read::cost(&kv);
+        self.keys_left -= 1;
+        kvs.push(kv);
+        Ok(true)
+    }
+
+    /// Measures a key, unless the step has read `bytes_left` already.
+    fn measure(
+        &mut self,
+        tables: &Tables,
+        key: &[u8],
+        live: Live,
+        bytes_left: &mut usize,
+    ) -> Result<bool, StateError> {
+        if *bytes_left == 0 {
+            return Ok(false);
+        }
+        let kv = read::key_value(key, live, Bytes::new());
+        let mut read_bytes = read::cost(&kv);
+        let value_bytes = if self.request.keys_only {
+            0
+        } else if let Some(length) = read::stored_value_length(tables, key, &live)? {
+            length
+        } else {
+            let row = read::ValueRow::find(tables, key, &live)?;
+            read_bytes += row.bytes();
+            row.verify(key, &live)?.len()
+        };
+        let as_field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
+        // Protobuf leaves out an empty value.
+        let kv_bytes = kv.encoded_len() + if value_bytes == 0 { 0 } else { as_field(value_bytes) };
+        self.measured_bytes = Some(self.measured_bytes() + as_field(kv_bytes));
+        *bytes_left = bytes_left.saturating_sub(read_bytes);
+        self.keys_left -= 1;
+        Ok(true)
+    }
+}
+
+/// Whether a key's revisions are within the bounds of a request.
+pub(crate) fn is_within(request: &RangeRequest, live: &Live) -> bool {
+    let is_within = |revision: Revision, min: i64, max: i64| {
+        let revision = i64::from(revision);
+        (min <= 0 || revision >= min) && (max <= 0 || revision <= max)
+    };
+    is_within(live.changed.revision, request.min_mod_revision, request.max_mod_revision)
+        && is_within(live.create_revision, request.min_create_revision, request.max_create_revision)
+}
+
+/// Reads one page of a range in one go, and returns it with the state's newest revision. It ends at
+/// [`limits::RANGE_MAX_KEYS`] keys or [`limits::RANGE_MAX_BYTES`], but has at least one key.
+pub(crate) fn read(
+    tables: &Tables,
+    request: &RangeRequest,
+) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
+    let revisions = Head::load(tables)?.revisions;
+    let source = Source::new(tables, revisions, None);
+    let mut listing = match source.point_of(request) {
+        Ok(before) => Listing::page(request.clone(), before),
+        Err(refused) => return Ok(Err(refused)),
+    };
+    listing.grant_sort_memory();
+    let (mut allowance, mut kvs) =
+        (Allowance { bytes: limits::RANGE_MAX_BYTES, rows: usize::MAX }, Vec::new());
+    while !listing.is_done() {
+        listing.step(&source, &mut allowance, &mut kvs)?;
+        match listing.needs_bytes() {
+            Some(bytes) if kvs.is_empty() => allowance.bytes = bytes,
+            Some(_) => listing.end_page(),
+            None => {}
+        }
+    }
+    Ok(Ok((
+        revisions.current,
+        RangeResponse { header: None, kvs, more: listing.more(), count: listing.count() },
+    )))
+}

@@ -1,0 +1,224 @@
+//! Counts the keys of a range at a revision, without going through all of them each time.
+//!
+//! etcd's API reports the exact number of keys in the range with every page. A count that passes through a large range
+//! therefore leaves a census behind: the number of keys in each of many consecutive spans. Later counts at that revision
+//! add up the spans, and scan only the two ends of their range. The census of another revision is derived from an
+//! existing one and the changes between the two, if that is less work than to count again.
+//!
+//! A census is a cache. It is local to a node, and what it says of a revision never changes.
+//!
+//! # Invariants
+//! The spans of a census do not overlap. At most `CENSUSES_MAX_COUNT` are kept, each with one span for about
+//! `SPAN_ROWS` keys.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aspen_model::{KeyRange, Revision};
+use bytes::Bytes;
+
+use super::Source;
+use super::scan::{Pause, Scan};
+use crate::mvcc::encoding::{self, Change, Changed, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+
+/// Rows that are scanned for one span. A count scans up to three times as many, which takes about a millisecond.
+const SPAN_ROWS: usize = if cfg!(test) { 4 } else { 1_024 };
+
+/// Keys above which a span that has grown by later writes is counted again, and so is split.
+const SPAN_MAX_KEYS: u64 = 4 * SPAN_ROWS as u64;
+
+/// Revisions whose censuses are kept: one for each large list that is read at the same time.
+const CENSUSES_MAX_COUNT: usize = 32;
+
+/// Work for deriving a census, in rows. It is done in one step, and takes a fraction of a second.
+const DERIVE_MAX_ROWS: u64 = 500_000;
+
+/// Bytes of a change that take about as long to read as one more row.
+const ROW_BYTES: usize = 512;
+
+/// The censuses of a node, the most recently used one first.
+#[derive(Default)]
+pub(crate) struct Censuses(Mutex<VecDeque<Census>>);
+
+#[derive(Clone, Debug)]
+struct Census {
+    /// It counts the keys that existed before this revision.
+    before: Revision,
+    spans: Arc<Mutex<Spans>>,
+}
+
+/// Spans by their first key.
+#[derive(Clone, Debug, Default)]
+struct Spans(BTreeMap<Bytes, Span>);
+
+#[derive(Clone, Debug)]
+struct Span {
+    /// The first key after the span.
+    end: Bytes,
+    keys: u64,
+}
+
+/// A count in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Count {
+    scan: Scan,
+    census: Option<Census>,
+}
+
+impl Count {
+    pub(super) fn new(scan: Scan) -> Self {
+        Self { scan, census: None }
+    }
+
+    /// Adds keys to `total` for about `rows_left` rows. Returns whether all are counted.
+    pub(super) fn run(
+        &mut self,
+        source: &Source<'_>,
+        rows_left: &mut usize,
+        total: &mut u64,
+    ) -> Result<bool, StateError> {
+        while *rows_left > 0 {
+            let next_span =
+                self.census.as_ref().and_then(|census| lock(&census.spans).skip(&mut self.scan, total));
+            let (start, mut keys, mut rows) = (self.scan.rest().key.clone(), 0, SPAN_ROWS);
+            let pause = self.scan.run(source.tables, source.next, &mut rows, |key, _| {
+                let is_uncounted = next_span.as_ref().is_none_or(|next| key < next);
+                keys += u64::from(is_uncounted);
+                Ok(is_uncounted)
+            })?;
+            *total += keys;
+            *rows_left = rows_left.saturating_sub(SPAN_ROWS - rows);
+            if pause == Pause::Ended {
+                return Ok(true);
+            }
+            if let Some(next) = next_span.filter(|next| *next <= self.scan.rest().key) {
+                self.scan.move_to(next);
+            }
+            // The state in the middle of a revision is read once, so it gets no census.
+            if let Some(censuses) =
+                source.censuses.filter(|_| self.census.is_none() && self.scan.before().sub == 0)
+            {
+                self.census = Some(censuses.of(source, &self.scan)?);
+            }
+            if let Some(census) = &self.census {
+                let end = self.scan.rest().key.clone();
+                lock(&census.spans).add(&start, Span { end, keys }, pause == Pause::OutOfRows);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Spans {
+    /// Moves a scan over the spans that follow it without a gap and lie within its range, and adds their keys to `total`.
+    /// Returns the start of the next span.
+    fn skip(&self, scan: &mut Scan, total: &mut u64) -> Option<Bytes> {
+        let rest = scan.rest().clone();
+        let mut reached = &rest.key;
+        for (start, span) in self.0.range::<Bytes, _>(&rest.key..) {
+            if start != reached || !(rest.contains(&span.end) || rest.range_end == span.end) {
+                break;
+            }
+            *total += span.keys;
+            reached = &span.end;
+        }
+        if *reached != rest.key {
+            scan.move_to(reached.clone());
+        }
+        self.0.range::<Bytes, _>((Excluded(reached), Unbounded)).next().map(|(start, _)| start.clone())
+    }
+
+    /// Adds a span, unless it overlaps another. A short one is added only if it continues another.
+    fn add(&mut self, start: &Bytes, span: Span, is_long: bool) {
+        let end_before = self.0.range::<Bytes, _>(..&span.end).next_back().map(|(_, before)| &before.end);
+        let fits =
+            if is_long { end_before.is_none_or(|end| end <= start) } else { end_before == Some(start) };
+        if fits && *start < span.end {
+            // The first key may be a slice of a large request.
+            self.0.insert(Bytes::copy_from_slice(start), span);
+        }
+    }
+
+    fn keys_in(&self, range: &KeyRange) -> u64 {
+        if range.is_empty() {
+            0
+        } else {
+            self.0.range::<[u8], _>(range.bounds()).map(|(_, span)| span.keys).sum()
+        }
+    }
+
+    /// Makes these the spans of another revision. Returns false, and leaves them unusable, if that takes more than
+    /// `rows_left`.
+    fn move_between(
+        &mut self,
+        source: &Source<'_>,
+        (from, to): (Revision, Revision),
+        mut rows_left: u64,
+    ) -> Result<bool, StateError> {
+        let [first, end] = [from.min(to), from.max(to)].map(|revision| Change { revision, sub: 0 }.to_key());
+        for row in source.tables.rows(Table::Changes, (Included(&first), Excluded(&end)))? {
+            let (at, sealed) = row?;
+            let Some(left) = rows_left.checked_sub(1 + (sealed.len() / ROW_BYTES) as u64) else {
+                return Ok(false);
+            };
+            rows_left = left;
+            let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &at, &sealed)?;
+            let added =
+                i64::from(changed.live.is_some()) - i64::from(matches!(changed.previous, Previous::Put(_)));
+            if let Some((_, span)) =
+                self.0.range_mut::<[u8], _>((Unbounded, Included(changed.key))).next_back()
+                && changed.key < span.end
+            {
+                // Changes are undone in their own order, so a sum on the way may be negative.
+                span.keys = span.keys.wrapping_add_signed(if from < to { added } else { -added });
+            }
+        }
+        self.0.retain(|_, span| span.keys <= SPAN_MAX_KEYS);
+        Ok(true)
+    }
+}
+
+impl Censuses {
+    /// The census for a scan. It may be empty.
+    fn of(&self, source: &Source<'_>, scan: &Scan) -> Result<Census, StateError> {
+        let before = scan.before().revision;
+        let known: Vec<Census> = lock(&self.0).iter().cloned().collect();
+        let census = match known.iter().find(|census| census.before == before) {
+            Some(census) => census.clone(),
+            None => Census { before, spans: Arc::new(Mutex::new(derive(source, scan, &known)?)) },
+        };
+        let mut all = lock(&self.0);
+        // Another count may have added the same revision meanwhile.
+        let same = all.iter().position(|census| census.before == before);
+        let census = same.and_then(|same| all.remove(same)).unwrap_or(census);
+        all.truncate(CENSUSES_MAX_COUNT - 1);
+        all.push_front(census.clone());
+        Ok(census)
+    }
+}
+
+/// The spans for a scan, from the census that saves the most work; none if no census saves any.
+fn derive(source: &Source<'_>, scan: &Scan, known: &[Census]) -> Result<Spans, StateError> {
+    let before = scan.before().revision;
+    let usable = known
+        .iter()
+        .filter(|census| source.compacted < census.before && census.before <= source.next.revision);
+    let savings = usable.filter_map(|census| {
+        let keys = lock(&census.spans).keys_in(scan.rest());
+        Some((keys.checked_sub(census.before.0.abs_diff(before.0))?, keys, census))
+    });
+    let Some((_, keys, census)) = savings.max_by_key(|(saved, ..)| *saved) else {
+        return Ok(Spans::default());
+    };
+    let mut spans = lock(&census.spans).clone();
+    let is_derived = spans.move_between(source, (census.before, before), keys.min(DERIVE_MAX_ROWS))?;
+    Ok(if is_derived { spans } else { Spans::default() })
+}
+
+/// No code leaves a census half changed under its lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

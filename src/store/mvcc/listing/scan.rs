@@ -1,0 +1,186 @@
+//! Goes through the keys of a range as they were at one point of the history, and can pause anywhere.
+//!
+//! A key's row names its last change, and a deleted key's tombstone does the same. Each change names the one before it.
+//! The scan follows that chain until a change is old enough.
+//!
+//! # Invariants
+//! Every key is in exactly one of the tables of keys and tombstones, or in none. A paused scan can continue on any later
+//! state whose compacted revision is below its point.
+
+use std::cmp::Ordering;
+use std::iter::Peekable;
+
+use aspen_model::KeyRange;
+use bytes::Bytes;
+
+use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::{Rows, Slice, Tables};
+
+/// The keys that are left of a range.
+#[derive(Clone, Debug)]
+pub(crate) struct Scan {
+    rest: KeyRange,
+    /// The scan sees the changes before this one.
+    before: Change,
+    /// How far back the history of the first key of `rest` was followed.
+    followed: Option<Previous>,
+}
+
+/// Why a scan has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    Ended,
+    /// The visitor did not take a key. The scan continues with that key.
+    Declined,
+    OutOfRows,
+}
+
+/// A key, what it is if it is live, and its last change.
+type Entry = (Slice, Option<Live>, Previous);
+
+impl Scan {
+    pub(crate) fn new(range: KeyRange, before: Change) -> Self {
+        Self { rest: range, before, followed: None }
+    }
+
+    pub(super) fn rest(&self) -> &KeyRange {
+        &self.rest
+    }
+
+    pub(super) fn before(&self) -> Change {
+        self.before
+    }
+
+    /// Continues at another key.
+    pub(super) fn move_to(&mut self, key: Bytes) {
+        (self.rest.key, self.followed) = (key, None);
+    }
+
+    /// Shows keys in their order until `visit` returns false. Each key and each change takes one of `rows_left`. `next` is
+    /// the first change that the tables do not hold.
+    pub(crate) fn run(
+        &mut self,
+        tables: &Tables,
+        next: Change,
+        rows_left: &mut usize,
+        mut visit: impl FnMut(&[u8], Live) -> Result<bool, StateError>,
+    ) -> Result<Pause, StateError> {
+        let mut entries = Entries::new(tables, &self.rest, self.before < next)?;
+        while let Some((key, now, last)) = entries.next()? {
+            let followed = self.followed.take().filter(|_| *key == *self.rest.key);
+            let mut reached = followed.unwrap_or(last);
+            let mut pause = Some(Pause::OutOfRows);
+            if let Some(left) = rows_left.checked_sub(1) {
+                *rows_left = left;
+                if self.follow(tables, &key, &mut reached, rows_left)? {
+                    let live = match reached {
+                        Previous::Put(_) if reached == last => now,
+                        Previous::Put(at) => {
+                            Some(read::change(tables, &key, at)?.0.ok_or_else(|| read::broken(&key, at))?)
+                        }
+                        Previous::None | Previous::Deleted(_) => None,
+                    };
+                    let is_taken = live.map_or(Ok(true), |live| visit(&key, live))?;
+                    pause = (!is_taken).then_some(Pause::Declined);
+                }
+            }
+            if let Some(pause) = pause {
+                self.move_to(Bytes::copy_from_slice(&key));
+                self.followed = Some(reached);
+                return Ok(pause);
+            }
+        }
+        Ok(Pause::Ended)
+    }
+
+    /// Goes back from change to change. Returns whether `reached` is old enough, or else the rows have run out.
+    fn follow(
+        &self,
+        tables: &Tables,
+        key: &[u8],
+        reached: &mut Previous,
+        rows_left: &mut usize,
+    ) -> Result<bool, StateError> {
+        while let Previous::Put(at) | Previous::Deleted(at) = *reached
+            && at >= self.before
+        {
+            let Some(left) = rows_left.checked_sub(1) else { return Ok(false) };
+            *rows_left = left;
+            *reached = read::change(tables, key, at)?.1;
+        }
+        Ok(true)
+    }
+}
+
+/// The live keys of a range, merged with its tombstones if those are wanted.
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
+enum Entries {
+    /// A single key needs no iterator, so it can be found in memory alone.
+    One(Option<Entry>),
+    Range {
+        keys: Peekable<Rows>,
+        tombstones: Option<Peekable<Rows>>,
+    },
+}
+
+impl Entries {
+    fn new(tables: &Tables, range: &KeyRange, with_deleted: bool) -> Result<Self, StateError> {
+        if range.is_empty() {
+            return Ok(Self::One(None));
+        }
+        if !range.is_key() {
+            let rows = |table| tables.rows(table, range.bounds()).map(Iterator::peekable);
+            let tombstones = with_deleted.then(|| rows(Table::Tombstones)).transpose()?;
+            return Ok(Self::Range { keys: rows(Table::Keys)?, tombstones });
+        }
+        let key = Slice::Memory(range.key.clone());
+        Ok(Self::One(match tables.get(Table::Keys, &key)? {
+            Some(sealed) => Some(live(key, &sealed)?),
+            None if with_deleted => {
+                tables.get(Table::Tombstones, &key)?.map(|sealed| deleted(key, &sealed)).transpose()?
+            }
+            None => None,
+        }))
+    }
+
+    fn next(&mut self) -> Result<Option<Entry>, StateError> {
+        let (keys, tombstones) = match self {
+            Self::One(entry) => return Ok(entry.take()),
+            Self::Range { keys, tombstones } => (keys, tombstones),
+        };
+        if let Some(tombstones) = tombstones
+            && let Some(row) = tombstones.next_if(|tombstone| comes_first(tombstone, keys.peek()))
+        {
+            let (key, sealed) = row?;
+            return deleted(key, &sealed).map(Some);
+        }
+        keys.next().transpose()?.map(|(key, sealed)| live(key, &sealed)).transpose()
+    }
+}
+
+type Row = Result<(Slice, Slice), StateError>;
+
+/// Whether a tombstone comes before the next live key. A failed row goes first, so that its error is seen.
+fn comes_first(tombstone: &Row, key: Option<&Row>) -> bool {
+    match (tombstone, key) {
+        (Err(_), _) | (_, None) => true,
+        (_, Some(Err(_))) => false,
+        (Ok((tombstone, _)), Some(Ok((key, _)))) => match (**tombstone).cmp(&**key) {
+            Ordering::Equal => panic!("a key is live and deleted"),
+            order => order.is_lt(),
+        },
+    }
+}
+
+fn live(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {
+    let (live, _): (Live, _) = encoding::unseal_open(Table::Keys, &key, sealed)?;
+    Ok((key, Some(live), Previous::Put(live.changed)))
+}
+
+fn deleted(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {
+    let (at, _) = encoding::unseal_open(Table::Tombstones, &key, sealed)?;
+    Ok((key, None, Previous::Deleted(at)))
+}

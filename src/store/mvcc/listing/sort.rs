@@ -1,0 +1,200 @@
+//! Lists keys in another order than that of the table, in bounded memory.
+//!
+//! Each pass scans the whole range and selects the keys that come next, as many as the limit asks for and the memory
+//! holds. A list that fits into memory takes one pass.
+
+use std::cmp::Ordering;
+
+use aspen_model::{KeyValue, RangeRequest, SortOrder, SortTarget};
+use bytes::Bytes;
+
+use super::scan::{Pause, Scan};
+use super::{Source, is_within};
+use crate::mvcc::encoding::Live;
+use crate::mvcc::error::StateError;
+use crate::mvcc::read;
+
+/// Memory for the selected keys that a sort has without asking. Twice as much is in use before they are pruned.
+const SMALL_BYTES: usize = if cfg!(test) { 3 * ENTRY_BYTES } else { 32 * 1024 };
+
+/// The same once the sort was granted more.
+const LARGE_BYTES: usize = if cfg!(test) { 5 * ENTRY_BYTES } else { 32 * 1024 * 1024 };
+
+/// Memory that a selected key takes beside its bytes.
+const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
+
+/// Bytes of a value that take about as long to read as one row.
+const ROW_BYTES: usize = 512;
+
+/// A key, with its value only if that decides the order.
+pub(super) type Entry = (KeyValue, Live);
+
+/// An order other than that of the table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Order {
+    pub(crate) target: SortTarget,
+    descends: bool,
+}
+
+impl Order {
+    pub(crate) fn of(request: &RangeRequest) -> Option<Self> {
+        let descends = request.sort_order() == SortOrder::Descend;
+        request.is_sorted().then(|| Self { target: request.sort_target(), descends })
+    }
+
+    /// Keys of the same target are in the order of the table.
+    pub(crate) fn compare(self, left: &KeyValue, right: &KeyValue) -> Ordering {
+        let ordering = match self.target {
+            SortTarget::Key => left.key.cmp(&right.key),
+            SortTarget::Version => left.version.cmp(&right.version),
+            SortTarget::Create => left.create_revision.cmp(&right.create_revision),
+            SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
+            SortTarget::Value => left.value.cmp(&right.value),
+        };
+        let ordering = if self.descends { ordering.reverse() } else { ordering };
+        ordering.then_with(|| left.key.cmp(&right.key))
+    }
+}
+
+/// A sorted list in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Sort {
+    order: Order,
+    whole: Scan,
+    /// The pass in progress; none while its result is being taken.
+    pass: Option<Scan>,
+    /// During a pass, the candidates in any order. After it, the selected keys, the first one last.
+    entries: Vec<Entry>,
+    entries_bytes: usize,
+    /// The last key that an earlier pass selected.
+    after: Option<KeyValue>,
+    /// The first key that this pass has left out.
+    cutoff: Option<KeyValue>,
+    max_bytes: usize,
+    needs_memory: bool,
+    /// The keys in the range, once a pass is complete.
+    pub(super) count: u64,
+}
+
+impl Sort {
+    pub(super) fn new(order: Order, whole: Scan) -> Self {
+        Self {
+            order,
+            pass: Some(whole.clone()),
+            whole,
+            entries: Vec::new(),
+            entries_bytes: 0,
+            after: None,
+            cutoff: None,
+            max_bytes: SMALL_BYTES,
+            needs_memory: false,
+            count: 0,
+        }
+    }
+
+    /// Whether the sort cannot continue before [`Self::grant_memory`].
+    pub(super) fn needs_memory(&self) -> bool {
+        self.needs_memory
+    }
+
+    pub(super) fn grant_memory(&mut self) {
+        (self.max_bytes, self.needs_memory) = (LARGE_BYTES, false);
+    }
+
+    /// Continues the pass in progress, which selects up to `wanted` keys. Returns whether it is complete.
+    pub(super) fn select(
+        &mut self,
+        source: &Source<'_>,
+        request: &RangeRequest,
+        wanted: usize,
+        rows_left: &mut usize,
+    ) -> Result<bool, StateError> {
+        if self.needs_memory {
+            return Ok(false);
+        }
+        let Some(mut pass) = self.pass.take() else { return Ok(true) };
+        let mut value_bytes_left = rows_left.saturating_mul(ROW_BYTES);
+        let pause = pass.run(source.tables, source.next, rows_left, |key, live| {
+            if value_bytes_left == 0 || self.needs_memory {
+                return Ok(false);
+            }
+            self.count += 1;
+            if is_within(request, &live) {
+                let is_by_value = self.order.target == SortTarget::Value;
+                let value = if is_by_value { read::value(source.tables, key, &live)? } else { Bytes::new() };
+                value_bytes_left = value_bytes_left.saturating_sub(value.len());
+                self.consider((read::key_value(key, live, value), live), wanted);
+            }
+            Ok(true)
+        })?;
+        if pause == Pause::Ended {
+            self.prune(wanted);
+        }
+        if self.needs_memory {
+            self.begin_pass();
+        } else if pause == Pause::Ended {
+            self.after = self.entries.last().map(|(kv, _)| kv.clone());
+            self.entries.reverse();
+        } else {
+            self.pass = Some(pass);
+        }
+        Ok(self.pass.is_none())
+    }
+
+    /// The next key of those that the last pass selected.
+    pub(super) fn peek(&self) -> Option<&Entry> {
+        self.entries.last()
+    }
+
+    pub(super) fn advance(&mut self) {
+        self.entries.pop();
+    }
+
+    /// Whether keys follow those that the last pass selected.
+    pub(super) fn has_more(&self) -> bool {
+        self.cutoff.is_some()
+    }
+
+    pub(super) fn begin_pass(&mut self) {
+        (self.entries, self.entries_bytes, self.cutoff, self.count) = (Vec::new(), 0, None, 0);
+        self.pass = Some(self.whole.clone());
+    }
+
+    fn consider(&mut self, entry: Entry, wanted: usize) {
+        let compared_with = |other: &KeyValue| self.order.compare(&entry.0, other);
+        if self.after.as_ref().is_some_and(|after| compared_with(after).is_le())
+            || self.cutoff.as_ref().is_some_and(|cutoff| compared_with(cutoff).is_ge())
+        {
+            return;
+        }
+        self.entries_bytes += bytes(&entry);
+        self.entries.push(entry);
+        if self.entries.len() / 2 >= wanted || self.entries_bytes / 2 >= self.max_bytes {
+            self.prune(wanted);
+        }
+    }
+
+    /// Sorts the candidates, and keeps those that are wanted and fit.
+    fn prune(&mut self, wanted: usize) {
+        self.entries.sort_unstable_by(|(left, _), (right, _)| self.order.compare(left, right));
+        let mut kept = 0;
+        self.entries_bytes = 0;
+        for entry in self.entries.iter().take(wanted) {
+            if self.entries_bytes + bytes(entry) > self.max_bytes {
+                self.needs_memory = self.max_bytes < LARGE_BYTES;
+                if kept > 0 {
+                    break;
+                }
+            }
+            self.entries_bytes += bytes(entry);
+            kept += 1;
+        }
+        if let Some((first_left_out, _)) = self.entries.drain(kept..).next() {
+            self.cutoff = Some(first_left_out);
+        }
+    }
+}
+
+fn bytes((kv, _): &Entry) -> usize {
+    kv.key.len() + kv.value.len() + ENTRY_BYTES
+}

@@ -1,0 +1,122 @@
+//! Reads the rows of single keys and changes.
+//!
+//! A key's row says by which change it was set, and the change's row has its value. [`super::listing`] builds the reads
+//! of ranges and of older revisions on these.
+
+use aspen_model::{KeyRange, KeyValue, limits};
+use bytes::Bytes;
+
+use super::encoding::{self, Change, Changed, Live, Previous};
+use super::error::StateError;
+use super::table::Table;
+use super::tables::{Slice, Tables};
+
+/// The row of a key; none if it does not exist.
+pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<Live>, StateError> {
+    let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
+    Ok(Some(encoding::unseal_open(Table::Keys, key, &sealed)?.0))
+}
+
+/// The value of a key that is or was live.
+pub(crate) fn value(tables: &Tables, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
+    ValueRow::find(tables, key, live)?.open(key, live)
+}
+
+/// The length of a value, if the key's row has it and is still that of `live`.
+pub(crate) fn stored_value_length(
+    tables: &Tables,
+    key: &[u8],
+    live: &Live,
+) -> Result<Option<usize>, StateError> {
+    let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
+    let (newest, length): (Live, _) = encoding::unseal_open(Table::Keys, key, &sealed)?;
+    if newest != *live || length.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(encoding::open(Table::Keys, key, length)?.0))
+}
+
+/// The row that holds a value. Its length is known before it is verified and copied.
+pub(crate) struct ValueRow(Slice);
+
+impl ValueRow {
+    pub(crate) fn find(tables: &Tables, key: &[u8], live: &Live) -> Result<Self, StateError> {
+        let sealed = tables.get(Table::Changes, &live.changed.to_key())?;
+        sealed.map(Self).ok_or_else(|| broken(key, live.changed))
+    }
+
+    /// A little more than the length of the key and the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn open(&self, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
+        Ok(self.0.part(self.verify(key, live)?))
+    }
+
+    /// The value, without a copy.
+    pub(crate) fn verify(&self, key: &[u8], live: &Live) -> Result<&[u8], StateError> {
+        let change = live.changed.to_key();
+        let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &change, &self.0)?;
+        if changed.key != key || changed.live != Some(*live) {
+            return Err(broken(key, live.changed));
+        }
+        Ok(value)
+    }
+}
+
+/// What a change made of a key, and the one before it.
+pub(crate) fn change(
+    tables: &Tables,
+    key: &[u8],
+    at: Change,
+) -> Result<(Option<Live>, Previous), StateError> {
+    let change = at.to_key();
+    let sealed = tables.get(Table::Changes, &change)?.ok_or_else(|| broken(key, at))?;
+    let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &change, &sealed)?;
+    if changed.key == key { Ok((changed.live, changed.previous)) } else { Err(broken(key, at)) }
+}
+
+pub(crate) fn broken(key: &[u8], change: Change) -> StateError {
+    let Change { revision, sub } = change;
+    StateError::BrokenHistory { key: Bytes::copy_from_slice(key), revision: revision.0, sub }
+}
+
+/// Shows the live keys of a range, in their order, until `visit` says that no more are wanted.
+pub(crate) fn visit_live<E: From<StateError>>(
+    tables: &Tables,
+    range: &KeyRange,
+    mut visit: impl FnMut(&[u8], Live) -> Result<bool, E>,
+) -> Result<(), E> {
+    if range.is_key() {
+        return live(tables, &range.key)?.map_or(Ok(()), |live| visit(&range.key, live).map(drop));
+    }
+    if range.is_empty() {
+        return Ok(());
+    }
+    for row in tables.rows(Table::Keys, range.bounds())? {
+        let (key, sealed) = row?;
+        let (live, _) = encoding::unseal_open(Table::Keys, &key, &sealed)?;
+        if !visit(&key, live)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// What a key counts for in a reply.
+pub(crate) fn cost(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES
+}
+
+/// A key as clients are told of it.
+pub(crate) fn key_value(key: &[u8], live: Live, value: Bytes) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        create_revision: live.create_revision.into(),
+        mod_revision: live.changed.revision.into(),
+        version: live.version.cast_signed(),
+        value,
+        lease: live.lease.cast_signed(),
+    }
+}

@@ -1,0 +1,20 @@
+//! The rows of sessions, which remember the reply to a write so that its retry takes no effect.
+
+use aspen_model::KvError;
+use aspen_model::{Reply, Revision};
+use serde::Deserialize;
+use serde::Serialize;
+
+/// Header of a session, in front of its last reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SessionRow {
+    /// The last sequence applied.
+    pub(crate) sequence: u64,
+    /// Its place in the order of use.
+    pub(crate) stamp: u64,
+    /// The store's revision before the last write.
+    pub(crate) revision_before: Revision,
+}
+
+/// What a write was answered; it stands behind the header.
+pub(crate) type Answer = Result<Reply, KvError>;

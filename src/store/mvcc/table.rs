@@ -1,0 +1,113 @@
+//! The names and numbers of the tables.
+
+use std::fmt;
+
+/// A table of the state. The numbers and names are on disk and in snapshots: they must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+pub enum Table {
+    /// Live keys: key -> its revisions, version and lease. Rows live until the key is deleted.
+    Keys = 0,
+    /// Deleted keys: key -> the change that deleted it. Rows live until that change is compacted.
+    Tombstones = 1,
+    /// Changes of keys: revision and number -> the key, what it became, with its value, and its change before. Rows live
+    /// until a later change of the key is compacted, or the change itself if it deleted the key.
+    Changes = 2,
+    /// Sessions: id -> last sequence and its reply. Rows live until they are evicted.
+    Sessions = 3,
+    /// Sessions by last use: stamp -> id. One row for each session.
+    SessionOrder = 4,
+    /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
+    Leases = 5,
+    /// Single facts: name -> fact. Rows live as long as the state. The audit log is kept here too.
+    Meta = 6,
+    /// The keys of a restore that is under way, as they will stand in [`Self::Keys`].
+    StagedKeys = 7,
+    /// Its changes, as they will stand in [`Self::Changes`].
+    StagedChanges = 8,
+    /// Who may join the cluster: tickets until they are forgotten, nodes until they are removed, and then
+    /// their keys until they are members again.
+    Admissions = 9,
+    /// Keys by lease: id and key -> nothing. One row for each live key that is attached to a lease.
+    LeaseKeys = 10,
+    /// The leases of a restore that is under way, as they will stand in [`Self::Leases`].
+    StagedLeases = 11,
+    /// Its keys by lease, as they will stand in [`Self::LeaseKeys`].
+    StagedLeaseKeys = 12,
+    /// Users, roles, clients, and the key for tokens.
+    Auth = 13,
+}
+
+impl Table {
+    /// How many there are.
+    pub(crate) const COUNT: usize = Self::ALL.len();
+
+    /// All tables, each at the index of its number, which is also the order in a snapshot.
+    pub const ALL: [Self; 14] = [
+        Self::Keys,
+        Self::Tombstones,
+        Self::Changes,
+        Self::Sessions,
+        Self::SessionOrder,
+        Self::Leases,
+        Self::Meta,
+        Self::StagedKeys,
+        Self::StagedChanges,
+        Self::Admissions,
+        Self::LeaseKeys,
+        Self::StagedLeases,
+        Self::StagedLeaseKeys,
+        Self::Auth,
+    ];
+
+    /// The table whose rows this one's will be. The checksums of rows name it.
+    pub(crate) const fn sealed_for(self) -> Self {
+        match self {
+            Self::StagedKeys => Self::Keys,
+            Self::StagedChanges => Self::Changes,
+            Self::StagedLeases => Self::Leases,
+            Self::StagedLeaseKeys => Self::LeaseKeys,
+            other => other,
+        }
+    }
+
+    /// The table's number in snapshots and checksums.
+    pub const fn id(self) -> u8 {
+        self as u8
+    }
+
+    /// The table of a number; none if this version does not know it.
+    pub fn from_id(id: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(id)).copied()
+    }
+
+    /// The table's name in the database and in messages.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Keys => "keys",
+            Self::Tombstones => "tombstones",
+            Self::Changes => "changes",
+            Self::Sessions => "sessions",
+            Self::SessionOrder => "session_order",
+            Self::Leases => "leases",
+            Self::Meta => "meta",
+            Self::StagedKeys => "staged_keys",
+            Self::StagedChanges => "staged_changes",
+            Self::Admissions => "admissions",
+            Self::LeaseKeys => "lease_keys",
+            Self::StagedLeases => "staged_leases",
+            Self::StagedLeaseKeys => "staged_lease_keys",
+            Self::Auth => "auth",
+        }
+    }
+
+    pub(crate) const fn index(self) -> usize {
+        self as usize
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}

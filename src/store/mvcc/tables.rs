@@ -1,0 +1,251 @@
+//! The ordered byte tables that the state consists of.
+//!
+//! What requests change is kept in memory at first, in layers above the tables on disk. From time to time all changes up
+//! to one request are written to disk, in one transaction. A reader has a view: the tables as they were after one
+//! request, whatever is written meanwhile.
+//!
+//! # Invariants
+//! - No reader holds a lock while it waits for the disk, and no lock is held for longer than it takes to copy
+//!   a few dozen rows.
+//! - Each transaction on disk holds all that the requests before it have changed, and nothing of those behind it.
+
+use std::cmp::Ordering;
+use std::io;
+use std::iter::Peekable;
+use std::ops::{Bound, Deref};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::error::StateError;
+use super::table::Table;
+
+mod layer;
+mod on_disk;
+mod writer;
+
+pub(crate) use on_disk::{DiskTables, append_rows, create_all, has_discarded, sweep, write_changes};
+pub(crate) use writer::{Savepoint, TableWriter};
+
+use layer::{Layer, Scan};
+use on_disk::{DiskRows, DiskSlice};
+
+impl From<StateError> for io::Error {
+    fn from(error: StateError) -> Self {
+        Self::other(error)
+    }
+}
+
+/// Bounds of keys in a table. The lower one must not be above the upper one.
+pub type RowBounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
+
+/// The bytes of a key or a value.
+pub(crate) enum Slice {
+    Memory(Bytes),
+    Disk(DiskSlice),
+}
+
+impl Slice {
+    /// A part of these bytes. It is copied only where it stands in a page of the database, which it would keep.
+    pub(crate) fn part(&self, part: &[u8]) -> Bytes {
+        match self {
+            Self::Memory(bytes) => bytes.slice_ref(part),
+            Self::Disk(_) => Bytes::copy_from_slice(part),
+        }
+    }
+}
+
+impl Deref for Slice {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Memory(bytes) => bytes,
+            Self::Disk(slice) => slice,
+        }
+    }
+}
+
+/// The tables as they were after one request. A clone sees the same.
+#[derive(Clone)]
+pub(crate) struct Tables {
+    /// The number of the last write that is seen. Writes are counted from the opening of the store.
+    at: u64,
+    /// The newest first.
+    layers: Arc<[Stacked]>,
+    disk: OnDisk,
+}
+
+/// A layer, and what is to be seen of those below it.
+#[derive(Clone)]
+pub(crate) struct Stacked {
+    layer: Arc<Layer>,
+    below: Below,
+    /// Whether the tables on disk hold all of it. Then it only saves reads.
+    is_saved: bool,
+    /// Whether one batch has filled it far beyond the usual size.
+    is_oversized: bool,
+}
+
+/// Where each table goes on below a layer: in itself, in one that it has replaced, or nowhere.
+type Below = [Option<Table>; Table::COUNT];
+
+const SAME_BELOW: Below = {
+    let mut below = [None; Table::COUNT];
+    let mut index = 0;
+    while index < Table::COUNT {
+        below[index] = Some(Table::ALL[index]);
+        index += 1;
+    }
+    below
+};
+
+/// The tables below all layers.
+#[derive(Clone)]
+enum OnDisk {
+    /// All rows are in the layers.
+    Nothing,
+    /// The reader must not wait for the disk.
+    OutOfReach,
+    There(Arc<DiskTables>),
+}
+
+impl Tables {
+    /// The tables on disk as they are.
+    pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
+        Self { at: 0, layers: Arc::new([]), disk: OnDisk::There(disk) }
+    }
+
+    /// The same view for a reader that must not wait for the disk. Where it would have to, it gets
+    /// [`StateError::NotInMemory`].
+    pub(crate) fn in_memory(&self) -> Self {
+        let disk = match &self.disk {
+            OnDisk::Nothing => OnDisk::Nothing,
+            OnDisk::OutOfReach | OnDisk::There(_) => OnDisk::OutOfReach,
+        };
+        Self { at: self.at, layers: self.layers.clone(), disk }
+    }
+
+    /// The value of a key.
+    pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Slice>, StateError> {
+        let mut table = table;
+        for Stacked { layer, below, .. } in &*self.layers {
+            if let Some(found) = layer.get(table, key, self.at) {
+                return Ok(found.map(Slice::Memory));
+            }
+            let Some(next) = below[table.index()] else { return Ok(None) };
+            table = next;
+        }
+        match &self.disk {
+            OnDisk::Nothing => Ok(None),
+            OnDisk::OutOfReach => Err(StateError::NotInMemory),
+            OnDisk::There(disk) => Ok(disk.get(table, key)?.map(Slice::Disk)),
+        }
+    }
+
+    /// The rows of a range of keys, in their order.
+    pub(crate) fn rows(&self, table: Table, bounds: RowBounds<'_>) -> Result<Rows, StateError> {
+        let mut layers = Vec::with_capacity(self.layers.len());
+        let mut table = Some(table);
+        for Stacked { layer, below, .. } in &*self.layers {
+            let Some(here) = table else { break };
+            layers.push(Scan::new(layer.clone(), here, bounds, self.at));
+            table = below[here.index()];
+        }
+        let disk = match (&self.disk, table) {
+            (OnDisk::Nothing, _) | (_, None) => None,
+            (OnDisk::OutOfReach, Some(_)) => return Err(StateError::NotInMemory),
+            (OnDisk::There(disk), Some(table)) => Some(disk.rows(table, bounds)?.peekable()),
+        };
+        Ok(Rows { layers, disk })
+    }
+
+    /// All rows of a table.
+    pub(crate) fn all_rows(&self, table: Table) -> Result<Rows, StateError> {
+        self.rows(table, (Bound::Unbounded, Bound::Unbounded))
+    }
+
+    /// How many rows a table has by its own count; none where some of them are in memory.
+    pub(crate) fn count_on_disk(&self, table: Table) -> Result<Option<u64>, StateError> {
+        match &self.disk {
+            OnDisk::There(disk) if self.layers.is_empty() => disk.count(table).map(Some),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Rows in the order of their keys.
+pub(crate) struct Rows {
+    /// The newest first.
+    layers: Vec<Scan>,
+    disk: Option<Peekable<DiskRows>>,
+}
+
+impl Iterator for Rows {
+    type Item = Result<(Slice, Slice), StateError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let disk = self.disk.as_mut().and_then(Peekable::peek);
+            if let Some(Err(_)) = disk {
+                let failed = self.disk.as_mut().and_then(Iterator::next)?;
+                return Some(failed.map(|(key, value)| (Slice::Disk(key), Slice::Disk(value))));
+            }
+            let least = self.layers.iter_mut().filter_map(Scan::next_key).min().cloned();
+            let of_disk = match (disk, &least) {
+                (Some(Ok((key, _))), Some(least)) => (**key).cmp(&**least),
+                (Some(_), None) => Ordering::Less,
+                (None, _) => Ordering::Greater,
+                (Some(Err(_)), Some(_)) => unreachable!("a failed row was returned above"),
+            };
+            let from_disk = match of_disk {
+                Ordering::Greater => None,
+                Ordering::Less | Ordering::Equal => self.disk.as_mut().and_then(Iterator::next),
+            };
+            let Some(least) = least.filter(|_| of_disk != Ordering::Less) else {
+                return from_disk.map(|row| row.map(|(key, value)| (Slice::Disk(key), Slice::Disk(value))));
+            };
+            let mut newest = None;
+            for layer in &mut self.layers {
+                let found = layer.take(&least);
+                newest = newest.or(found);
+            }
+            if let Some(value) = newest.expect("a layer has the key") {
+                return Some(Ok((Slice::Memory(least), Slice::Memory(value))));
+            }
+        }
+    }
+}
+
+/// A row, for comparing two states.
+#[cfg(test)]
+pub(crate) type Row = (Table, Vec<u8>, Vec<u8>);
+
+/// All rows of all tables.
+#[cfg(test)]
+pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
+    let rows = Table::ALL.into_iter().flat_map(|table| {
+        tables.all_rows(table).unwrap().map(move |row| {
+            let (key, value) = row.unwrap();
+            (table, key.to_vec(), value.to_vec())
+        })
+    });
+    rows.collect()
+}
+
+#[cfg(test)]
+mod tests;
+
+/// Changes that are not on disk yet, and that no further ones are added to.
+#[derive(Clone)]
+pub(crate) struct Unsaved {
+    /// The oldest first.
+    pub(crate) layers: Vec<Stacked>,
+}
+
+impl Unsaved {
+    /// Memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.layers.iter().map(|stacked| stacked.layer.bytes()).sum()
+    }
+}

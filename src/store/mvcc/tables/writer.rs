@@ -1,0 +1,248 @@
+//! Writing to the tables, request by request.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+
+use super::layer::Layer;
+use super::{DiskTables, OnDisk, SAME_BELOW, Stacked, Tables, Unsaved};
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+
+/// Size of the blocks that keys and short rows are cut from. A block is freed with the last of them.
+const BLOCK_BYTES: usize = 16 * 1024;
+
+/// Rows of one request that are listed for taking them back. With more, the whole layer is searched instead.
+const WRITTEN_MAX_COUNT: usize = if cfg!(test) { 6 } else { 16 * 1024 };
+
+/// The one who writes to the tables. Who takes a view of them sees what was written before, and nothing that follows.
+pub(crate) struct TableWriter {
+    tables: Tables,
+    /// The rows that were written since the last [`Self::begin`], each with the number of its write.
+    written: Vec<(Table, Bytes, u64)>,
+    /// Whether a batch is under way or has failed: the tables hold a part of it.
+    is_partial: bool,
+    /// The rest of the newest block. Values of clients are not kept here: a reply would keep the whole block alive.
+    block: BytesMut,
+    /// The buffer in which short rows are encoded.
+    row: Vec<u8>,
+}
+
+/// A place to which writes can be taken back.
+#[derive(Clone, Copy)]
+pub(crate) struct Savepoint {
+    at: u64,
+    written: usize,
+}
+
+impl Default for TableWriter {
+    /// Empty tables, in memory alone.
+    fn default() -> Self {
+        Self::over(OnDisk::Nothing)
+    }
+}
+
+impl Deref for TableWriter {
+    type Target = Tables;
+
+    fn deref(&self) -> &Tables {
+        &self.tables
+    }
+}
+
+impl TableWriter {
+    /// Writes above tables on disk.
+    pub(crate) fn on(disk: Arc<DiskTables>) -> Self {
+        Self::over(OnDisk::There(disk))
+    }
+
+    fn over(disk: OnDisk) -> Self {
+        let layers = Arc::new([empty_layer()]);
+        Self {
+            tables: Tables { at: 0, layers, disk },
+            written: Vec::new(),
+            is_partial: false,
+            block: BytesMut::new(),
+            row: Vec::new(),
+        }
+    }
+
+    /// Applies a batch. If that fails or panics half way, the tables stay partial for good, and must neither be shown nor
+    /// written to disk. A batch that needs the disk has changed nothing.
+    pub(crate) fn batch<T>(
+        &mut self,
+        apply: impl FnOnce(&mut Self) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        assert!(!self.is_partial, "a batch has failed before: the state takes no more");
+        self.is_partial = true;
+        let applied = apply(self);
+        self.is_partial = !matches!(applied, Ok(_) | Err(StateError::NotInMemory));
+        applied
+    }
+
+    /// Whether the tables hold a part of a batch that failed.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// Does work that must not wait for the disk.
+    pub(crate) fn without_disk<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let in_memory = self.tables.in_memory().disk;
+        let disk = std::mem::replace(&mut self.tables.disk, in_memory);
+        let done = work(self);
+        self.tables.disk = disk;
+        done
+    }
+
+    /// Whether the caller may wait for the disk.
+    pub(crate) fn has_disk(&self) -> bool {
+        !matches!(self.tables.disk, OnDisk::OutOfReach)
+    }
+
+    /// Begins a request, which can be taken back as a whole.
+    pub(crate) fn begin(&mut self) -> Savepoint {
+        self.written.clear();
+        self.savepoint()
+    }
+
+    /// A place within a request.
+    pub(crate) fn savepoint(&mut self) -> Savepoint {
+        let savepoint = Savepoint { at: self.tables.at, written: self.written.len() };
+        // What follows must not replace what was written before.
+        self.tables.at += 1;
+        savepoint
+    }
+
+    /// Takes back all that was written since a savepoint of this request.
+    pub(crate) fn take_back(&mut self, savepoint: Savepoint) {
+        let newest = &self.tables.layers[0].layer;
+        if self.written.len() == WRITTEN_MAX_COUNT {
+            self.written.truncate(savepoint.written);
+            return newest.take_back_after(savepoint.at);
+        }
+        for (table, key, at) in self.written.drain(savepoint.written..).rev() {
+            assert!(at > savepoint.at, "writes are counted");
+            newest.take_back(table, &key, at);
+        }
+    }
+
+    /// Sets a row.
+    pub(crate) fn put(&mut self, table: Table, key: &[u8], value: impl Into<Bytes>) {
+        self.set(table, key, Some(value.into()));
+    }
+
+    /// Sets a row that is a header alone.
+    pub(crate) fn put_header(&mut self, table: Table, key: &[u8], header: &impl Serialize) {
+        self.row = encoding::seal_in(std::mem::take(&mut self.row), table, key, header, &[]);
+        let row = cut(&mut self.block, &self.row);
+        self.set(table, key, Some(row));
+    }
+
+    /// Removes a row, if it is there.
+    pub(crate) fn remove(&mut self, table: Table, key: &[u8]) {
+        self.set(table, key, None);
+    }
+
+    fn set(&mut self, table: Table, key: &[u8], value: Option<Bytes>) {
+        let at = self.tables.at;
+        let key = cut(&mut self.block, key);
+        self.tables.layers[0].layer.set(table, key.clone(), value, at);
+        if self.written.len() < WRITTEN_MAX_COUNT {
+            self.written.push((table, key, at));
+        }
+    }
+
+    /// Replaces tables by others, whose rows leave their own place, or by nothing. It takes the same time whatever is in
+    /// them, and cannot be taken back.
+    pub(crate) fn replace(&mut self, replaced: &[(Table, Option<Table>)]) {
+        let mut below = SAME_BELOW;
+        for (table, by) in replaced {
+            below[table.index()] = *by;
+            if let Some(moved) = by {
+                below[moved.index()] = None;
+            }
+        }
+        self.written.clear();
+        self.push(Stacked { below, ..empty_layer() });
+    }
+
+    fn push(&mut self, newest: Stacked) {
+        self.tables.layers = std::iter::once(newest).chain(self.tables.layers.iter().cloned()).collect();
+    }
+
+    /// Memory that the changes take which are not on disk.
+    pub(crate) fn unsaved_bytes(&self) -> usize {
+        let unsaved = self.tables.layers.iter().filter(|stacked| !stacked.is_saved);
+        unsaved.map(|stacked| stacked.layer.bytes()).sum()
+    }
+
+    /// The same without the oldest oversized layer. Writing that to disk takes seconds, and other writes go on meanwhile.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        let oversized = self.tables.layers.iter().rev().find(|stacked| stacked.is_oversized);
+        self.unsaved_bytes() - oversized.map_or(0, |stacked| stacked.layer.bytes())
+    }
+
+    /// Ends the newest layer, which one batch has made larger than all unsaved changes should be.
+    pub(crate) fn end_oversized_layer(&mut self) {
+        let mut layers = self.tables.layers.to_vec();
+        layers[0].is_oversized = true;
+        self.tables.layers = layers.into();
+        self.written.clear();
+        self.push(empty_layer());
+    }
+
+    /// Sets apart what is not on disk; none if all is. What follows is written above it.
+    pub(crate) fn set_apart(&mut self) -> Option<Unsaved> {
+        let layers: Vec<Stacked> =
+            self.tables.layers.iter().filter(|stacked| !stacked.is_saved).rev().cloned().collect();
+        if layers.iter().all(|stacked| stacked.layer.is_empty() && stacked.below == SAME_BELOW) {
+            return None;
+        }
+        self.written.clear();
+        self.push(empty_layer());
+        Some(Unsaved { layers })
+    }
+
+    /// Goes on above tables on disk that hold what was set apart. The newest of that stays in memory, where it saves
+    /// reads.
+    pub(crate) fn saved(&mut self, saved: &Unsaved, disk: Arc<DiskTables>) {
+        let newest = saved.layers.last().expect("it has at least one layer");
+        let mut layers = Vec::new();
+        for stacked in &*self.tables.layers {
+            if Arc::ptr_eq(&stacked.layer, &newest.layer) {
+                layers.push(Stacked { below: SAME_BELOW, is_saved: true, ..newest.clone() });
+                break;
+            }
+            layers.push(stacked.clone());
+        }
+        self.tables.layers = layers.into();
+        self.tables.disk = OnDisk::There(disk);
+    }
+
+    /// Goes on above a copy of the tables on disk.
+    pub(crate) fn move_to(&mut self, copy: Arc<DiskTables>) {
+        self.tables.disk = OnDisk::There(copy);
+    }
+}
+
+/// Copies bytes into a block, or into a new one if they do not fit.
+fn cut(block: &mut BytesMut, bytes: &[u8]) -> Bytes {
+    if block.capacity() < bytes.len() {
+        *block = BytesMut::with_capacity(BLOCK_BYTES);
+    }
+    block.extend_from_slice(bytes);
+    block.split().freeze()
+}
+
+fn empty_layer() -> Stacked {
+    Stacked { layer: Arc::new(Layer::default()), below: SAME_BELOW, is_saved: false, is_oversized: false }
+}
+
+impl From<&TableWriter> for Tables {
+    fn from(writer: &TableWriter) -> Self {
+        writer.tables.clone()
+    }
+}

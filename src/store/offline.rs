@@ -1,0 +1,5 @@
+//! The tools for the data directory of a stopped node.
+
+pub mod recover;
+pub mod repair;
+pub mod verify;

@@ -1,0 +1,76 @@
+//! The snapshots of a stopped node, looked at as a whole: every chunk, and every row in it.
+
+use std::fs::{self, File};
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use crate::corruption::{Damage, Place};
+use crate::format::blocks::BlockError;
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::snapshot::SnapshotError;
+use crate::snapshot::files::{FINISHED, TEMPORARY};
+use crate::snapshot::format::SnapshotCheck;
+use crate::types::SnapshotMeta;
+
+/// What is in a snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotFacts {
+    pub(crate) path: PathBuf,
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) records: u64,
+}
+
+/// What the directory of snapshots holds.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshots {
+    /// By name, which is by age.
+    pub(crate) finished: Vec<PathBuf>,
+    /// What a crash left.
+    pub(crate) unfinished: Vec<PathBuf>,
+}
+
+/// Lists a directory of snapshots, which need not be there.
+pub(crate) fn list(dir: &Path) -> std::io::Result<Snapshots> {
+    let mut snapshots = Snapshots::default();
+    if !dir.exists() {
+        return Ok(snapshots);
+    }
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        match path.extension().and_then(|extension| extension.to_str()) {
+            Some(FINISHED) => snapshots.finished.push(path),
+            Some(TEMPORARY) => snapshots.unfinished.push(path),
+            _ => {}
+        }
+    }
+    snapshots.finished.sort_unstable();
+    snapshots.unfinished.sort_unstable();
+    Ok(snapshots)
+}
+
+/// Reads a snapshot to its end.
+pub(crate) fn survey(path: &Path) -> Result<SnapshotFacts, Damage> {
+    read(path).map_err(|error| {
+        if let SnapshotError::Blocks(BlockError::Io(error)) = &error {
+            return Damage::of_io(path, Place::File, error);
+        }
+        let place = match &error {
+            SnapshotError::Blocks(BlockError::Checksum(part) | BlockError::Malformed(part, _)) => {
+                Place::Part(part.to_string())
+            }
+            SnapshotError::State(
+                StateError::Checksum { table, key } | StateError::Malformed { table, key, .. },
+            ) => Place::row(table, key),
+            _ => Place::File,
+        };
+        Damage::new(path, place, error)
+    })
+}
+
+fn read(path: &Path) -> Result<SnapshotFacts, SnapshotError> {
+    let file = File::open(path).map_err(BlockError::Io)?;
+    let mut check = SnapshotCheck::begin(BufReader::new(file))?;
+    while check.next_chunk(encoding::check_row)?.is_some() {}
+    Ok(SnapshotFacts { path: path.to_owned(), meta: check.meta().clone(), records: check.rows() })
+}

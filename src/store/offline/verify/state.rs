@@ -1,0 +1,137 @@
+//! The state of a stopped node, looked at as a whole: every row, and the totals.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use aspen_model::Revision;
+
+use crate::batch::{self, Batch};
+use crate::corruption::{Damage, Place};
+use crate::db::read_only;
+use crate::disk::{Disk, RealDisk};
+use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
+use crate::mvcc::check::check_row;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Head};
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::{DiskTables, TableWriter, Tables};
+use crate::types::{LogId, StoredMembership};
+use crate::wal::verify::LogSurvey;
+
+/// What is in the state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StateFacts {
+    pub(crate) applied: Option<LogId>,
+    pub(crate) revision: Revision,
+    pub(crate) compacted: Revision,
+    pub(crate) keys: u64,
+    pub(crate) records: u64,
+    pub(crate) membership: StoredMembership,
+}
+
+/// Opens a state without changing its file, and checks all of it.
+pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Damage>> {
+    survey_on(&RealDisk, path, 0)
+}
+
+/// The same on any disk, with a page cache.
+pub(crate) fn survey_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<StateFacts, Vec<Damage>> {
+    let tables = open(disk, path, cache_bytes).map_err(|damage| vec![damage])?;
+    let mut damage = Vec::new();
+    match look(path, &Tables::on(tables), &mut damage) {
+        Ok(facts) if damage.is_empty() => return Ok(facts),
+        Ok(_) => {}
+        Err(error) => damage.push(as_damage(path, &error)),
+    }
+    Err(damage)
+}
+
+/// What a state comes to with the log entries behind it: revision and keys. Nothing of it is written.
+pub(crate) fn after_replay(
+    path: &Path,
+    applied: Option<LogId>,
+    log: &LogSurvey,
+) -> Result<(Revision, u64), Damage> {
+    let failed = |error: StateError| as_damage(path, &error);
+    let mut tables = TableWriter::on(open(&RealDisk, path, 0)?);
+    let mut next = applied.map_or(0, |applied| applied.index + 1);
+    while log.facts.last.is_some_and(|last| next <= last.index) {
+        let entries = log.entries(next..u64::MAX)?;
+        next = entries.last().expect("the log has no hole up to its last entry").log_id.index + 1;
+        let batch = Batch::of(entries).map_err(failed)?;
+        batch::apply_all(&mut tables, &batch.entries).map_err(failed)?;
+    }
+    let head = Head::load(&tables).map_err(failed)?;
+    Ok((head.revisions.current, head.keys))
+}
+
+fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Damage> {
+    let database = Arc::new(read_only::open_on(disk, path, cache_bytes)?);
+    DiskTables::open(&database, database.clone()).map_err(|error| as_damage(path, &error))
+}
+
+fn as_damage(path: &Path, error: &StateError) -> Damage {
+    error.damage_in(path).unwrap_or_else(|| Damage::new(path, Place::File, error))
+}
+
+fn look(path: &Path, tables: &Tables, damage: &mut Vec<Damage>) -> Result<StateFacts, StateError> {
+    let membership = head::load_membership(tables)?;
+    let head = Head::load(tables)?;
+    let mut facts = StateFacts {
+        applied: head::load_applied(tables)?,
+        revision: head.revisions.current,
+        compacted: head.revisions.compacted,
+        membership,
+        ..StateFacts::default()
+    };
+    let restoring = head::load_restoring(tables)?;
+    let (mut sessions, mut staged, mut leases) = ([0_u64; 2], [0_u64; 2], 0);
+    for table in Table::ALL {
+        for row in tables.all_rows(table)? {
+            let (key, value) = row?;
+            facts.records += 1;
+            match table {
+                Table::Keys => facts.keys += 1,
+                Table::Sessions => sessions[0] += 1,
+                Table::SessionOrder => sessions[1] += 1,
+                Table::Leases => leases += 1,
+                Table::StagedKeys => staged[0] += 1,
+                Table::StagedChanges => staged[1] += 1,
+                _ => {}
+            }
+            if let Err(error) = check_row(tables, &head, table, &key, &value) {
+                damage.push(as_damage(path, &error));
+                if damage.len() >= VERIFY_FINDINGS_MAX_COUNT {
+                    return Ok(facts);
+                }
+            }
+        }
+    }
+    if facts.keys != head.keys {
+        let problem = format!("{} keys are counted, and {} are there", head.keys, facts.keys);
+        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+    }
+    if leases != head.leases {
+        let problem = format!("{} leases are counted, and {leases} are there", head.leases);
+        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+    }
+    if sessions != [head.sessions.count; 2] {
+        let problem = format!(
+            "{} sessions are counted, {} are there, and {} are in the order of use",
+            head.sessions.count, sessions[0], sessions[1]
+        );
+        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+    }
+    let counted = restoring.map_or(0, |restoring| restoring.staged.keys);
+    if staged != [counted; 2] {
+        let problem =
+            format!("{counted} keys of a restore are counted, and {} are there", staged[0].min(staged[1]));
+        damage.push(Damage::new(path, Place::row(Table::Meta, b"restoring"), problem));
+    }
+    if facts.compacted > facts.revision {
+        let problem =
+            format!("revision {} is compacted, and the newest is {}", facts.compacted, facts.revision);
+        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+    }
+    Ok(facts)
+}

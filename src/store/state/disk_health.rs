@@ -1,0 +1,141 @@
+//! How a node's disk is: its room, and its speed, in one place for all who must know.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{DiskState, DiskStatus, limits};
+use tokio::sync::OwnedMutexGuard;
+
+use super::StateReader;
+use crate::disk_space::{DISK_BYTES_PER_REQUEST_BYTE, Fullness, Growth, NoRoom, ReservedRoom, Space};
+use crate::durability::fsync_monitor::{HEARTBEAT_GAP_MAX_MS, SYNC_SLOW_MS, SYNC_STALLED_MS, Syncs};
+use crate::durability::watermarks::Progress;
+use crate::runtime;
+
+/// Pause between two reads of the free disk space while nothing is written. In between, writes are counted.
+pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
+
+/// Time that entries from a leader wait for room on a nearly full disk. Then they are refused, and sent
+/// again. The leader gives up the connection later than that.
+const DISK_APPEND_WAIT_MS: u64 = 2_000;
+
+const _: () = assert!(DISK_WATCH_INTERVAL_MS < HEARTBEAT_GAP_MAX_MS);
+const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
+
+/// The disk of one data directory.
+pub struct Pressure {
+    space: Arc<Space>,
+    progress: Arc<Progress>,
+    state: StateReader,
+    /// Held by the thread that saves, also when nobody waits for it any more: the disk may hang. All others wait for
+    /// that, and then likely need no save of their own.
+    saving: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Pressure {
+    /// Joins room, the syncs of the log and the state, and the state itself, which can be saved.
+    pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
+        Self { space, progress, state, saving: Arc::default() }
+    }
+
+    /// Reserves room for a change; see [`Space::reserve`]. Where the room is short only because of what may wait in
+    /// memory, that is saved first.
+    ///
+    /// # Errors
+    /// [`NoRoom`].
+    pub async fn reserve(&self, growth: Growth, needed_bytes: u64) -> Result<ReservedRoom, NoRoom> {
+        let refused = self.space.reserve(growth, needed_bytes);
+        if refused.is_ok() || !self.space.would_a_save_help(growth) {
+            return refused;
+        }
+        let saving = self.saving.clone().lock_owned().await;
+        let refused = self.space.reserve(growth, needed_bytes);
+        if refused.is_ok() || !self.space.would_a_save_help(growth) {
+            return refused;
+        }
+        self.save(saving).await;
+        self.space.reserve(growth, needed_bytes)
+    }
+
+    /// Puts on disk what was applied, so that only what is there counts. Where that fails, the next
+    /// batch that is applied does so too, and says why.
+    async fn save(&self, saving: OwnedMutexGuard<()>) {
+        let state = self.state.clone();
+        let saved = runtime::blocking(move || {
+            let _saving = saving;
+            // Twice: what finished while a save was under way is not counted as saved by it. The second
+            // one has little to do, if anything.
+            state.save().and_then(|_| state.save())
+        });
+        match saved.await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => {
+                tracing::warn!("the state was not saved to learn how full the disk is: {error}");
+            }
+            Err(error) => tracing::error!("saving the state ended early: {error}"),
+        }
+    }
+
+    /// Its room.
+    pub fn space(&self) -> &Arc<Space> {
+        &self.space
+    }
+
+    /// The times of its syncs.
+    pub fn syncs(&self) -> &Syncs {
+        self.progress.syncs()
+    }
+
+    /// How it is, without a new look at its room.
+    pub fn status(&self, now: Instant) -> DiskStatus {
+        let found = self.space.found();
+        let sync = self.progress.syncs().under_way(now).map_or(Duration::ZERO, |(_, time)| time);
+        let state = if self.progress.syncs().is_stalled(now) {
+            DiskState::Stalled
+        } else {
+            match found.map(|found| found.fullness) {
+                Some(Fullness::LastReserve) => DiskState::Exhausted,
+                Some(Fullness::Reserve) => DiskState::Full,
+                _ if sync >= Duration::from_millis(SYNC_SLOW_MS) => DiskState::Slow,
+                _ => DiskState::Well,
+            }
+        };
+        DiskStatus {
+            state,
+            free_bytes: found.map(|found| found.free_bytes),
+            reserve_bytes: found.map(|found| found.reserve_bytes),
+            sync_ms: u64::try_from(sync.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// For how long a write has been hanging, if one hangs: then nothing can be kept.
+    pub fn hanging(&self, now: Instant) -> Option<Duration> {
+        let stalled = Duration::from_millis(SYNC_STALLED_MS);
+        let (_, time) = self.progress.syncs().under_way(now)?;
+        (time >= stalled).then_some(time)
+    }
+
+    /// Waits until there is room for entries from a leader, for a bounded time. Returns whether there is.
+    pub async fn room_for_entries(&self, bytes: u64) -> bool {
+        let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
+        if self.space.take_entries(needed_bytes) {
+            return true;
+        }
+        // A save is within the bound, too: the disk may hang in it.
+        let bound = Duration::from_millis(DISK_APPEND_WAIT_MS);
+        tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok()
+    }
+
+    async fn take_once_there_is_room(&self, needed_bytes: u64) {
+        loop {
+            if self.space.would_a_save_help(Growth::Frees) {
+                let saving = self.saving.clone().lock_owned().await;
+                self.save(saving).await;
+            }
+            if self.space.take_entries(needed_bytes) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(DISK_WATCH_INTERVAL_MS)).await;
+        }
+    }
+}

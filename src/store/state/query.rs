@@ -1,0 +1,229 @@
+//! The response to a read or a write of keys, as far as one short step gets, and the listings for the rest of it.
+//!
+//! A small response is complete after that step. A large one never exists in memory as a whole: its keys are read in
+//! chunks while they are sent.
+
+use aspen_model::request_op::Request as OneOf;
+use aspen_model::response_op::Response;
+use aspen_model::{
+    KeyValue, KvError, RangeRequest, RangeResponse, RequestOp, ResponseOp, Revision, TxnRequest, TxnResponse,
+};
+
+use crate::apply::{self, Failure};
+use crate::mvcc::encoding::Change;
+use crate::mvcc::error::StateError;
+use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
+
+/// Keys and values that the first step returns. Most replies are smaller.
+pub const FIRST_STEP_MAX_BYTES: usize = 64 * 1024;
+
+/// What a node reads from its own state to answer a client.
+#[derive(Clone, Debug)]
+pub enum Query {
+    /// A range with its exact count.
+    Range(RangeRequest),
+    /// One page of Aspen's own API.
+    Page(RangeRequest),
+    /// A transaction that only reads.
+    Txn(TxnRequest),
+    /// The keys that the reply to a write has deferred. The write must be applied on this node.
+    Deferred(OneOf, Response),
+}
+
+/// A response, and what it still lacks.
+#[derive(Debug)]
+pub struct Found {
+    /// The newest revision of the state that was read.
+    pub revision: Revision,
+    pub response: Response,
+    /// The listings for the operations whose keys are missing, each with its index among [`operations`].
+    pub missing: Vec<(usize, Listing)>,
+}
+
+impl Query {
+    /// Whether it names single keys only, which may be found without the disk.
+    pub(crate) fn is_of_one_key(&self) -> bool {
+        matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
+    }
+
+    /// The operations in both branches of its transaction, at any depth.
+    pub fn operations(&self) -> usize {
+        fn of(txn: &TxnRequest) -> usize {
+            let count =
+                |op: &RequestOp| if let Some(OneOf::RequestTxn(txn)) = &op.request { 1 + of(txn) } else { 1 };
+            txn.success.iter().chain(&txn.failure).map(count).sum()
+        }
+        match self {
+            Self::Txn(txn) | Self::Deferred(OneOf::RequestTxn(txn), _) => of(txn),
+            _ => 1,
+        }
+    }
+
+    /// Does the first step. Comparisons of large ranges end early once `is_wanted` says that no task waits for them.
+    pub(crate) fn run(
+        &self,
+        source: &Source<'_>,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Result<Found, KvError>, StateError> {
+        self.run_within(source, Allowance { bytes: FIRST_STEP_MAX_BYTES, rows: STEP_MAX_ROWS }, is_wanted)
+    }
+
+    pub(crate) fn run_within(
+        &self,
+        source: &Source<'_>,
+        allowance: Allowance,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Result<Found, KvError>, StateError> {
+        match self.begin(source, allowance, is_wanted) {
+            Ok(found) => Ok(Ok(found)),
+            Err(Failure::Refused(error)) => Ok(Err(error)),
+            Err(Failure::Broken(error)) => Err(error),
+        }
+    }
+
+    fn begin(
+        &self,
+        source: &Source<'_>,
+        allowance: Allowance,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Found, Failure> {
+        let mut step = FirstStep { source, allowance, operations: 0, missing: Vec::new() };
+        let response = match self {
+            Self::Range(range) => step.range(Listing::new(range.clone(), source.point_of(range)?))?,
+            Self::Page(range) => step.range(Listing::page(range.clone(), source.point_of(range)?))?,
+            Self::Txn(txn) => {
+                step.txn(txn, &mut apply::choose_branches(source.tables, txn, is_wanted)?.into_iter())?
+            }
+            Self::Deferred(request, response) => {
+                let mut response = response.clone();
+                step.deferred(request, &mut response, &mut 0)?;
+                response
+            }
+        };
+        Ok(Found { revision: Revision(source.next.revision.0 - 1), response, missing: step.missing })
+    }
+}
+
+struct FirstStep<'s> {
+    source: &'s Source<'s>,
+    allowance: Allowance,
+    /// The ranges, puts and deletes so far.
+    operations: usize,
+    missing: Vec<(usize, Listing)>,
+}
+
+impl FirstStep<'_> {
+    fn range(&mut self, listing: Listing) -> Result<Response, StateError> {
+        let mut response = Response::ResponseRange(RangeResponse::default());
+        self.list(listing, &mut response)?;
+        self.operations += 1;
+        Ok(response)
+    }
+
+    /// Completes the response of one operation, or else leaves all of its keys to later steps.
+    fn list(&mut self, mut listing: Listing, response: &mut Response) -> Result<(), StateError> {
+        let mut kvs = Vec::new();
+        listing.step(self.source, &mut self.allowance, &mut kvs)?;
+        if listing.is_done() {
+            complete(response, kvs, &listing);
+        } else {
+            self.missing.push((self.operations, listing.restarted()));
+        }
+        Ok(())
+    }
+
+    fn txn(
+        &mut self,
+        txn: &TxnRequest,
+        choices: &mut impl Iterator<Item = bool>,
+    ) -> Result<Response, Failure> {
+        let succeeded = choices.next().expect("each transaction that runs was decided on");
+        let mut responses = Vec::new();
+        for op in if succeeded { &txn.success } else { &txn.failure } {
+            let response = match &op.request {
+                Some(OneOf::RequestRange(range)) => {
+                    self.range(Listing::new(range.clone(), self.source.point_of(range)?))?
+                }
+                Some(OneOf::RequestTxn(txn)) => self.txn(txn, choices)?,
+                _ => panic!("a transaction that only reads has another operation"),
+            };
+            responses.push(ResponseOp { response: Some(response) });
+        }
+        Ok(Response::ResponseTxn(TxnResponse { header: None, succeeded, responses }))
+    }
+
+    /// Lists what an operation of a write saw. `changes` counts the changes that the write made before it.
+    fn deferred(
+        &mut self,
+        request: &OneOf,
+        response: &mut Response,
+        changes: &mut u32,
+    ) -> Result<(), Failure> {
+        let (range, header, made) = match (request, &mut *response) {
+            (OneOf::RequestTxn(txn), Response::ResponseTxn(ran)) => {
+                let ops = if ran.succeeded { &txn.success } else { &txn.failure };
+                let requests = ops.iter().filter_map(|op| op.request.as_ref());
+                let responses = ran.responses.iter_mut().filter_map(|op| op.response.as_mut());
+                return requests.zip(responses).try_for_each(|(op, ran)| self.deferred(op, ran, changes));
+            }
+            (OneOf::RequestRange(range), Response::ResponseRange(ran)) => {
+                (range.clone(), ran.header.take(), 0)
+            }
+            (OneOf::RequestPut(put), Response::ResponsePut(ran)) => {
+                (RangeRequest::get(put.key.clone()), ran.header.take(), 1)
+            }
+            (OneOf::RequestDeleteRange(delete), Response::ResponseDeleteRange(ran)) => {
+                let deleted = u32::try_from(ran.deleted).expect("a write's changes are numbered in 32 bits");
+                (delete.range().into(), ran.header.take(), deleted)
+            }
+            _ => panic!("an operation has the response of another kind"),
+        };
+        if let Some(header) = header {
+            let within_write = Change { sub: *changes, ..Change::after(header.revision.into()) };
+            let before = range.at_revision().map_or(within_write, Change::after);
+            let listing = Listing::new(range, before);
+            let (requested, compacted) = (listing.oldest_revision(), self.source.compacted);
+            if requested < compacted {
+                return Err(KvError::Compacted { requested, compacted }.into());
+            }
+            self.list(listing, response)?;
+        }
+        *changes += made;
+        self.operations += 1;
+        Ok(())
+    }
+}
+
+/// Puts all keys of a listing that is done into the response of its operation.
+pub fn complete(response: &mut Response, mut kvs: Vec<KeyValue>, listing: &Listing) {
+    match response {
+        Response::ResponseRange(range) => {
+            (range.kvs, range.more, range.count) = (kvs, listing.more(), listing.count());
+        }
+        Response::ResponsePut(put) => put.prev_kv = kvs.pop(),
+        Response::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,
+        Response::ResponseTxn(_) => panic!("a transaction has no keys of its own"),
+    }
+}
+
+/// The responses of all ranges, puts and deletes in a response, in the order in which they ran.
+pub fn operations(response: &mut Response) -> Vec<&mut Response> {
+    match response {
+        Response::ResponseTxn(txn) => {
+            txn.responses.iter_mut().filter_map(|op| op.response.as_mut()).flat_map(operations).collect()
+        }
+        single => vec![single],
+    }
+}
+
+/// Whether the reply to a write leaves keys to be read with [`Query::Deferred`].
+pub fn has_deferred_keys(response: &Response) -> bool {
+    match response {
+        Response::ResponseRange(range) => range.header.is_some(),
+        Response::ResponsePut(put) => put.header.is_some(),
+        Response::ResponseDeleteRange(delete) => delete.header.is_some(),
+        Response::ResponseTxn(txn) => {
+            txn.responses.iter().filter_map(|op| op.response.as_ref()).any(has_deferred_keys)
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Making snapshots: because Raft asks for one, or because the one there is is damaged.
+//!
+//! Raft takes a snapshot that cannot be made, or is not there once the log was purged, for a failed disk, and
+//! ends. So one that finds no room waits for some, and a damaged one stays until another stands in its place.
+//!
+//! # Invariants
+//! A snapshot is begun only with room for all of it beside the last reserve. A snapshot that Raft needs to start does
+//! not wait for room, because nothing else would free any.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use openraft::storage::RaftSnapshotBuilder;
+use tracing::{error, info, warn};
+
+use super::Snapshot;
+use super::store::{DiskState, UNSAVED_MAX_BYTES};
+use crate::disk_space::Space;
+use crate::runtime;
+use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
+use crate::types::{SnapshotMeta, TypeConfig};
+
+/// Pause between two checks whether there is room again for a snapshot that did not fit onto the disk.
+pub(super) const SNAPSHOT_ROOM_CHECK_INTERVAL_MS: u64 = 5_000;
+
+/// Room for the changes that are only in memory: twice their size in the state's file, and once in the snapshot.
+const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
+
+/// Makes a snapshot of the state as it is when it begins, while entries are applied.
+pub struct SnapshotBuilder {
+    state: Arc<DiskState>,
+    space: Arc<Space>,
+    need: Need,
+}
+
+/// What depends on a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// The log stays longer without it.
+    ToPurge,
+    /// Raft does not start without it.
+    ToStart,
+}
+
+impl SnapshotBuilder {
+    pub(super) fn new(state: Arc<DiskState>, space: Arc<Space>, need: Need) -> Self {
+        Self { state, space, need }
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotData;
+
+    /// Where the room is taken by somebody else on the way, it begins again once there is some.
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        if self.need == Need::ToStart {
+            return self.build_to_start().await.map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => needed_to_start(&error),
+                _ => error,
+            });
+        }
+        loop {
+            match build(&self.state).await {
+                Ok((meta, snapshot)) => return Ok(Snapshot { meta, snapshot }),
+                Err(full) if full.kind() == io::ErrorKind::StorageFull => put_off(&full),
+                Err(error) => return Err(error),
+            }
+            loop {
+                tokio::time::sleep(Duration::from_millis(SNAPSHOT_ROOM_CHECK_INTERVAL_MS)).await;
+                match fits(&self.state, &self.space).await {
+                    Ok(()) => break,
+                    Err(full) if full.kind() == io::ErrorKind::StorageFull => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+    }
+}
+
+impl SnapshotBuilder {
+    async fn build_to_start(&self) -> io::Result<Snapshot> {
+        fits(&self.state, &self.space).await?;
+        let (meta, snapshot) = build(&self.state).await?;
+        Ok(Snapshot { meta, snapshot })
+    }
+}
+
+async fn build(state: &Arc<DiskState>) -> io::Result<(SnapshotMeta, SnapshotData)> {
+    // In the simulation a thread cannot wait.
+    #[cfg(madsim)]
+    state.log_catches_up().await;
+    let state = state.clone();
+    runtime::blocking(move || state.build_snapshot()).await?
+}
+
+fn needed_to_start(full: &io::Error) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::StorageFull,
+        format!(
+            "the log lacks entries that are in no whole snapshot, and there is no room to make one: {full}. Make \
+             room on the disk, or lower disk_reserve_bytes, then start the node again"
+        ),
+    )
+}
+
+/// Whether a snapshot fits onto the disk.
+pub(super) async fn fits(state: &Arc<DiskState>, space: &Arc<Space>) -> io::Result<()> {
+    let (state, space) = (state.clone(), space.clone());
+    runtime::blocking(move || fits_on_disk(&state, &space)).await?
+}
+
+fn fits_on_disk(state: &DiskState, space: &Space) -> io::Result<()> {
+    // Raft applies nothing while it waits for this answer, so a disk with ample room is not made to save first.
+    if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
+        return Ok(());
+    }
+    state.save()?;
+    let most = state.file_bytes()?;
+    if space.fits_now(most).is_ok() {
+        return Ok(());
+    }
+    // The file may be mostly empty, after deletes. To read it all takes a while.
+    let bytes = if most <= SNAPSHOT_MEASURE_MAX_BYTES { state.measure_snapshot()? } else { most };
+    space.fits_now(bytes).map_err(|no_room| {
+        io::Error::new(
+            io::ErrorKind::StorageFull,
+            format!(
+                "it takes up to {}, and of the {} that are free {} must stay free",
+                ByteSize(no_room.needed_bytes),
+                ByteSize(no_room.free_bytes),
+                ByteSize(no_room.kept_bytes)
+            ),
+        )
+    })
+}
+
+/// Makes a damaged snapshot anew, unless another one is the current one by now. It blocks for as long as a
+/// snapshot takes.
+pub(crate) fn make_anew(
+    state: &DiskState,
+    space: &Space,
+    meta: &SnapshotMeta,
+    damaged: &SnapshotData,
+    problem: &SnapshotError,
+) {
+    let snapshots = state.snapshots();
+    if !snapshots.is_current(damaged) {
+        return;
+    }
+    let file = snapshots.path_of(meta);
+    metrics::counter!("aspen_snapshot_damaged_total").increment(1);
+    warn!(file = %file.display(), "a snapshot is damaged and is made anew: {problem}");
+    match fits_on_disk(state, space).and_then(|()| state.build_snapshot()) {
+        Ok((meta, _)) => info!(file = %snapshots.path_of(&meta).display(), "the snapshot was made anew"),
+        Err(error) => error!(file = %file.display(), %error, "the snapshot could not be made anew"),
+    }
+}
+
+pub(super) fn put_off(reason: &io::Error) {
+    metrics::counter!("aspen_storage_snapshots_put_off_total").increment(1);
+    warn!("a snapshot is put off: {reason}");
+}

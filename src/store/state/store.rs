@@ -1,0 +1,525 @@
+//! The state: tables in memory over those in `state.redb`, with its snapshots in `snapshots/`.
+//!
+//! Entries are applied in memory. From time to time what they have changed is written to disk; what is newer is applied
+//! again from the log after a crash. A snapshot from a peer is built up as a whole new database, which then replaces the
+//! old one by a rename.
+//!
+//! # Invariants
+//! - The state on disk never passes the flushed log.
+//! - One thread applies at a time, and one writes to the disk. They meet only to exchange tables in memory.
+//! - A crash at any point leaves the old or the new state whole.
+
+mod backup;
+mod behind;
+mod checkpoint;
+mod defrag;
+mod file;
+mod read_pool;
+mod rebuild;
+mod scrub;
+mod snapshots;
+mod views;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use tracing::{error, warn};
+
+use super::StateMachine;
+use crate::apply::lease_clock::LeaseClock;
+use crate::background::periodic::{PeriodicWork, Trigger};
+use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
+use crate::corruption::{Damage, DamageAlarm, Place, panic_message};
+use crate::disk::{self, Disk, RealDisk};
+use crate::durability::fsync_monitor::SyncedFile;
+use crate::durability::watermarks::Progress;
+use crate::mvcc::error::StateError;
+use crate::mvcc::listing::Censuses;
+use crate::mvcc::tables::{TableWriter, Tables};
+use crate::mvcc::{admissions, head};
+use crate::snapshot::files::SnapshotDir;
+use crate::types::{Applied, LogId, StoredMembership};
+use crate::{StorageError, StorageOptions};
+use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
+
+pub(super) use self::checkpoint::UNSAVED_MAX_BYTES;
+use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
+pub(crate) use self::defrag::SHRUNK_STATE_FILE;
+pub use self::defrag::{ShrinkError, Shrunk};
+use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
+use self::read_pool::Reads;
+pub(crate) use self::read_pool::Turn;
+pub(crate) use rebuild::Rebuild;
+pub(crate) use scrub::TableScrub;
+pub use views::View;
+use views::Views;
+
+/// Threads that read the state at a time. More of them would not make a disk faster, and all of them hang if
+/// the disk hangs.
+pub(crate) const READ_THREADS_MAX_COUNT: usize = 16;
+
+/// Entries that a task applies in memory. It takes less than a millisecond.
+const IN_TASK_MAX_ENTRIES: usize = 256;
+
+/// Pause between two checks whether the state's file is far larger than its content.
+const SHRINK_CHECK_INTERVAL_MS: u64 = 10 * 60 * 1_000;
+
+/// Largest state file that is checked completely when it is opened. A disk reads about 100 MB of scattered
+/// pages in a second, and a start must not take many seconds. A larger file is opened at its last commit,
+/// and checked while the node runs.
+const STATE_CHECK_AT_OPEN_MAX_BYTES: u64 = 256 * 1024 * 1024;
+
+/// The file in a data directory. Must stay stable.
+pub const STATE_FILE: &str = "state.redb";
+pub(crate) const NEW_STATE_FILE: &str = "state.redb.new";
+pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
+
+/// Opens the state in a data directory, or begins an empty one. The directory must be this process's
+/// alone.
+///
+/// # Errors
+/// Where the directory cannot be used, or holds a state that is damaged or not Aspen's.
+pub fn open(
+    dir: &Path,
+    options: StorageOptions,
+    progress: Arc<Progress>,
+) -> Result<StateMachine, StorageError> {
+    open_on(Arc::new(RealDisk), dir, options, progress)
+}
+
+/// The same on any disk.
+///
+/// # Errors
+/// The same.
+pub fn open_on(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    options: StorageOptions,
+    progress: Arc<Progress>,
+) -> Result<StateMachine, StorageError> {
+    DiskState::open(disk, dir, options, progress, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
+}
+
+/// An empty state on a disk in memory, which ends with it.
+#[cfg(any(test, feature = "simulated-disk"))]
+pub fn in_memory(progress: Arc<Progress>) -> StateMachine {
+    let dir = Path::new("/node");
+    let disk = crate::disk::SimulatedDisk::new(dir, 0);
+    open_on(disk.mount(), dir, StorageOptions::default(), progress).expect("the disk is empty and works")
+}
+
+/// Opens a state as if it were too large to be checked whole at the open.
+#[cfg(test)]
+pub(crate) fn open_unchecked(
+    dir: &Path,
+    options: StorageOptions,
+    progress: Arc<Progress>,
+) -> Result<StateMachine, StorageError> {
+    DiskState::open(Arc::new(RealDisk), dir, options, progress, 0).map(StateMachine::new)
+}
+
+/// The state, and the threads that look after it.
+pub(crate) struct DiskState {
+    // Both end before the store is closed.
+    saver: Option<PeriodicWork>,
+    shrinker: Option<PeriodicWork>,
+    store: Arc<Store>,
+    reads: Reads,
+}
+
+struct Store {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    options: StorageOptions,
+    progress: Arc<Progress>,
+    alarm: DamageAlarm,
+    snapshots: Arc<SnapshotDir>,
+    marks: PublishedMarks,
+    leases: Arc<LeaseClock>,
+    /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
+    admissions: RwLock<Tables>,
+    /// What the file took up at the last look.
+    file_bytes: AtomicU64,
+    /// Starts a save early when many changes are unsaved.
+    trigger: Arc<Trigger>,
+    /// The open file. It is replaced when a snapshot is installed, and by a smaller copy.
+    handle: RwLock<Arc<Handle>>,
+    /// What readers see: the tables after the last batch.
+    tables: RwLock<Tables>,
+    views: Views,
+    censuses: Censuses,
+    /// Held by whoever applies entries. The published marks and tables change only under it.
+    writer: Mutex<TableWriter>,
+    /// Held by whoever writes to the file or replaces it; taken before `writer`.
+    saving: Mutex<Saving>,
+    /// Held while the state is copied into a smaller file.
+    shrinking: Mutex<()>,
+    shrink_check: Mutex<defrag::LastCheck>,
+    /// Set when the store is about to be closed.
+    closing: AtomicBool,
+    /// Bytes of requests applied since the store was opened.
+    applied_bytes: AtomicU64,
+}
+
+impl DiskState {
+    /// Opens the state. A file of up to `whole_check_max_bytes` is checked whole.
+    fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: StorageOptions,
+        progress: Arc<Progress>,
+        whole_check_max_bytes: u64,
+    ) -> Result<Self, StorageError> {
+        let store = Arc::new(Store::open(disk, dir, options, progress, whole_check_max_bytes)?);
+        store.file_bytes().map_err(StorageError::io("look at the length of", &store.path))?;
+        store.keep_spare_room();
+        store.sweep_if_due().map_err(|error| content(&store.path, &store.handle().file, error))?;
+        let save = |store: &Store| {
+            match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
+                Ok(true) => {}
+                Ok(false) => warn!("the log is not on disk as far as the state, so the state was not saved"),
+                // The alarm, which ends the node, is raised already.
+                Err(error) => error!(%error, "the state could not be saved"),
+            }
+            store.keep_spare_room();
+            store.sweep();
+        };
+        let interval = options.checkpoint_interval;
+        let saver = start_periodic(&store, "state-save", store.trigger.clone(), interval, save)
+            .map_err(StorageError::io("start the saving thread for", &store.path))?;
+        let interval = Duration::from_millis(SHRINK_CHECK_INTERVAL_MS);
+        let shrinker = start_periodic(&store, "state-shrink", Arc::default(), interval, Store::shrink_if_due)
+            .map_err(StorageError::io("start the copying thread for", &store.path))?;
+        Ok(Self { saver: Some(saver), shrinker: Some(shrinker), store, reads: Reads::default() })
+    }
+
+    pub(crate) fn snapshots(&self) -> &Arc<SnapshotDir> {
+        &self.store.snapshots
+    }
+
+    pub(crate) fn marks(&self) -> &PublishedMarks {
+        &self.store.marks
+    }
+
+    pub(crate) fn position(&self) -> Result<(Option<LogId>, StoredMembership), StateError> {
+        self.store.watched(|| {
+            let tables = self.store.tables();
+            Ok((head::load_applied(&tables)?, head::load_membership(&tables)?))
+        })
+    }
+
+    /// Reads the newest tables. It takes as long as the disk.
+    pub(crate) fn look<T>(
+        &self,
+        read: impl FnOnce(&Tables) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        self.store.watched(|| read(&self.store.tables()))
+    }
+
+    /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
+    pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
+        self.store.views.open(self.store.tables(), oldest)
+    }
+
+    pub(crate) fn leases(&self) -> &Arc<LeaseClock> {
+        &self.store.leases
+    }
+
+    /// Bytes of requests applied since the store was opened.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.store.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts bytes of requests that are applied.
+    pub(crate) fn count_applied(&self, bytes: usize) {
+        self.store.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Applies entries, the first one at least, and returns their results. It waits for the disk.
+    pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
+        self.store.watched(|| {
+            // More would not fit into memory if the disk is too slow.
+            self.store.make_room()?;
+            let mut writer = self.store.writer();
+            let unsaved_bytes = writer.unsaved_bytes();
+            let applied = batch::apply(&mut writer, entries)?;
+            if writer.unsaved_bytes() - unsaved_bytes >= UNSAVED_WANTED_BYTES {
+                writer.end_oversized_layer();
+            }
+            let entries = &entries[..applied.results.len()];
+            let may_admit = entries.iter().any(BatchEntry::may_admit);
+            let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
+            self.store.leases.follow(&applied.leases, &writer)?;
+            self.store.publish(&writer, applied.marks, admissions);
+            Ok(applied.results)
+        })
+    }
+
+    /// Applies as many of the entries as it can without waiting for the disk or for another thread.
+    pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
+        let Ok(mut writer) = self.store.writer.try_lock() else { return Ok(Vec::new()) };
+        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= UNSAVED_MAX_BYTES;
+        if is_long || entries.iter().any(BatchEntry::may_admit) {
+            return Ok(Vec::new());
+        }
+        self.store.watched(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
+            Err(StateError::NotInMemory) => Ok(Vec::new()),
+            applied => {
+                let applied = applied?;
+                self.store.leases.follow(&applied.leases, &writer)?;
+                self.store.publish(&writer, applied.marks, None);
+                Ok(applied.results)
+            }
+        })
+    }
+
+    /// Reads one page. It takes as long as the disk.
+    pub(crate) fn read(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
+        self.look(|tables| crate::mvcc::listing::read(tables, request))
+    }
+
+    /// Who may join the cluster, and who may not.
+    pub(crate) fn admissions(&self) -> Tables {
+        self.store.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Writes the applied state to disk, if the log is there as far as that. Returns whether all of it is.
+    pub(crate) fn save(&self) -> Result<bool, StateError> {
+        self.store.save(Duration::from_millis(SAVE_LOG_WAIT_MS))
+    }
+
+    /// Waits until the log is on disk as far as the state, without blocking, but no longer than a
+    /// snapshot may.
+    #[cfg(madsim)]
+    pub(crate) async fn log_catches_up(&self) {
+        self.store.log_catches_up().await;
+    }
+
+    /// What the file took up at the last look, without another one.
+    pub(crate) fn last_file_bytes(&self) -> u64 {
+        self.store.file_bytes.load(Ordering::Relaxed)
+    }
+
+    /// What the file takes up on disk, which a snapshot does not exceed.
+    pub(crate) fn file_bytes(&self) -> io::Result<u64> {
+        self.store.file_bytes()
+    }
+
+    pub(crate) fn is_on_disk(&self, index: u64) -> bool {
+        self.store.progress.flushed().max(self.store.progress.durable()) >= Some(index)
+    }
+
+    #[cfg(any(test, feature = "simulated-disk"))]
+    pub(crate) fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
+        crate::testing::digest::digest(&self.store.tables())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn dump(&self) -> Vec<crate::mvcc::tables::Row> {
+        crate::mvcc::tables::dump(&self.store.tables())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_discarded(&self) -> bool {
+        self.store.handle().has_discarded().unwrap()
+    }
+
+    /// A read of everything that has begun; calling it ends it.
+    #[cfg(test)]
+    pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
+        let tables = self.store.tables();
+        let request = aspen_model::KeyRange::all().into();
+        move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
+    }
+
+    /// Leaves the disk as a crash would now.
+    #[cfg(test)]
+    pub(crate) fn cut_power(&self) {
+        self.store.saving().ends();
+    }
+}
+
+impl Drop for DiskState {
+    fn drop(&mut self) {
+        self.store.closing.store(true, Ordering::Relaxed);
+        drop(self.shrinker.take());
+        drop(self.saver.take());
+        // The next start has less to apply again.
+        if let Err(error) = self.store.save(Duration::ZERO) {
+            warn!(%error, "the state is closed without what was applied last");
+        }
+    }
+}
+
+impl Store {
+    fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: StorageOptions,
+        progress: Arc<Progress>,
+        whole_check_max_bytes: u64,
+    ) -> Result<Self, StorageError> {
+        disk.create_dir_all(dir).map_err(StorageError::io("make the data directory", dir))?;
+        remove_leftover(&*disk, &dir.join(NEW_STATE_FILE))?;
+        remove_leftover(&*disk, &dir.join(SHRUNK_STATE_FILE))?;
+        let snapshots = SnapshotDir::open(disk.clone(), dir.join(SNAPSHOT_DIR))?;
+        let path = dir.join(STATE_FILE);
+        if !disk.exists(&path).map_err(StorageError::io("look for the database", &path))? {
+            create_empty(&disk, dir, options)?;
+        }
+        // A rename whose sync failed is seen by the next process, and undone by the next power cut: what is
+        // found counts as being on disk from here on, and the log is purged by it.
+        disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))?;
+        let alarm = DamageAlarm::default();
+        let handle = open_existing(&disk, &path, options, &alarm, whole_check_max_bytes)?;
+        let read = || {
+            let tables = Tables::on(handle.tables()?);
+            head::load_membership(&tables)?;
+            let leases = LeaseClock::default();
+            leases.replace(&tables)?;
+            Ok((handle.tables()?, Marks::load(&tables)?, admissions::copy(&tables)?, Arc::new(leases)))
+        };
+        let (tables, marks, admissions, leases) =
+            read().map_err(|source| content(&path, &handle.file, source))?;
+        let published = PublishedMarks::default();
+        published.set(marks);
+        progress.set_durable(marks.applied_index);
+        handle.file.time_as(SyncedFile::State, progress.clone());
+        let writer = TableWriter::on(tables);
+        Ok(Self {
+            disk,
+            path,
+            options,
+            progress,
+            alarm,
+            snapshots: Arc::new(snapshots),
+            marks: published,
+            leases,
+            admissions: RwLock::new(admissions),
+            file_bytes: AtomicU64::default(),
+            trigger: Arc::default(),
+            handle: RwLock::new(handle),
+            tables: RwLock::new(Tables::from(&writer)),
+            views: Views::default(),
+            censuses: Censuses::default(),
+            writer: Mutex::new(writer),
+            saving: Mutex::default(),
+            shrinking: Mutex::default(),
+            shrink_check: Mutex::default(),
+            closing: AtomicBool::default(),
+            applied_bytes: AtomicU64::default(),
+        })
+    }
+
+    /// Does work on the state, and raises the alarm where it meets damage, which may show as a panic of
+    /// the database, or a disk that fails.
+    fn watched<T>(&self, work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
+        caught(work).map_err(|error| self.noticed(error))
+    }
+
+    /// The same for work that uses other files as well, whose failures are none of the state.
+    fn watched_io<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        caught(work).map_err(|error| match error.downcast::<StateError>() {
+            Ok(error) => self.noticed(error).into(),
+            Err(error) => error,
+        })
+    }
+
+    /// Raises the alarm for an error. Returns it with its cause.
+    fn noticed(&self, error: StateError) -> StateError {
+        let error = error.with_cause(&self.handle().file);
+        if let Some(damage) = error.damage_in(&self.path) {
+            self.alarm.raise(damage);
+        }
+        error
+    }
+
+    fn handle(&self) -> Arc<Handle> {
+        self.handle.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The newest tables.
+    fn tables(&self) -> Tables {
+        self.tables.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The same for a task, which gets what is in memory.
+    fn tables_in_memory(&self) -> Tables {
+        self.tables.read().unwrap_or_else(PoisonError::into_inner).in_memory()
+    }
+
+    /// A panic under this lock is damage, which ends the node.
+    fn writer(&self) -> MutexGuard<'_, TableWriter> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn saving(&self) -> MutexGuard<'_, Saving> {
+        self.saving.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Shows readers what was applied.
+    fn publish(&self, writer: &TableWriter, marks: Marks, admissions: Option<Tables>) {
+        self.publish_tables(writer);
+        // Before the marks: who waits for an entry looks here next.
+        if let Some(admissions) = admissions {
+            *self.admissions.write().unwrap_or_else(PoisonError::into_inner) = admissions;
+        }
+        self.marks.set(marks);
+        if writer.unsaved_bytes() >= UNSAVED_WANTED_BYTES {
+            self.trigger.fire();
+        }
+    }
+
+    fn publish_tables(&self, writer: &TableWriter) {
+        if writer.is_partial() {
+            return;
+        }
+        let tables = Tables::from(writer);
+        let old = {
+            let mut published = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+            std::mem::replace(&mut *published, tables)
+        };
+        // It may be the last to hold a layer, or a file that was replaced.
+        drop(old);
+    }
+
+    /// Goes on with another file, which has taken the old one's name.
+    fn replace_handle(&self, handle: Arc<Handle>) {
+        handle.file.time_as(SyncedFile::State, self.progress.clone());
+        *self.handle.write().unwrap_or_else(PoisonError::into_inner) = handle;
+    }
+
+    fn keep_spare_room(&self) {
+        let dir = disk::parent(&self.path);
+        if let Err(error) = self.disk.keep_spare_room(dir) {
+            warn!(dir = %dir.display(), %error, "no spare room is kept for when the disk is full");
+        }
+    }
+}
+
+/// Does work on the state again and again. A panic of it, which may come of a damaged page, raises the alarm.
+fn start_periodic(
+    store: &Arc<Store>,
+    name: &str,
+    trigger: Arc<Trigger>,
+    interval: Duration,
+    work: impl Fn(&Store) + Send + 'static,
+) -> io::Result<PeriodicWork> {
+    let (store, of_panic) = (store.clone(), store.clone());
+    let panicked = move |message| of_panic.alarm.raise(Damage::new(&of_panic.path, Place::File, message));
+    PeriodicWork::start(name, trigger, interval, move || work(&store), panicked)
+}
+
+/// Does work on a database. It asserts what no file that it wrote can violate: a panic is damage.
+fn caught<T, E: From<StateError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        Err(StateError::database(redb::Error::Corrupted(panic_message(&*panic))).into())
+    })
+}

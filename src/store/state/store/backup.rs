@@ -1,0 +1,43 @@
+//! A backup of the state on disk, written while entries are applied.
+
+use std::io::{self, BufWriter, Write};
+
+use aspen_model::BackupOrigin;
+
+use super::DiskState;
+use super::snapshots::Counted;
+use crate::background::throttle::PacedWriter;
+use crate::backup::growing;
+use crate::backup::{self, BackupPieces};
+
+impl DiskState {
+    /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
+    /// the disk needs; the second reads it meanwhile.
+    pub(crate) fn begin_backup(
+        &self,
+        origin: BackupOrigin,
+    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
+        let (store, tables) = (self.store.clone(), self.store.tables());
+        let temporary = self.store.snapshots.create_temporary()?;
+        let file = temporary.reader();
+        let paced = PacedWriter::new(temporary.writer(), move || file.sync());
+        let (published, pieces) = growing(temporary, paced);
+        let write = move || {
+            let mut out = BufWriter::new(published);
+            let written =
+                store.watched_io(|| backup::write(&tables, origin, &mut out).and_then(|()| out.flush()));
+            drop(tables);
+            out.into_parts().0.end(written);
+        };
+        Ok((write, pieces))
+    }
+
+    /// How long a backup would be now. It reads all of the state.
+    pub(crate) fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
+        self.store.watched_io(|| {
+            let mut out = Counted(0);
+            backup::write(&self.store.tables(), origin, &mut out)?;
+            Ok(out.0)
+        })
+    }
+}

@@ -1,0 +1,242 @@
+//! Writing to disk what was applied in memory.
+//!
+//! What is to be written is set apart first, so that entries are applied and read meanwhile. It is written in one
+//! transaction, once the log is on disk as far as that.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tracing::{error, warn};
+
+use super::behind::Behind;
+use super::{Store, views};
+use crate::background::throttle::Pace;
+use crate::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::tables::{DiskTables, Tables, Unsaved, sweep, write_changes};
+
+/// Memory taken by changes that are not on disk, above which they are written there without waiting for the interval.
+pub(super) const UNSAVED_WANTED_BYTES: usize = 32 * 1024 * 1024;
+
+/// Memory taken by such changes at which applying waits until they are written.
+pub(crate) const UNSAVED_MAX_BYTES: usize = 96 * 1024 * 1024;
+
+/// Time that a save waits for the log to be on disk as far as the state. It is tried again later if the disk is slower.
+pub(super) const SAVE_LOG_WAIT_MS: u64 = 1_000;
+
+/// Time that a snapshot waits for the same. A disk that takes longer is broken.
+const SNAPSHOT_LOG_WAIT_MS: u64 = 30_000;
+
+/// Rows of a table that a restore has replaced which are removed in one transaction.
+const SWEEP_STEP_MAX_ROWS: usize = 4_000;
+
+const _: () = assert!(UNSAVED_WANTED_BYTES < UNSAVED_MAX_BYTES);
+
+/// What is on its way to the disk.
+#[derive(Default)]
+pub(super) struct Saving {
+    /// What was set apart, and the index of the last entry in it.
+    apart: Option<(Unsaved, Option<u64>)>,
+    /// What was written since a copy of the file was begun, if one is.
+    pub(super) behind: Option<Behind>,
+    has_ended: bool,
+}
+
+impl Saving {
+    /// Writes nothing more.
+    pub(super) fn ends(&mut self) {
+        self.has_ended = true;
+    }
+}
+
+impl Store {
+    /// Writes what was applied before this call. Returns whether it is on disk; if not, the log is not there as far as
+    /// that, or nothing is written any more.
+    pub(super) fn save(&self, log_wait: Duration) -> Result<bool, StateError> {
+        self.watched(|| self.save_in(&mut self.saving(), log_wait))
+    }
+
+    /// Waits until what is not on disk leaves room for more.
+    pub(super) fn make_room(&self) -> Result<(), StateError> {
+        let is_full = || self.writer().backlog_bytes() >= UNSAVED_MAX_BYTES;
+        while is_full() {
+            let mut saving = self.saving();
+            // The save that held the lock may have made room.
+            if !is_full() {
+                break;
+            }
+            let is_saved = self.save_in(&mut saving, Duration::from_millis(SAVE_LOG_WAIT_MS))?;
+            // In the simulation nothing changes while this waits.
+            if is_saved || saving.has_ended || self.closing.load(Ordering::Relaxed) || cfg!(madsim) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn save_in(&self, saving: &mut Saving, log_wait: Duration) -> Result<bool, StateError> {
+        loop {
+            if saving.has_ended {
+                return Ok(false);
+            }
+            // From an earlier save, which did not wait for the log for long enough.
+            let is_leftover = saving.apart.is_some();
+            if !is_leftover {
+                let mut writer = self.writer();
+                if writer.is_partial() {
+                    saving.ends();
+                    return Ok(false);
+                }
+                saving.apart = writer.set_apart().map(|changes| (changes, self.marks.applied_index()));
+            }
+            let Some((changes, last)) = &saving.apart else { break };
+            if !self.log_reaches(*last, log_wait) {
+                return Ok(false);
+            }
+            let handle = self.handle();
+            // Committed changes must not be written again after an error or a panic below: a restore would replace its
+            // tables a second time, by empty ones.
+            saving.has_ended = true;
+            if let Err(error) = handle.commit(|transaction| write_changes(transaction, changes)) {
+                saving.has_ended = false;
+                return Err(error);
+            }
+            self.progress.set_durable(*last);
+            self.go_on_above(changes, handle.tables()?);
+            let (changes, _) = saving.apart.take().expect("it was just written");
+            if let Some(behind) = &mut saving.behind {
+                behind.push(changes);
+            }
+            saving.has_ended = false;
+            self.sweep_if_due()?;
+            if !is_leftover {
+                break;
+            }
+        }
+        self.progress.count_save();
+        self.move_views()?;
+        if let Err(error) = self.file_bytes() {
+            warn!(%error, "the length of the state's file is not known");
+        }
+        Ok(true)
+    }
+
+    /// Releases the older tables that long replies hold.
+    fn move_views(&self) -> Result<(), StateError> {
+        let open = self.views.all();
+        if !open.is_empty() {
+            let tables = self.tables();
+            views::move_to(&open, &tables, Head::load(&tables)?.revisions.compacted);
+        }
+        Ok(())
+    }
+
+    /// Reads what was written from the disk from now on.
+    fn go_on_above(&self, written: &Unsaved, tables: Arc<DiskTables>) {
+        let mut writer = self.writer();
+        writer.saved(written, tables);
+        self.publish_tables(&writer);
+    }
+
+    /// Whether the log is on disk up to an entry.
+    pub(super) fn log_reaches(&self, index: Option<u64>, wait: Duration) -> bool {
+        let deadline = Instant::now() + blocking(wait);
+        // A snapshot from a peer is durable without the log that led to it.
+        while index > self.progress.flushed().max(self.progress.durable()) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS));
+        }
+        true
+    }
+
+    #[cfg(madsim)]
+    pub(super) async fn log_catches_up(&self) {
+        let deadline = Instant::now() + Duration::from_millis(SNAPSHOT_LOG_WAIT_MS);
+        while !self.log_reaches(self.marks.applied_index(), Duration::ZERO) && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS)).await;
+        }
+    }
+
+    /// Writes what was applied, waiting for the log if need be, and returns the tables on disk.
+    pub(super) fn saved_tables(&self) -> io::Result<Tables> {
+        #[cfg(madsim)]
+        if crate::testing::planted::has(crate::testing::planted::Bug::PurgePastCheckpoint) {
+            return Ok(self.tables());
+        }
+        self.save_to(|_| {})
+    }
+
+    /// The same; `begin` is called before anything else is written.
+    pub(super) fn save_to(&self, begin: impl FnOnce(&mut Saving)) -> io::Result<Tables> {
+        let deadline = Instant::now() + blocking(Duration::from_millis(SNAPSHOT_LOG_WAIT_MS));
+        loop {
+            if self.closing.load(Ordering::Relaxed) {
+                return Err(io::Error::new(io::ErrorKind::Interrupted, "the state is being closed"));
+            }
+            let mut saving = self.saving();
+            if self.save_in(&mut saving, Duration::from_millis(SAVE_LOG_WAIT_MS))? {
+                begin(&mut saving);
+                return Ok(Tables::on(self.handle().tables()?));
+            }
+            if saving.has_ended {
+                return Err(io::Error::other("the state takes no more: see the errors above"));
+            }
+            drop(saving);
+            if Instant::now() >= deadline {
+                return Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    format!(
+                        "the log was not on disk as far as the state for {SNAPSHOT_LOG_WAIT_MS} ms, so no snapshot was made: the disk is too slow or stuck"
+                    ),
+                ));
+            }
+        }
+    }
+
+    /// Has the rows of tables removed that a restore has replaced, if there are any.
+    pub(super) fn sweep_if_due(&self) -> Result<(), StateError> {
+        if self.handle().has_discarded()? {
+            self.trigger.fire();
+        }
+        Ok(())
+    }
+
+    /// Removes the rows of tables that a restore has replaced. Others who write to the disk get their turn after each step.
+    pub(super) fn sweep(&self) {
+        let mut pace = Pace::begin();
+        let mut saved_at = Instant::now();
+        while !self.closing.load(Ordering::Relaxed) {
+            if self.writer().unsaved_bytes() >= UNSAVED_WANTED_BYTES
+                || saved_at.elapsed() >= self.options.checkpoint_interval
+            {
+                let Ok(_) = self.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) else { return };
+                saved_at = Instant::now();
+            }
+            let saving = self.saving();
+            let swept = self.watched(|| match saving.has_ended || !self.handle().has_discarded()? {
+                true => Ok(false),
+                false => self.handle().commit(|transaction| sweep(transaction, SWEEP_STEP_MAX_ROWS)),
+            });
+            match swept {
+                Ok(true) => {
+                    drop(saving);
+                    pace.end_step();
+                }
+                Ok(false) => return,
+                // The alarm, which ends the node, is raised already.
+                Err(error) => return error!(%error, "what a restore had replaced could not be removed"),
+            }
+        }
+    }
+}
+
+/// How long a thread may wait in this build: in the simulation there is one, and time stands still
+/// while it waits.
+fn blocking(wait: Duration) -> Duration {
+    if cfg!(madsim) { Duration::ZERO } else { wait }
+}

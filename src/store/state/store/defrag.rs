@@ -1,0 +1,350 @@
+//! Giving disk space back: the state is copied into a new file, which takes the old one's place.
+//!
+//! A database file never gets smaller by itself: what is deleted leaves free pages behind. The copy is made from the
+//! tables on disk as they are when it begins. What is written to disk meanwhile is kept in memory, and written to the copy
+//! as well before it takes the file's place. Nobody who reads or writes waits for any of that.
+//!
+//! Damage must never be copied: each row's checksum is looked at, and the rows are counted.
+//!
+//! # Invariants
+//! - A crash at any point leaves the old file or the new one, whole: the copy has another name until it
+//!   is on disk, and it never is ahead of the log.
+//! - At most [`SHRINK_BEHIND_MAX_BYTES`] of changes are kept for the copy; it is given up above
+//!   that, when the store closes, and when a snapshot from a peer replaces the state.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use bytesize::ByteSize;
+use tracing::{debug, error, info, warn};
+
+use super::behind::Behind;
+use super::checkpoint::Saving;
+use super::file::{Handle, create_database, remove_leftover};
+use super::snapshots::Counted;
+use super::{DiskState, Store, caught};
+use crate::background::throttle::{COPY_STEP_BYTES, Pace, PacedWriter};
+use crate::corruption::{Damage, Place};
+use crate::disk_space::Space;
+use crate::mvcc::encoding::Change;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::{Tables, append_rows, write_changes};
+use crate::snapshot::format;
+use crate::types::LogId;
+use crate::{StorageError, disk};
+
+/// Smallest file that is copied into a smaller one. The gain for a smaller file is not worth the work.
+const SHRINK_MIN_BYTES: u64 = 64 * 1024 * 1024;
+
+/// How many times larger than its rows a file must be to be copied. Random inserts leave pages half empty,
+/// and the file grows in large steps, so a factor of two is normal. A copied file must not soon be copied
+/// again.
+const SHRINK_MIN_RATIO: u64 = 3;
+
+/// Disk space that must be left beside the copy.
+const SHRINK_FREE_MIN_BYTES: u64 = 256 * 1024 * 1024;
+
+/// The copy, until it takes the state's name. What a crash leaves of it is removed at the next start.
+pub(crate) const SHRUNK_STATE_FILE: &str = "state.redb.shrunk";
+
+/// What a copy achieved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shrunk {
+    /// What the file took up before.
+    pub before_bytes: u64,
+    /// What it takes up now.
+    pub after_bytes: u64,
+}
+
+/// Why no copy took the file's place. But for [`Self::NotDurable`], and where the state itself is damaged or its
+/// disk fails, the state goes on as it was.
+#[derive(Debug, thiserror::Error)]
+pub enum ShrinkError {
+    /// Another one is under way.
+    #[error("the state is being copied already")]
+    Busy,
+    /// There is no room for a second file.
+    #[error(
+        "a copy needs {} and the disk has {} free: make room on it",
+        ByteSize(*needed_bytes),
+        ByteSize(*free_bytes)
+    )]
+    NoRoom {
+        /// What the copy may take.
+        needed_bytes: u64,
+        /// What there is.
+        free_bytes: u64,
+    },
+    /// The state was replaced, or the store is being closed.
+    #[error("the state that was being copied is not the current one any more")]
+    Superseded,
+    /// The copy does not catch up.
+    #[error("the state changes faster than it can be copied")]
+    TooFarBehind,
+    /// A database failed, or a row is damaged.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The new file could not be made.
+    #[error(transparent)]
+    Open(#[from] StorageError),
+    /// The operating system refused.
+    #[error("the files of the state could not be exchanged: {0}")]
+    Io(#[from] io::Error),
+    /// They were exchanged, and a power cut may undo that. The node must start again.
+    #[error("the files of the state were exchanged, and that could not be made durable: {0}. The node ends")]
+    NotDurable(io::Error),
+}
+
+/// The result of the last check for a mostly empty file.
+#[derive(Default)]
+pub(super) struct LastCheck {
+    snapshot: Option<LogId>,
+    /// How far history was purged, the number of staged keys and the file's size when the rows were last measured.
+    measured_at: Option<(Option<Change>, Option<u64>, u64)>,
+    rows_bytes: u64,
+}
+
+impl DiskState {
+    /// Copies the state into a smaller file, if there is room for it beside the last reserve, and if that gives so
+    /// many bytes back. It reads all of the state first, to know how much there is to copy.
+    pub(crate) fn shrink_within(
+        &self,
+        space: &Space,
+        gain_min_bytes: u64,
+    ) -> Result<Option<Shrunk>, ShrinkError> {
+        let copy_bytes = copy_bytes(self.measure_snapshot()?);
+        if gain_min_bytes > 0 && self.file_bytes()? < copy_bytes + gain_min_bytes {
+            return Ok(None);
+        }
+        space.fits_now(copy_bytes).map_err(|no_room| ShrinkError::NoRoom {
+            needed_bytes: copy_bytes + no_room.kept_bytes,
+            free_bytes: no_room.free_bytes,
+        })?;
+        self.store.shrink().map(Some)
+    }
+}
+
+impl Store {
+    /// What the state's file takes up.
+    pub(super) fn file_bytes(&self) -> io::Result<u64> {
+        let bytes = self.disk.allocated_bytes(&self.path)?;
+        self.file_bytes.store(bytes, Ordering::Relaxed);
+        Ok(bytes)
+    }
+
+    /// Shrinks the file if it is far larger than the rows in it.
+    pub(super) fn shrink_if_due(&self) {
+        let rows_bytes = match self.watched_io(|| self.rows_bytes_if_due()) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return,
+            Err(_) if self.closing.load(Ordering::Relaxed) => return,
+            Err(error) => {
+                return warn!(%error, "the state's file could not be measured; it is tried again later");
+            }
+        };
+        match self.ensure_room(rows_bytes).and_then(|()| self.shrink()) {
+            Ok(_) => {}
+            Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => debug!(%error, "no copy was made"),
+            Err(error) if self.alarm.get().is_some() => {
+                error!(%error, "the state's file was not made smaller");
+            }
+            Err(error) => warn!(%error, "the state's file was not made smaller; it is tried again later"),
+        }
+    }
+
+    /// The size of the rows, if the file is far larger. It reads all rows, unless a new snapshot shows that the file is full
+    /// enough, or the last measurement still holds.
+    fn rows_bytes_if_due(&self) -> io::Result<Option<u64>> {
+        let mut last = self.shrink_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let (file_bytes, tables) = (self.file_bytes()?, self.tables());
+        let mut known_bytes = 0;
+        if let Some((meta, snapshot)) = self.snapshots.current()
+            && meta.last_log_id != last.snapshot
+        {
+            (last.snapshot, known_bytes) = (meta.last_log_id, snapshot.len());
+        }
+        if !is_due(file_bytes, known_bytes) {
+            return Ok(None);
+        }
+        let staged = head::load_restoring(&tables)?.map(|restoring| restoring.staged.keys);
+        let now = Some((head::load_purged(&tables)?, staged, file_bytes));
+        if last.measured_at != now {
+            (last.rows_bytes, last.measured_at) = (self.measure_with_pauses(&tables)?, now);
+        }
+        Ok(is_due(file_bytes, last.rows_bytes).then_some(last.rows_bytes))
+    }
+
+    fn measure_with_pauses(&self, tables: &Tables) -> io::Result<u64> {
+        let mut rows = Counted(0);
+        let go_on = || match self.closing.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("the state is being closed")),
+            false => Ok(()),
+        };
+        format::write(tables, &mut PacedWriter::new(&mut rows, go_on))?;
+        Ok(rows.0)
+    }
+
+    /// Copies the state into a new file, which takes the old one's place. It blocks until then.
+    pub(super) fn shrink(&self) -> Result<Shrunk, ShrinkError> {
+        let Ok(_one) = self.shrinking.try_lock() else { return Err(ShrinkError::Busy) };
+        let path = self.path.with_file_name(SHRUNK_STATE_FILE);
+        let started = Instant::now();
+        let before_bytes = self.file_bytes()?;
+        let copied = caught(|| self.copy_and_replace(&path)).map_err(|error| self.noticed_in_copy(error));
+        self.saving().behind = None;
+        if let Err(error) = copied {
+            remove_leftover(&*self.disk, &path)?;
+            return Err(error);
+        }
+        let after_bytes = self.file_bytes()?;
+        metrics::counter!("aspen_state_shrinks_total").increment(1);
+        info!(
+            before_bytes,
+            after_bytes,
+            took_ms = started.elapsed().as_millis(),
+            "the state was copied into a smaller file"
+        );
+        Ok(Shrunk { before_bytes, after_bytes })
+    }
+
+    fn ensure_room(&self, rows_bytes: u64) -> Result<(), ShrinkError> {
+        let needed_bytes = copy_bytes(rows_bytes) + SHRINK_FREE_MIN_BYTES;
+        let free_bytes = self.disk.free_bytes(&self.path)?;
+        if free_bytes < needed_bytes {
+            return Err(ShrinkError::NoRoom { needed_bytes, free_bytes });
+        }
+        Ok(())
+    }
+
+    fn copy_and_replace(&self, path: &Path) -> Result<(), ShrinkError> {
+        remove_leftover(&*self.disk, path)?;
+        let tables = self.save_to(|saving| saving.behind = Some(Behind::default()))?;
+        let handle = create_database(&self.disk, path, self.options, &self.alarm)?;
+        let copy = Copy { store: self, path: path.to_owned(), handle };
+        copy.copy_rows(&tables)?;
+        drop(tables);
+        // The second time there is little, so that nothing else is kept from the disk for long.
+        for _ in 0..2 {
+            let behind = take_behind(&mut self.saving())?;
+            copy.write(&behind)?;
+        }
+        copy.replace()
+    }
+
+    /// Raises the alarm where the state is damaged or its disk fails. A copy that fails, for want of room say,
+    /// is given up, and the state goes on.
+    fn noticed_in_copy(&self, error: ShrinkError) -> ShrinkError {
+        let error = match error {
+            ShrinkError::State(error) => error,
+            ShrinkError::Io(error) => match error.downcast::<StateError>() {
+                Ok(error) => error,
+                Err(error) => return ShrinkError::Io(error),
+            },
+            other => return other,
+        };
+        match error.is_io_failure() && !self.handle().file.has_failed() {
+            true => ShrinkError::State(error),
+            false => ShrinkError::State(self.noticed(error)),
+        }
+    }
+}
+
+/// What a copy of so many bytes of rows takes at most: one of random rows takes about one and a half times as much.
+fn copy_bytes(rows_bytes: u64) -> u64 {
+    rows_bytes * 2
+}
+
+/// What was written since the copy was begun or the last call.
+fn take_behind(saving: &mut Saving) -> Result<Behind, ShrinkError> {
+    let behind = saving.behind.as_mut().ok_or(ShrinkError::Superseded)?;
+    ensure_whole(behind)?;
+    Ok(std::mem::take(behind))
+}
+
+fn is_due(file_bytes: u64, rows_bytes: u64) -> bool {
+    file_bytes >= SHRINK_MIN_BYTES && file_bytes > rows_bytes * SHRINK_MIN_RATIO
+}
+
+/// A copy that is being made. The file of one that is given up is removed by whoever began it.
+struct Copy<'s> {
+    store: &'s Store,
+    path: PathBuf,
+    handle: Arc<Handle>,
+}
+
+impl Copy<'_> {
+    fn copy_rows(&self, from: &Tables) -> Result<(), ShrinkError> {
+        let mut pace = Pace::begin();
+        for table in Table::ALL {
+            let mut rows = from.all_rows(table)?;
+            let (mut found, mut more) = (0, true);
+            while more {
+                self.ensure_wanted()?;
+                let (count, more_rows) = self
+                    .handle
+                    .commit(|transaction| append_rows(transaction, table, &mut rows, COPY_STEP_BYTES))?;
+                (found, more) = (found + count, more_rows);
+                pace.end_step();
+            }
+            if let Some(expected) = from.count_on_disk(table)?.filter(|expected| *expected != found) {
+                return Err(StateError::Rows { table, expected, found }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn ensure_wanted(&self) -> Result<(), ShrinkError> {
+        if self.store.closing.load(Ordering::Relaxed) {
+            return Err(ShrinkError::Superseded);
+        }
+        ensure_whole(self.store.saving().behind.as_ref().ok_or(ShrinkError::Superseded)?)
+    }
+
+    fn write(&self, behind: &Behind) -> Result<(), ShrinkError> {
+        for changes in &behind.changes {
+            self.handle.commit(|transaction| write_changes(transaction, changes))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the rest and takes the old file's place, while nobody else writes to the disk.
+    fn replace(self) -> Result<(), ShrinkError> {
+        let store = self.store;
+        let mut saving = store.saving();
+        let behind = take_behind(&mut saving)?;
+        self.write(&behind)?;
+        let tables = self.handle.tables()?;
+        let [copied, there] = [tables.clone(), store.handle().tables()?].map(Tables::on);
+        assert_eq!(
+            head::load_applied(&copied)?,
+            head::load_applied(&there)?,
+            "the copy holds what the file does"
+        );
+        store.disk.rename(&self.path, &store.path)?;
+        store.replace_handle(self.handle);
+        {
+            let mut writer = store.writer();
+            writer.move_to(tables);
+            store.publish_tables(&writer);
+        }
+        // A power cut would bring the old file back, and the log must not be purged by what only the new one has.
+        let dir = disk::parent(&store.path);
+        store.disk.sync_dir(dir).map_err(|error| {
+            saving.ends();
+            store.alarm.raise(Damage::failure(dir, Place::File, &error));
+            ShrinkError::NotDurable(error)
+        })
+    }
+}
+
+fn ensure_whole(behind: &Behind) -> Result<(), ShrinkError> {
+    if behind.is_whole() { Ok(()) } else { Err(ShrinkError::TooFarBehind) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,319 @@
+//! The copy has the same rows, gives space back, lets reads and writes go on, and survives a crash.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use aspen_model::{BackupOrigin, HistoryPurge, KeyRange, NodeId, RangeRequest, Request, Revision};
+use bytes::Bytes;
+use openraft::vote::RaftLeaderId;
+use tempfile::TempDir;
+
+use super::*;
+use crate::StorageOptions;
+use crate::apply::COMPACT_STEP_MAX_RECORDS;
+use crate::background::periodic::Trigger;
+use crate::batch::{BatchEntry, BatchPayload};
+use crate::corruption::{DamageAlarm, Place};
+use crate::disk::{Disk, RealDisk};
+use crate::durability::watermarks::Progress;
+use crate::mvcc::tables::TableWriter;
+use crate::state::store::behind::SHRINK_BEHIND_MAX_BYTES;
+use crate::state::store::{DiskState, NEW_STATE_FILE, STATE_FILE, start_periodic};
+use crate::types::{LogId, TypeConfig};
+
+const VALUE_BYTES: usize = 1_024;
+
+/// A store whose log is always on disk, and the index of its next entry.
+struct Store {
+    state: Option<DiskState>,
+    progress: Arc<Progress>,
+    next: u64,
+    dir: TempDir,
+}
+
+impl Store {
+    fn new() -> Self {
+        let progress = Arc::new(Progress::default());
+        progress.set_flushed(Some(u64::MAX - 1));
+        let mut store = Self { state: None, progress, next: 0, dir: tempfile::tempdir().unwrap() };
+        store.open();
+        store
+    }
+
+    fn open(&mut self) {
+        self.open_checking(u64::MAX);
+    }
+
+    fn open_checking(&mut self, whole_check_max_bytes: u64) {
+        let checkpoint_interval = Duration::from_secs(3_600);
+        let options = StorageOptions { checkpoint_interval, ..StorageOptions::default() };
+        let (disk, progress) = (Arc::new(RealDisk), self.progress.clone());
+        let state = DiskState::open(disk, self.dir.path(), options, progress, whole_check_max_bytes).unwrap();
+        self.next = state.marks().applied_index().map_or(0, |index| index + 1);
+        self.state = Some(state);
+    }
+
+    fn state(&self) -> &DiskState {
+        self.state.as_ref().unwrap()
+    }
+
+    fn apply(&mut self, requests: Vec<Request>) {
+        let first = self.next;
+        self.next += requests.len() as u64;
+        apply(self.state(), first, requests);
+    }
+
+    fn put(&mut self, keys: std::ops::Range<u64>) {
+        self.apply(keys.map(put).collect());
+    }
+
+    /// Leaves a file that is mostly empty: many keys are deleted, and forgotten.
+    fn put_and_delete(&mut self, keys: u64, kept: u64) {
+        for from in (0..keys).step_by(1_000) {
+            self.put(from..keys.min(from + 1_000));
+            // Until then they are in memory, and take up nothing in the file.
+            assert!(self.state().save().unwrap());
+        }
+        let span = KeyRange::span(name(kept), None);
+        self.apply(vec![Request::delete(span)]);
+        let revision = self.state().marks().revision();
+        let steps = usize::try_from(keys).unwrap() / COMPACT_STEP_MAX_RECORDS * 2 + 1;
+        let purges = std::iter::repeat_n(Request::new(HistoryPurge {}), steps);
+        self.apply([Request::compact(revision)].into_iter().chain(purges).collect());
+        assert_eq!(self.state().marks().compacted(), revision);
+        assert!(self.state().save().unwrap());
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.dir.path().join(file)
+    }
+}
+
+fn apply(state: &DiskState, first: u64, requests: Vec<Request>) {
+    let leader = openraft::alias::LeaderIdOf::<TypeConfig>::new(1, NodeId(1));
+    let entry =
+        |(index, request)| BatchEntry::awaited(LogId::new(leader, index), BatchPayload::Request(request));
+    let entries: Vec<BatchEntry> = (first..).zip(requests).map(entry).collect();
+    let mut left = &entries[..];
+    while !left.is_empty() {
+        left = &left[state.apply(left).unwrap().len()..];
+    }
+}
+
+fn name(number: u64) -> Vec<u8> {
+    format!("key-{number:08}").into_bytes()
+}
+
+fn put(number: u64) -> Request {
+    Request::put(Bytes::from(name(number)), Bytes::from(vec![7; VALUE_BYTES]))
+}
+
+#[test]
+fn a_file_is_due_when_it_is_large_and_mostly_empty() {
+    let min = SHRINK_MIN_BYTES;
+    assert!(!is_due(min - 1, 0), "not worth the work");
+    assert!(is_due(min, min / 4));
+    assert!(!is_due(min, min / 2), "pages are half full at worst");
+}
+
+#[test]
+fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
+    let mut store = Store::new();
+    store.put(0..1);
+    store.state().build_snapshot().unwrap();
+    store.apply((0..70).map(|number| Request::put(name(number), vec![7; 1_000_000])).collect());
+    assert!(store.state().save().unwrap());
+    assert!(store.state().file_bytes().unwrap() > SHRINK_MIN_BYTES);
+    assert_eq!(store.state().store.rows_bytes_if_due().unwrap(), None, "the file is full");
+
+    store.state().build_snapshot().unwrap();
+    store.state().store.shrink_if_due();
+    store.put_and_delete(1, 1);
+    store.state().store.shrink_if_due();
+    assert!(store.state().file_bytes().unwrap() < SHRINK_MIN_BYTES / 8);
+}
+
+#[test]
+fn what_is_kept_for_a_copy_is_bounded() {
+    let mut writer = TableWriter::default();
+    writer.put(Table::Keys, b"key", &b"value"[..]);
+    let changes = writer.set_apart().unwrap();
+    let mut behind = Behind { changes: vec![changes.clone()], bytes: SHRINK_BEHIND_MAX_BYTES };
+    ensure_whole(&behind).unwrap();
+    behind.push(changes);
+    assert!(ensure_whole(&behind).is_err() && behind.changes.is_empty());
+}
+
+#[test]
+fn the_space_of_deleted_keys_is_given_back_and_every_row_stays() {
+    let mut store = Store::new();
+    store.put_and_delete(8_000, 100);
+    let before = store.state().dump();
+    let shrunk = store.state().store.shrink().unwrap();
+    assert!(shrunk.after_bytes * 4 < shrunk.before_bytes, "{shrunk:?}");
+    assert_eq!(RealDisk.allocated_bytes(&store.path(STATE_FILE)).unwrap(), shrunk.after_bytes);
+    assert!(!store.path(SHRUNK_STATE_FILE).exists());
+    assert_eq!(store.state().dump(), before);
+
+    store.put(0..50);
+    let after = store.state().dump();
+    drop(store.state.take());
+    store.open();
+    assert_eq!(store.state().dump(), after, "what was applied to the copy is there after a start");
+}
+
+#[test]
+fn reads_and_writes_go_on_while_the_state_is_copied() {
+    let mut store = Store::new();
+    store.put_and_delete(6_000, 3_000);
+    let mut twin = Store::new();
+    twin.put_and_delete(6_000, 3_000);
+
+    let first = store.next;
+    let (done, began_read) = (AtomicBool::new(false), store.state().begin_read_for_test());
+    let state = store.state.as_ref().unwrap();
+    let written = thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut written = 0;
+            while written < 20 || !done.load(Ordering::Relaxed) {
+                apply(state, first + written, vec![put(written % 5_000)]);
+                let (revision, _) = state.read(&RangeRequest::get(Bytes::from(name(1)))).unwrap().unwrap();
+                assert_eq!(revision, state.marks().revision());
+                written += 1;
+            }
+            written
+        });
+        let shrunk = state.store.shrink();
+        done.store(true, Ordering::Relaxed);
+        let written = writer.join().unwrap();
+        shrunk.unwrap();
+        written
+    });
+    assert_eq!(began_read().1.kvs.len(), 3_000, "a read that had begun ends on the old file");
+    twin.apply((0..written).map(|number| put(number % 5_000)).collect());
+    assert_eq!(store.state().dump(), twin.state().dump());
+}
+
+#[test]
+fn a_crash_before_the_exchange_leaves_the_old_file_and_after_it_the_new_one() {
+    let mut store = Store::new();
+    store.put_and_delete(2_000, 100);
+    assert!(store.state().save().unwrap());
+    let rows = store.state().dump();
+    // Cut off in the middle: half a copy lies beside the state.
+    store.state().cut_power();
+    drop(store.state.take());
+    for leftover in [SHRUNK_STATE_FILE, NEW_STATE_FILE] {
+        fs::write(store.path(leftover), b"half a copy").unwrap();
+    }
+    store.open();
+    assert!(!store.path(SHRUNK_STATE_FILE).exists());
+    assert_eq!(store.state().dump(), rows);
+
+    store.state().store.shrink().unwrap();
+    store.put(0..10);
+    store.state().cut_power();
+    drop(store.state.take());
+    store.open();
+    assert_eq!(store.state().dump(), rows, "the copy was durable, and what came later was not");
+}
+
+#[test]
+fn a_copy_is_given_up_when_the_state_is_replaced() {
+    let mut store = Store::new();
+    store.put(0..100);
+    let (meta, data) = store.state().build_snapshot().unwrap();
+    let inner = &store.state().store;
+    let tables = inner.save_to(|saving| saving.behind = Some(Behind::default())).unwrap();
+    let path = store.path(SHRUNK_STATE_FILE);
+    let copy = || Copy {
+        store: inner,
+        path: path.clone(),
+        handle: create_database(&inner.disk, &path, StorageOptions::default(), &DamageAlarm::default())
+            .unwrap(),
+    };
+    let replaced = copy();
+    store.state().install_snapshot(&meta, &data).unwrap();
+    assert!(matches!(replaced.copy_rows(&tables), Err(ShrinkError::Superseded)));
+    assert!(matches!(replaced.replace(), Err(ShrinkError::Superseded)));
+    assert_eq!(store.state().marks().revision(), Revision(101));
+}
+
+/// A store with a row that is not what was written.
+fn damaged() -> Store {
+    let mut store = Store::new();
+    store.put(0..10);
+    assert!(store.state().save().unwrap());
+    let mut writer = TableWriter::default();
+    writer.put(Table::Keys, &name(3), &b"anything"[..]);
+    let changes = writer.set_apart().unwrap();
+    store.state().store.handle().commit(|transaction| write_changes(transaction, &changes)).unwrap();
+    // What is in memory would hide it.
+    drop(store.state.take());
+    store.open_checking(0);
+    store
+}
+
+#[test]
+fn damage_is_not_copied_and_raises_the_alarm() {
+    let store = damaged();
+    let error = store.state().store.shrink().unwrap_err();
+    assert!(matches!(error, ShrinkError::State(StateError::Checksum { .. })), "{error}");
+    assert!(!store.path(SHRUNK_STATE_FILE).exists());
+    assert_eq!(alarmed(&store), Place::row(Table::Keys, &name(3)));
+}
+
+fn alarmed(store: &Store) -> Place {
+    let damage = store.state().alarm().get().expect("the alarm was raised");
+    assert!(damage.is_damage(), "{damage}");
+    damage.place.clone()
+}
+
+#[test]
+fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
+    type Work = fn(&DiskState, BackupOrigin) -> bool;
+    let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
+    let works: [(&str, Work); 4] = [
+        ("a snapshot", |state, _| state.build_snapshot().is_err()),
+        ("the length of a snapshot", |state, _| state.measure_snapshot().is_err()),
+        ("the length of a backup", |state, origin| state.measure_backup(origin).is_err()),
+        ("a backup", |state, origin| {
+            let (write, _pieces) = state.begin_backup(origin).unwrap();
+            write();
+            true
+        }),
+    ];
+    for (what, work) in works {
+        let store = damaged();
+        assert!(work(store.state(), origin), "{what}");
+        assert_eq!(alarmed(&store), Place::row(Table::Keys, &name(3)), "{what}");
+    }
+}
+
+#[test]
+fn a_table_that_has_not_the_rows_that_it_says_raises_the_alarm() {
+    let store = damaged();
+    let rows = StateError::Rows { table: Table::Keys, expected: 10, found: 9 };
+    let error = store.state().store.noticed_in_copy(rows.into());
+    assert!(error.to_string().contains("says that it has 10 rows and has 9"), "{error}");
+    assert_eq!(alarmed(&store), Place::File);
+}
+
+#[test]
+fn work_beside_the_state_that_panics_raises_the_alarm() {
+    let store = damaged();
+    let trigger = Arc::<Trigger>::default();
+    let hour = Duration::from_secs(3_600);
+    let inner = &store.state().store;
+    let periodic = start_periodic(inner, "test", trigger.clone(), hour, |_| panic!("no such page")).unwrap();
+    trigger.fire();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let alarm = store.state().alarm().clone();
+    let raised = async { tokio::time::timeout(Duration::from_secs(10), alarm.raised()).await };
+    let damage = runtime.block_on(raised).expect("the alarm was raised");
+    assert!(damage.to_string().ends_with("state.redb is damaged: no such page"), "{damage}");
+    drop(periodic);
+}

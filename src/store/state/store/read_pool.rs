@@ -1,0 +1,171 @@
+//! Reads for tasks. A task answers a read of one key itself where the key is in memory. All others may wait for the disk,
+//! so none is done on a thread of the runtime, which serves others.
+//!
+//! One thread answers all reads that wait, because waking a thread for each costs more than the read itself. A read
+//! that is not answered for `READ_HELP_AFTER_MS` starts another thread: the disk is slow then, or hangs.
+//!
+//! # Invariants
+//! At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. Nobody answers a read whose
+//! task has given up.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use aspen_model::{KeyValue, KvError};
+use tokio::sync::oneshot;
+
+use super::{DiskState, READ_THREADS_MAX_COUNT, Store, View};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
+use crate::mvcc::tables::Tables;
+use crate::runtime;
+use crate::state::query::{Found, Query};
+
+/// Time after which a read that waits for the disk gets a thread of its own. A read from memory takes some
+/// microseconds, and one from a good disk less than a millisecond.
+const READ_HELP_AFTER_MS: u64 = 2;
+
+/// The reads that wait for a thread.
+#[derive(Default)]
+pub(super) struct Reads(Mutex<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Read>,
+    threads: usize,
+}
+
+/// Where a read joins the queue.
+#[derive(Clone, Copy)]
+pub(crate) enum Turn {
+    /// A short read on which the renewal of a lease depends.
+    First,
+    Last,
+}
+
+struct Read {
+    /// The task holds the other end for as long as it waits.
+    task: Weak<()>,
+    answer: Box<dyn FnOnce(&DiskState) + Send>,
+}
+
+impl Read {
+    fn is_wanted(&self) -> bool {
+        self.task.strong_count() > 0
+    }
+}
+
+impl DiskState {
+    /// Does the first step of a query. There is a view if keys are missing. It takes as long as the disk, so the caller sets
+    /// a limit.
+    pub(crate) async fn find(
+        self: &Arc<Self>,
+        query: Query,
+    ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
+        if query.is_of_one_key() {
+            let in_memory = self.store.tables_in_memory();
+            match self.store.watched(|| query.run(&self.store.source(&in_memory)?, &|| true)) {
+                Err(StateError::NotInMemory) => {}
+                Ok(Ok(found)) if !found.missing.is_empty() => {}
+                found => return Ok(found?.map(|found| (found, None))),
+            }
+        }
+        let store = self.store.clone();
+        self.look_in_task(Turn::Last, move |tables, is_wanted| {
+            Ok(query.run(&store.source(tables)?, is_wanted)?.map(|found| {
+                let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
+                (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
+            }))
+        })
+        .await
+    }
+
+    /// Does the next step of a listing, and passes its keys to `map` on the same thread.
+    pub(crate) async fn step<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: View,
+        mut listing: Box<Listing>,
+        max_bytes: usize,
+        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+    ) -> Result<(Box<Listing>, T), StateError> {
+        let store = self.store.clone();
+        self.look_in_task(Turn::Last, move |_, _| {
+            let (mut allowance, mut kvs) = (Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS }, Vec::new());
+            listing.step(&store.source(&view.tables())?, &mut allowance, &mut kvs)?;
+            Ok((listing, map(kvs)))
+        })
+        .await
+    }
+
+    /// [`Self::look`] for a task. `read` can ask whether the task still waits.
+    pub(crate) async fn look_in_task<T: Send + 'static>(
+        self: &Arc<Self>,
+        turn: Turn,
+        read: impl FnOnce(&Tables, &dyn Fn() -> bool) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        const ANSWERED: &str = "each read that is waited for is answered";
+        let (task, (sender, mut answered)) = (Arc::new(()), oneshot::channel());
+        let answer = Box::new(move |state: &Self| {
+            let found = state.look(|tables| read(tables, &|| !sender.is_closed()));
+            sender.send(found).ok();
+        });
+        let read = Read { task: Arc::downgrade(&task), answer };
+        match turn {
+            Turn::First => self.reads.lock().waiting.push_front(read),
+            Turn::Last => self.reads.lock().waiting.push_back(read),
+        }
+        self.start_reading(1);
+        let help_after = Duration::from_millis(READ_HELP_AFTER_MS);
+        if let Ok(answer) = tokio::time::timeout(help_after, &mut answered).await {
+            return answer.expect(ANSWERED);
+        }
+        self.start_reading(READ_THREADS_MAX_COUNT);
+        answered.await.expect(ANSWERED)
+    }
+
+    /// Starts another thread, unless there are so many or no read waits.
+    fn start_reading(self: &Arc<Self>, threads_max_count: usize) {
+        let mut queue = self.reads.lock();
+        if queue.threads >= READ_THREADS_MAX_COUNT {
+            // All may hang, and then nobody else takes out the reads whose tasks have given up.
+            queue.waiting.retain(Read::is_wanted);
+        }
+        if queue.threads >= threads_max_count || queue.waiting.is_empty() {
+            return;
+        }
+        queue.threads += 1;
+        drop(queue);
+        let state = Arc::clone(self);
+        runtime::hand_off(move || {
+            while let Some(read) = state.reads.next() {
+                if read.is_wanted() {
+                    (read.answer)(&state);
+                }
+            }
+        });
+    }
+}
+
+impl Store {
+    fn source<'t>(&'t self, tables: &'t Tables) -> Result<Source<'t>, StateError> {
+        Ok(Source::new(tables, Head::load(tables)?.revisions, Some(&self.censuses)))
+    }
+}
+
+impl Reads {
+    /// The next read. The thread that gets none ends.
+    fn next(&self) -> Option<Read> {
+        let mut queue = self.lock();
+        let next = queue.waiting.pop_front();
+        if next.is_none() {
+            queue.threads -= 1;
+        }
+        next
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}

@@ -1,0 +1,94 @@
+//! A state made anew beside the old one: from a snapshot, or from nothing, and from log entries.
+//!
+//! It stands under the name of an unfinished database until its maker renames it, so a crash on the way
+//! leaves what was there before.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::NEW_STATE_FILE;
+use super::checkpoint::UNSAVED_WANTED_BYTES;
+use super::file::{Handle, build_database, create_database, remove_leftover};
+use crate::batch::{self, Batch};
+use crate::corruption::DamageAlarm;
+use crate::db::OpenDatabaseError;
+use crate::disk::{Disk, RealDisk};
+use crate::mvcc::error::StateError;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::{TableWriter, write_changes};
+use crate::snapshot::SnapshotData;
+use crate::types::{Entry, SnapshotMeta};
+use crate::{StorageError, StorageOptions};
+
+/// A state that is being made.
+pub(crate) struct Rebuild {
+    handle: Arc<Handle>,
+    path: PathBuf,
+    tables: TableWriter,
+}
+
+impl Rebuild {
+    /// Begins with what a snapshot holds, or with an empty state.
+    pub(crate) fn begin(dir: &Path, snapshot: Option<(&SnapshotMeta, &SnapshotData)>) -> io::Result<Self> {
+        let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), dir.join(NEW_STATE_FILE));
+        let (options, alarm) = (StorageOptions::default(), DamageAlarm::default());
+        let handle = match snapshot {
+            Some((meta, data)) => build_database(&disk, &path, options, &alarm, meta, data)?,
+            None => {
+                remove_leftover(&*disk, &path).map_err(io::Error::other)?;
+                create_database(&disk, &path, options, &alarm).map_err(io::Error::other)?
+            }
+        };
+        let tables = TableWriter::on(handle.tables()?);
+        Ok(Self { handle, path, tables })
+    }
+
+    /// Begins an empty state at a path where no file is.
+    pub(crate) fn empty(disk: &Arc<dyn Disk>, path: PathBuf, options: StorageOptions) -> io::Result<Self> {
+        let handle = create_database(disk, &path, options, &DamageAlarm::default());
+        let handle = handle.map_err(|error| match error {
+            // The caller needs its kind, to recognize a full disk.
+            StorageError::Database(OpenDatabaseError::Io { source, .. }) => source,
+            other => io::Error::other(other),
+        })?;
+        let tables = TableWriter::on(handle.tables()?);
+        Ok(Self { handle, path, tables })
+    }
+
+    /// Sets a row that is sealed already.
+    pub(crate) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) -> Result<(), StateError> {
+        self.tables.put(table, key, value);
+        self.save_if_due()
+    }
+
+    /// Applies the next entries of the log.
+    pub(crate) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), StateError> {
+        batch::apply_all(&mut self.tables, &Batch::of(entries)?.entries)?;
+        self.save_if_due()
+    }
+
+    fn save_if_due(&mut self) -> Result<(), StateError> {
+        if self.tables.unsaved_bytes() >= UNSAVED_WANTED_BYTES {
+            self.save()?;
+        }
+        Ok(())
+    }
+
+    fn save(&mut self) -> Result<(), StateError> {
+        if let Some(changes) = self.tables.set_apart() {
+            self.handle.commit(|transaction| write_changes(transaction, &changes))?;
+            self.tables.saved(&changes, self.handle.tables()?);
+        }
+        Ok(())
+    }
+
+    /// Makes the state durable and closes it. Returns where it stands.
+    pub(crate) fn finish(mut self) -> Result<PathBuf, StateError> {
+        self.save()?;
+        let Self { handle, path, tables } = self;
+        drop(tables);
+        handle.close()?;
+        Ok(path)
+    }
+}

@@ -1,0 +1,33 @@
+//! Long replies and large writes beside checkpoints.
+
+use aspen_model::HistoryPurge;
+
+use super::*;
+use crate::state::query::Query;
+
+#[tokio::test]
+async fn long_reply_outlives_checkpoints_and_the_compaction_of_its_revision() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let (reader, value) = (state.reader(), "x".repeat(40_000));
+    apply(&mut state, (1..=3).map(|index| entry(index, &put(&format!("k{index}"), &value))).collect()).await;
+    let (mut found, view) = reader.find(Query::Range(KeyRange::all().into())).await.unwrap();
+    let (view, mut listing) = (view.unwrap(), Box::new(found.missing.remove(0).1));
+    let writes = [
+        vec![Request::delete(KeyRange::all()), put("k0", "")],
+        vec![Request::compact(Revision(6))],
+        vec![Request::new(HistoryPurge {})],
+    ];
+    let mut index = 3;
+    for (requests, expected) in writes.into_iter().zip(["k1", "k2", "k3"]) {
+        for request in requests {
+            index += 1;
+            apply(&mut state, vec![entry(index, &request)]).await;
+        }
+        assert!(reader.save().unwrap());
+        let kvs;
+        (listing, kvs) = reader.step(view.clone(), listing, 50_000, |kvs| kvs).await.unwrap();
+        assert!(kvs.len() == 1 && kvs[0].key == expected && kvs[0].value == value, "{expected}");
+    }
+    assert_eq!((listing.is_done(), listing.count()), (true, 3));
+}

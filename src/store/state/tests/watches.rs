@@ -1,0 +1,250 @@
+//! Watches tell each change once, in order, whatever is applied meanwhile and however slow their clients are.
+
+use aspen_model::{Event, EventType, KeyValue, LeaseGrantRequest};
+use bytes::Bytes;
+use futures::FutureExt;
+
+use super::*;
+use crate::apply::tests::txns;
+use crate::state::watch::{ChunkError, News, WatchStream, Watched};
+
+/// All keys at one revision.
+type Keys = BTreeMap<Bytes, KeyValue>;
+
+fn watched(range: KeyRange) -> Watched {
+    Watched { range, puts: true, deletions: true, with_previous: true }
+}
+
+fn keys(state: &StateMachine) -> Keys {
+    let (_, found) = state.reader().read(&KeyRange::all().into()).unwrap();
+    found.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect()
+}
+
+/// What a change from one revision to the next is told as, by key.
+fn changes(revision: i64, before: &Keys, after: &Keys, range: &KeyRange) -> Vec<Event> {
+    let all: BTreeMap<_, _> = before.iter().chain(after).collect();
+    let changed = all.into_keys().filter(|key| range.contains(key) && before.get(*key) != after.get(*key));
+    let event = |key: &Bytes| {
+        let (kind, kv) = match after.get(key) {
+            Some(kv) => (EventType::Put, kv.clone()),
+            None => {
+                let kv = KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() };
+                (EventType::Delete, kv)
+            }
+        };
+        Event { r#type: kind.into(), kv: Some(kv), prev_kv: before.get(key).cloned() }
+    };
+    changed.map(event).collect()
+}
+
+/// Takes all that a stream has to tell up to the newest revision, by watch.
+async fn drain(stream: &mut WatchStream, told: &mut BTreeMap<i64, Vec<Event>>) {
+    stream.ask_progress();
+    loop {
+        match stream.next().await.unwrap() {
+            News::Changes { id, events, .. } => told.entry(id).or_default().extend(events),
+            News::Large { id, large } => {
+                let mut chunks = stream.chunks(large);
+                while let Some(events) = chunks.next().await.unwrap() {
+                    assert!(events.len() < 1_000, "a chunk has {} events", events.len());
+                    told.entry(id).or_default().extend(events);
+                }
+            }
+            News::Progress { .. } => return,
+            News::Compacted { id, oldest } => panic!("watch {id} was sent to revision {oldest}"),
+        }
+    }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().unwrap().mod_revision
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn each_watch_tells_each_change_of_its_range_once_and_in_order(
+        txns in prop::collection::vec(txns(), 1..40),
+        starts in prop::collection::vec((0_usize..40, any::<prop::sample::Index>(), any::<bool>()), 1..6),
+        drains in prop::collection::vec(0_usize..40, 0..4),
+    ) {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        runtime.block_on(async {
+            let disk = Disk::new();
+            let mut state = disk.open();
+            let grant = Request::new(LeaseGrantRequest { ttl: 60, id: 1 });
+            apply(&mut state, vec![entry(1, &grant)]).await;
+            let ranges = [KeyRange::all(), KeyRange::prefix("a"), KeyRange::key("b"), KeyRange::span("ab", Some("c".into()))];
+            let mut history = vec![Keys::new(), Keys::new()];
+            let (mut stream, mut told, mut begun) = (state.reader().watch(), BTreeMap::new(), Vec::new());
+            for (number, txn) in txns.iter().enumerate() {
+                for (id, (_, range, is_old)) in (0..).zip(&starts).filter(|(_, (at, ..))| *at == number) {
+                    let (range, newest) = (range.get(&ranges), history.len() as u64 - 1);
+                    let from = is_old.then(|| range.key.len() as u64 % newest + 1);
+                    stream.add(id, watched(range.clone()), from.map(Revision));
+                    begun.push((id, range, from.unwrap_or(newest + 1)));
+                }
+                let index = number as u64 + 2;
+                apply(&mut state, vec![entry(index, &Request::new(txn.clone()))]).await;
+                if state.reader().revision().0 == history.len() as u64 {
+                    history.push(keys(&state));
+                }
+                if drains.contains(&number) {
+                    drain(&mut stream, &mut told).await;
+                }
+            }
+            drain(&mut stream, &mut told).await;
+            for (id, range, from) in begun {
+                let mut told = told.remove(&id).unwrap_or_default();
+                assert!(told.is_sorted_by_key(revision_of), "they come in order");
+                // Within a revision they come as the transaction made them.
+                told.sort_by_key(|event| (revision_of(event), event.kv.clone().unwrap().key));
+                let steps = (1_u64..).zip(history.windows(2)).filter(|(revision, _)| *revision >= from);
+                let expected = steps
+                    .flat_map(|(revision, step)| changes(revision.cast_signed(), &step[0], &step[1], range));
+                assert_eq!(told, expected.collect::<Vec<_>>(), "watch {id} of {range:?} from {from}");
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_takes_nothing_for_long_has_missed_nothing_and_held_up_nobody() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let (mut slow, mut quick) = (state.reader().watch(), state.reader().watch());
+    slow.add(7, watched(KeyRange::all()), None);
+    quick.add(8, watched(KeyRange::all()), None);
+    for step in 0..20 {
+        puts(&mut state, step * 100 + 1, step * 100 + 101).await;
+        let mut told = BTreeMap::new();
+        drain(&mut quick, &mut told).await;
+        assert_eq!(told[&8].len(), 100);
+    }
+    let mut told = BTreeMap::new();
+    drain(&mut slow, &mut told).await;
+    let revisions: Vec<i64> = told[&7].iter().map(revision_of).collect();
+    assert_eq!(revisions, (2..=2_001).collect::<Vec<i64>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_whose_changes_are_gone_says_so_and_one_at_the_compacted_revision_tells_its_deletion() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    puts(&mut state, 1, 6).await;
+    let delete = Request::delete(KeyRange::key("k"));
+    let purge = Request::new(aspen_model::HistoryPurge {});
+    let requests = [delete, Request::compact(Revision(7)), purge.clone(), purge];
+    apply(&mut state, (6..).zip(&requests).map(|(index, request)| entry(index, request)).collect()).await;
+    let mut stream = state.reader().watch();
+    stream.add(1, watched(KeyRange::all()), Some(Revision(3)));
+    assert_eq!(stream.next().await.unwrap(), News::Compacted { id: 1, oldest: Revision(7) });
+    stream.add(2, watched(KeyRange::all()), Some(Revision(7)));
+    let News::Changes { id: 2, events, up_to: Revision(7) } = stream.next().await.unwrap() else { panic!() };
+    assert_eq!((events.len(), events[0].r#type(), revision_of(&events[0])), (1, EventType::Delete, 7));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_with_the_id_of_an_ended_one_gets_none_of_its_events() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let (mut stream, mut witness) = (state.reader().watch(), state.reader().watch());
+    stream.add(1, watched(KeyRange::all()), None);
+    witness.add(1, watched(KeyRange::all()), None);
+    puts(&mut state, 1, 3).await;
+    // Once the witness has the events, they are in the other inbox too.
+    drain(&mut witness, &mut BTreeMap::new()).await;
+    stream.remove(1);
+    stream.add(1, watched(KeyRange::key("other")), None);
+    let mut told = BTreeMap::new();
+    drain(&mut stream, &mut told).await;
+    assert_eq!(told, BTreeMap::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_waits_for_the_start_of_a_watch_and_holds_up_no_other_watch() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    puts(&mut state, 1, 3).await;
+    let mut stream = state.reader().watch();
+    stream.add(1, watched(KeyRange::key("other")), None);
+    stream.add(2, watched(KeyRange::all()), Some(Revision(7)));
+    stream.ask_progress();
+    assert!(stream.next().now_or_never().is_none(), "the client of watch 2 has seen revision 6");
+    assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(3))]);
+
+    puts(&mut state, 3, 6).await;
+    assert_eq!(stream.next().await.unwrap(), News::Progress { revision: Revision(6) });
+    assert_eq!(stream.progress_of_each([1, 2].into_iter()), [(1, Revision(6)), (2, Revision(6))]);
+}
+
+/// Puts keys under `big/` from log index 1 on, one at each revision. Returns the next index.
+async fn fill(state: &mut StateMachine, count: u64, value: &str) -> u64 {
+    let entries = (1..=count).map(|index| entry(index, &put(&format!("big/{index:05}"), value)));
+    apply(state, entries.collect()).await;
+    count + 1
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_watch_gets_its_part_of_a_large_revision_in_order_live_and_from_the_history() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let index = fill(&mut state, 2_000, "value").await;
+    let (before, revision) = (keys(&state), state.reader().revision().next());
+    let ranges =
+        [KeyRange::all(), KeyRange::prefix("big/01"), KeyRange::key("big/01999"), KeyRange::key("k")];
+    let open = |state: &StateMachine| {
+        let mut stream = state.reader().watch();
+        for (id, range) in (0..).zip(&ranges) {
+            stream.add(id, watched(range.clone()), Some(revision));
+        }
+        stream.add(9, Watched { deletions: false, ..watched(KeyRange::prefix("big/")) }, Some(revision));
+        stream
+    };
+    let live = open(&state);
+    let requests = [Request::delete(KeyRange::prefix("big/")), put("k", "after")];
+    apply(&mut state, (index..).zip(&requests).map(|(index, request)| entry(index, request)).collect()).await;
+    for mut stream in [live, open(&state)] {
+        let mut told = BTreeMap::new();
+        drain(&mut stream, &mut told).await;
+        for (id, range) in (0..).zip(&ranges) {
+            let mut expected = changes(revision.into(), &before, &Keys::new(), range);
+            expected.extend(changes(revision.next().into(), &Keys::new(), &keys(&state), range));
+            assert!(told.remove(&id) == Some(expected), "watch {id}");
+        }
+        assert!(told.is_empty(), "a filter lets deletions pass");
+    }
+}
+
+#[tokio::test]
+async fn watches_share_long_values_from_the_disk_and_outlive_a_compaction_for_some_minutes() {
+    let disk = Disk::new();
+    let mut state = disk.open();
+    let index = fill(&mut state, 6, &"x".repeat(400_000)).await;
+    apply(&mut state, vec![entry(index, &Request::delete(KeyRange::all()))]).await;
+    let revision = state.reader().revision();
+    assert!(state.reader().save().unwrap());
+    drop(state);
+
+    let mut state = disk.open();
+    let mut stream = state.reader().watch();
+    stream.add(0, watched(KeyRange::all()), Some(revision));
+    let News::Large { large, .. } = stream.next().await.unwrap() else { panic!("previous values count") };
+    let (mut one, mut other) = (stream.chunks(large.clone()), stream.chunks(large));
+    let value = |events: Vec<Event>| events[0].prev_kv.clone().unwrap().value;
+    let (first, second) =
+        (value(one.next().await.unwrap().unwrap()), value(other.next().await.unwrap().unwrap()));
+    assert_eq!((first.as_ptr(), first.len()), (second.as_ptr(), 400_000));
+
+    let requests =
+        [put("k", "v"), Request::compact(revision.next()), Request::new(aspen_model::HistoryPurge {})];
+    apply(&mut state, (index + 1..).zip(&requests).map(|(index, request)| entry(index, request)).collect())
+        .await;
+    assert!(state.reader().save().unwrap());
+    assert_eq!(value(one.next().await.unwrap().unwrap()).len(), 400_000);
+
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(matches!(one.next().await, Err(ChunkError::Compacted { oldest }) if oldest == revision.next()));
+}

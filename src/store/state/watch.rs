@@ -1,0 +1,361 @@
+//! Watches: each change of a range of keys, in order and once.
+//!
+//! One thread reads what was applied, and puts it into the inboxes of the watches that it concerns. A watch whose client
+//! does not keep up leaves them, reads the history at its own pace, and comes back once it has caught up. So does one that
+//! begins at an old revision.
+//!
+//! # Invariants
+//! - A watch gets all changes of one revision together.
+//! - The memory of a watch does not grow with the size of a revision: a large one is read in chunks.
+//! - No lock is held while the disk is read, and applying a write never waits for a watch.
+
+mod history;
+mod inbox;
+mod index;
+mod large;
+mod retained;
+mod shared;
+mod stream;
+mod task;
+
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aspen_model::{Event, EventType, KeyRange, Revision};
+use tokio::sync::{Notify, Semaphore};
+
+use self::history::{Candidate, Changed, History, Interest, Next};
+use self::inbox::{Delivery, Inbox};
+use self::index::Index;
+use self::large::Spans;
+pub use self::large::{ChunkError, Chunks, LargeRevision};
+use self::retained::Retained;
+use self::shared::SharedBytes;
+pub use self::stream::WatchStream;
+use super::store::DiskState;
+use crate::mvcc::error::StateError;
+use crate::mvcc::tables::Tables;
+use crate::runtime;
+#[cfg(madsim)]
+use crate::testing::planted::{self, Bug};
+
+/// Watches that read the history at a time. Each takes a processor meanwhile.
+const HISTORY_READERS_MAX_COUNT: usize = 2;
+
+/// What a watch is to tell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Watched {
+    pub range: KeyRange,
+    pub puts: bool,
+    pub deletions: bool,
+    /// With what each key was before.
+    pub with_previous: bool,
+}
+
+impl Watched {
+    fn passes_filters(&self, change: Candidate<'_>) -> bool {
+        if change.is_put { self.puts } else { self.deletions }
+    }
+
+    fn interest(&self, change: Candidate<'_>) -> Interest {
+        if !self.passes_filters(change) || !self.range.contains(change.key) {
+            Interest::Nothing
+        } else if self.with_previous {
+            Interest::EventAndPrevious
+        } else {
+            Interest::Event
+        }
+    }
+}
+
+/// What a stream of watches has to tell.
+#[derive(Clone, Debug, PartialEq)]
+pub enum News {
+    /// All changes for a watch up to a revision, behind those that it had before.
+    Changes { id: i64, events: Vec<Event>, up_to: Revision },
+    /// The next revision of a watch has too many events to be held at once. The caller reads them with
+    /// [`WatchStream::chunks`] before it asks for more news, and removes the watch if that fails.
+    Large { id: i64, large: LargeRevision },
+    /// The watch has ended, because changes that it has not told are gone. It can begin anew at this revision.
+    Compacted { id: i64, oldest: Revision },
+    /// All watches have told all changes up to this revision.
+    Progress { revision: Revision },
+}
+
+/// A state with its watches.
+pub(crate) struct WatchedState {
+    state: Arc<DiskState>,
+    watches: Watches,
+}
+
+impl WatchedState {
+    pub(crate) fn new(state: Arc<DiskState>) -> Self {
+        Self { state, watches: Watches::default() }
+    }
+
+    pub(crate) fn watches(&self) -> &Watches {
+        &self.watches
+    }
+}
+
+impl Deref for WatchedState {
+    type Target = Arc<DiskState>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.state
+    }
+}
+
+/// The watches of one node.
+pub(crate) struct Watches {
+    registry: Mutex<Registry>,
+    /// Whether a thread tells changes.
+    is_telling: AtomicBool,
+    /// Told whenever all changes up to a further revision are in the inboxes.
+    told: Notify,
+    /// Taken by whoever reads the history.
+    readers: Arc<Semaphore>,
+    /// Each open watch holds a clone. The registry cannot count them: it lacks the watches that read the history.
+    open: Arc<()>,
+    shared: SharedBytes,
+}
+
+impl Default for Watches {
+    fn default() -> Self {
+        Self {
+            registry: Mutex::default(),
+            is_telling: AtomicBool::default(),
+            told: Notify::default(),
+            readers: Arc::new(Semaphore::new(HISTORY_READERS_MAX_COUNT)),
+            open: Arc::default(),
+            shared: SharedBytes::default(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Registry {
+    /// All who are registered have the changes up to this revision.
+    seen: Revision,
+    /// The changes up to this one are being read, with the previous values that were wanted when that began.
+    reading: Revision,
+    watchers: HashMap<u64, Watcher>,
+    index: Index<u64>,
+    next_number: u64,
+}
+
+struct Watcher {
+    id: i64,
+    watched: Arc<Watched>,
+    /// The first revision that it has not had.
+    from: Revision,
+    inbox: Arc<Inbox>,
+}
+
+/// Tells the changes that were applied, in a thread of its own, unless one does already or nobody wants them.
+pub(crate) fn tell(state: &Arc<WatchedState>) {
+    let watches = state.watches();
+    // Applying does not wait for the lock. If it is taken, the thread finds out whether there are watches.
+    let is_unwatched = watches.registry.try_lock().is_ok_and(|registry| registry.watchers.is_empty());
+    if is_unwatched || watches.is_telling.swap(true, Ordering::AcqRel) {
+        return;
+    }
+    let state = state.clone();
+    runtime::hand_off(move || {
+        let watches = state.watches();
+        loop {
+            match watches.tell_some(&state) {
+                Ok(true) => continue,
+                Ok(false) => watches.is_telling.store(false, Ordering::Release),
+                // The alarm, which ends the node, is raised already.
+                Err(_) => return,
+            }
+            // Who applied something since the last look has found a thread that tells.
+            let is_done = watches.has_told(state.marks().revision());
+            if is_done || watches.is_telling.swap(true, Ordering::AcqRel) {
+                return;
+            }
+        }
+    });
+}
+
+/// Events of one revision for all watchers together, which are listed in memory. With more, the watchers read the revision
+/// from the history, each at its own pace.
+const DELIVERIES_MAX_COUNT: usize = 4 * 1024 * 1024;
+
+impl Watches {
+    pub(crate) fn count(&self) -> u64 {
+        Arc::strong_count(&self.open) as u64 - 1
+    }
+
+    /// Tells the next changes. Returns whether there may be more.
+    fn tell_some(&self, state: &WatchedState) -> Result<bool, StateError> {
+        // The marks are set behind the tables.
+        let newest = state.marks().revision();
+        let from = {
+            let mut registry = self.registry();
+            if registry.watchers.is_empty() || registry.seen >= newest {
+                return Ok(false);
+            }
+            registry.reading = newest;
+            registry.seen.next()
+        };
+        // Every change is kept: a watch without previous values may register before they are delivered.
+        let interest = |change: Candidate<'_>| {
+            if self.registry().wants_previous(change) { Interest::EventAndPrevious } else { Interest::Event }
+        };
+        let filled = match state.look(|tables| self.history(tables).next(from, newest, interest))? {
+            Next::Revisions { changes, up_to } => self.registry().deliver(&changes, up_to),
+            Next::Large => {
+                let watches =
+                    self.registry().watchers.values().map(|watcher| watcher.watched.clone()).collect();
+                let retained = Retained::new(state, from);
+                match Spans::find(state, from, &retained, watches)? {
+                    Some(spans) => self.registry().deliver_large(from, &spans, &retained),
+                    None => self.registry().leave_behind(),
+                }
+            }
+            Next::Compacted => self.registry().leave_behind(),
+        };
+        #[cfg(madsim)]
+        let filled = planted::lost_by(Bug::WatchNotWoken, filled);
+        // A task wakes all streams before any of them runs, so that a connection sends their events together.
+        if !filled.is_empty() {
+            tokio::spawn(async move { filled.iter().for_each(|inbox| inbox.filled.notify_one()) });
+        }
+        self.told.notify_waiters();
+        Ok(true)
+    }
+
+    fn history<'a>(&'a self, tables: &'a Tables) -> History<'a> {
+        History { tables, shared: &self.shared }
+    }
+
+    fn has_told(&self, revision: Revision) -> bool {
+        let registry = self.registry();
+        registry.watchers.is_empty() || registry.seen >= revision
+    }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl Watcher {
+    /// Puts a delivery into the inbox, and adds the inbox to `filled` if it was empty. Returns whether there was room.
+    fn receive(&self, delivery: Delivery, filled: &mut Vec<Arc<Inbox>>) -> bool {
+        let mut queue = self.inbox.queue();
+        if queue.is_empty() {
+            filled.push(self.inbox.clone());
+        }
+        queue.put(self.id, delivery)
+    }
+}
+
+impl Registry {
+    fn matching(&self, change: Candidate<'_>) -> impl Iterator<Item = (u64, &Watcher)> {
+        let watchers = self.index.of(change.key).map(|number| (number, &self.watchers[&number]));
+        watchers.filter(move |(_, watcher)| {
+            watcher.watched.passes_filters(change) && watcher.from <= change.at.revision
+        })
+    }
+
+    fn wants_previous(&self, change: Candidate<'_>) -> bool {
+        self.matching(change).any(|(_, watcher)| watcher.watched.with_previous)
+    }
+
+    /// Puts changes into the inboxes of their watchers. Returns the inboxes that were empty, whose streams must be woken.
+    fn deliver(&mut self, changes: &[Changed], up_to: Revision) -> Vec<Arc<Inbox>> {
+        let mut filled = Vec::new();
+        for of_revision in changes.chunk_by(|left, right| left.at.revision == right.at.revision) {
+            let revision = of_revision[0].at.revision;
+            if revision <= self.seen {
+                continue;
+            }
+            let mut wanted: Vec<(u64, &Changed)> = Vec::new();
+            for change in of_revision {
+                wanted.extend(self.matching(change.candidate()).map(|(number, _)| (number, change)));
+                if wanted.len() > DELIVERIES_MAX_COUNT {
+                    self.seen = Revision(revision.0 - 1);
+                    filled.extend(self.leave_behind());
+                    return filled;
+                }
+            }
+            // Stable: the changes of each watcher stay in their order.
+            wanted.sort_by_key(|(number, _)| *number);
+            for of_watcher in wanted.chunk_by(|(left, _), (right, _)| left == right) {
+                let number = of_watcher[0].0;
+                let watcher = &self.watchers[&number];
+                let with_previous = watcher.watched.with_previous;
+                let events = of_watcher.iter().map(|(_, change)| change.event(with_previous)).collect();
+                #[cfg(madsim)]
+                let events = planted::in_new_events(events);
+                if !watcher.receive(Delivery::Changes { events, revision }, &mut filled) {
+                    self.remove(number);
+                }
+            }
+        }
+        self.seen = self.seen.max(up_to);
+        filled
+    }
+
+    /// Does the same for a large revision, of which each watcher gets only its span.
+    fn deliver_large(&mut self, revision: Revision, spans: &Spans, retained: &Retained) -> Vec<Arc<Inbox>> {
+        let (mut filled, mut behind) = (Vec::new(), Vec::new());
+        for (number, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.from <= revision) {
+            let Some(span) = spans.of(&watcher.watched) else { continue };
+            let large = LargeRevision { watched: watcher.watched.clone(), span, retained: retained.clone() };
+            if !watcher.receive(Delivery::Large(large), &mut filled) {
+                behind.push(*number);
+            }
+        }
+        behind.into_iter().for_each(|number| self.remove(number));
+        self.seen = self.seen.max(revision);
+        filled
+    }
+
+    /// Sends all watchers to the history, where they learn what is gone. Returns the inboxes whose streams must be woken.
+    fn leave_behind(&mut self) -> Vec<Arc<Inbox>> {
+        let (next, mut filled) = (self.seen.next(), Vec::new());
+        for watcher in self.watchers.values() {
+            watcher.receive(Delivery::Behind { from: watcher.from.max(next) }, &mut filled);
+        }
+        (self.watchers, self.index) = Default::default();
+        filled
+    }
+
+    /// Registers a watcher that has had all changes before a revision. It fails if that is too old.
+    fn add(&mut self, watcher: Watcher, newest: Revision) -> Option<u64> {
+        if self.watchers.is_empty() {
+            self.seen = self.seen.max(newest);
+        }
+        let first = if watcher.watched.with_previous { self.seen.max(self.reading) } else { self.seen };
+        if watcher.from <= first {
+            return None;
+        }
+        let number = self.next_number;
+        self.next_number += 1;
+        self.index.add(&watcher.watched.range, number);
+        self.watchers.insert(number, watcher);
+        Some(number)
+    }
+
+    fn remove(&mut self, number: u64) {
+        if let Some(watcher) = self.watchers.remove(&number) {
+            self.index.remove(&watcher.watched.range, number);
+        }
+    }
+}
+
+/// The memory of events, as if they shared none of it.
+fn bytes_of(events: &[Event]) -> usize {
+    let kvs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+    size_of_val(events) + kvs.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()
+}
+
+/// Whether an event sets a key.
+pub fn is_put(event: &Event) -> bool {
+    event.r#type() == EventType::Put
+}

@@ -1,0 +1,196 @@
+//! Reads changes in their order, a bounded piece at a time.
+
+use std::ops::Bound;
+
+use aspen_model::{Event, EventType, KeyValue, Revision};
+use bytes::Bytes;
+
+use super::shared::SharedBytes;
+use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Head};
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+
+/// Rows that one piece visits, whether a watch wants them or not. That takes a few milliseconds.
+const PIECE_MAX_ROWS: usize = 10_000;
+
+/// Memory of a piece of whole revisions, apart from its last change.
+const PIECE_MAX_BYTES: usize = 1024 * 1024;
+
+/// Changes of one revision in a piece. Each live watch gets its own list of them, so the list must stay short.
+const REVISION_MAX_COUNT: usize = 512;
+
+/// The changes from `first` to `last`, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) first: Change,
+    pub(super) last: Change,
+}
+
+impl Span {
+    /// All changes of these revisions.
+    pub(super) fn of_revisions(first: Revision, last: Revision) -> Self {
+        Self { first: Change { revision: first, sub: 0 }, last: Change { revision: last, sub: u32::MAX } }
+    }
+}
+
+/// A change before its values are read.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'k> {
+    pub(super) at: Change,
+    pub(super) key: &'k [u8],
+    pub(super) is_put: bool,
+}
+
+/// How much of a change a reader wants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Interest {
+    Nothing,
+    Event,
+    EventAndPrevious,
+}
+
+/// A change of one key.
+pub(super) struct Changed {
+    pub(super) at: Change,
+    key: Bytes,
+    live: Option<Live>,
+    value: Bytes,
+    /// The key's previous state, if it was wanted and is not compacted.
+    previous: Option<KeyValue>,
+}
+
+impl Changed {
+    pub(super) fn candidate(&self) -> Candidate<'_> {
+        Candidate { at: self.at, key: &self.key, is_put: self.live.is_some() }
+    }
+
+    /// The change as an event, which shares its keys and values with the change.
+    pub(super) fn event(&self, with_previous: bool) -> Event {
+        let (kind, kv) = match self.live {
+            Some(live) => (EventType::Put, key_value(&self.key, live, self.value.clone())),
+            None => {
+                let mod_revision = self.at.revision.into();
+                (EventType::Delete, KeyValue { key: self.key.clone(), mod_revision, ..KeyValue::default() })
+            }
+        };
+        let prev_kv = self.previous.as_ref().filter(|_| with_previous).cloned();
+        Event { r#type: kind.into(), kv: Some(kv), prev_kv }
+    }
+
+    fn bytes(&self) -> usize {
+        let previous_bytes = self.previous.as_ref().map_or(0, |kv| kv.value.len());
+        size_of::<Event>() + self.key.len() + self.value.len() + previous_bytes
+    }
+}
+
+fn key_value(key: &Bytes, live: Live, value: Bytes) -> KeyValue {
+    KeyValue { key: key.clone(), ..read::key_value(&[], live, value) }
+}
+
+/// The first changes of a span. It may end in the middle of a revision.
+pub(super) struct Piece {
+    pub(super) changes: Vec<Changed>,
+    /// The part of the span that was not read.
+    pub(super) rest: Option<Span>,
+}
+
+/// What the history holds from a revision on.
+pub(super) enum Next {
+    /// All wanted changes up to a revision.
+    Revisions { changes: Vec<Changed>, up_to: Revision },
+    /// The first revision does not fit into a piece.
+    Large,
+    /// Some of the changes are compacted.
+    Compacted,
+}
+
+/// The history in one view of the state.
+pub(super) struct History<'a> {
+    pub(super) tables: &'a Tables,
+    pub(super) shared: &'a SharedBytes,
+}
+
+impl History<'_> {
+    /// Reads whole revisions, from `from` up to `newest` at most.
+    pub(super) fn next(
+        &self,
+        from: Revision,
+        newest: Revision,
+        interest: impl FnMut(Candidate<'_>) -> Interest,
+    ) -> Result<Next, StateError> {
+        if from > newest {
+            // A watch that begins in the future waits.
+            return Ok(Next::Revisions { changes: Vec::new(), up_to: Revision(from.0 - 1) });
+        }
+        let piece = self.piece(Span::of_revisions(from, newest), PIECE_MAX_BYTES, interest)?;
+        let Some(Piece { mut changes, rest }) = piece else { return Ok(Next::Compacted) };
+        Ok(match rest.map(|rest| rest.first.revision) {
+            None => Next::Revisions { changes, up_to: newest },
+            Some(unfinished) if unfinished == from => Next::Large,
+            Some(unfinished) => {
+                changes.retain(|change| change.at.revision < unfinished);
+                Next::Revisions { changes, up_to: Revision(unfinished.0 - 1) }
+            }
+        })
+    }
+
+    /// Reads at least one row of a span, and stops once the changes take `max_bytes`. Returns `None` if some of the span
+    /// is compacted.
+    pub(super) fn piece(
+        &self,
+        span: Span,
+        max_bytes: usize,
+        mut interest: impl FnMut(Candidate<'_>) -> Interest,
+    ) -> Result<Option<Piece>, StateError> {
+        let compacted = Head::load(self.tables)?.revisions.compacted;
+        let purged = head::load_purged(self.tables)?.map_or(Revision(0), |purged| purged.revision);
+        if span.first.revision < compacted && span.first.revision <= purged {
+            return Ok(None);
+        }
+        let (first, last) = (span.first.to_key(), span.last.to_key());
+        let rows = self.tables.rows(Table::Changes, (Bound::Included(&first), Bound::Included(&last)))?;
+        let (mut changes, mut bytes) = (Vec::<Changed>::new(), 0);
+        for (row_count, row) in rows.enumerate() {
+            let (row, sealed) = row?;
+            let at = Change::from_key(&row)?;
+            let earlier =
+                changes.len().checked_sub(REVISION_MAX_COUNT).map(|index| changes[index].at.revision);
+            if row_count >= PIECE_MAX_ROWS || bytes >= max_bytes || earlier == Some(at.revision) {
+                return Ok(Some(Piece { changes, rest: Some(Span { first: at, ..span }) }));
+            }
+            let (changed, value): (encoding::Changed<'_>, _) =
+                encoding::unseal_open(Table::Changes, &row, &sealed)?;
+            let interest = interest(Candidate { at, key: changed.key, is_put: changed.live.is_some() });
+            if interest == Interest::Nothing {
+                continue;
+            }
+            let (key, value) =
+                (self.shared.part(at, &sealed, changed.key), self.shared.part(at, &sealed, value));
+            let previous = match changed.previous {
+                Previous::Put(before)
+                    if interest == Interest::EventAndPrevious && at.revision > compacted =>
+                {
+                    Some(self.put_at(before, &key)?)
+                }
+                _ => None,
+            };
+            let change = Changed { at, key, live: changed.live, value, previous };
+            bytes += change.bytes();
+            changes.push(change);
+        }
+        Ok(Some(Piece { changes, rest: None }))
+    }
+
+    /// The state that an earlier put gave a key.
+    fn put_at(&self, at: Change, key: &Bytes) -> Result<KeyValue, StateError> {
+        let row = at.to_key();
+        let sealed = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;
+        let (changed, value): (encoding::Changed<'_>, _) =
+            encoding::unseal_open(Table::Changes, &row, &sealed)?;
+        let live = changed.live.filter(|_| changed.key == key).ok_or_else(|| read::broken(key, at))?;
+        Ok(key_value(key, live, self.shared.part(at, &sealed, value)))
+    }
+}

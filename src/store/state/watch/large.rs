@@ -1,0 +1,171 @@
+//! Revisions that are too large to be held in memory, such as the deletion of a million keys.
+//!
+//! The thread that serves live watches scans such a revision once, to find the span of it that concerns each watch. A watch
+//! then reads its span in chunks, as fast as its client takes them.
+//!
+//! # Invariants
+//! A reader holds one chunk, however slow its client is.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aspen_model::{Event, Revision};
+use bytes::Bytes;
+
+use super::history::{Candidate, History, Interest, Piece, Span};
+use super::index::Index;
+use super::retained::Retained;
+use super::task::read_history;
+use super::{Watched, WatchedState, bytes_of};
+use crate::mvcc::error::StateError;
+
+/// Memory of a chunk, apart from its last event. An HTTP stream buffers more than that.
+const CHUNK_MAX_BYTES: usize = 128 * 1024;
+
+/// The events of one watch at one revision, of which there is at least one. [`super::WatchStream::chunks`] reads them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LargeRevision {
+    pub(super) watched: Arc<Watched>,
+    pub(super) span: Span,
+    pub(super) retained: Retained,
+}
+
+impl LargeRevision {
+    /// The revision of all its events.
+    pub fn revision(&self) -> Revision {
+        self.span.first.revision
+    }
+}
+
+/// Why the rest of a large revision cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ChunkError {
+    /// A compaction has overtaken a reader that took minutes.
+    #[error("the revision was compacted while its events were read; the oldest revision is {oldest}")]
+    Compacted {
+        /// The oldest revision that can be watched.
+        oldest: Revision,
+    },
+    /// The state cannot be read.
+    #[error(transparent)]
+    State(#[from] StateError),
+}
+
+/// Reads the events of a large revision. A clone goes on from the same event.
+///
+/// Events lose their previous values if the revision is the compacted one and is not retained any more, so two readers can
+/// differ in those.
+#[derive(Clone)]
+pub struct Chunks {
+    state: Arc<WatchedState>,
+    watched: Arc<Watched>,
+    rest: Option<Span>,
+    retained: Retained,
+}
+
+impl Chunks {
+    pub(super) fn new(
+        state: Arc<WatchedState>,
+        LargeRevision { watched, span, retained }: LargeRevision,
+    ) -> Self {
+        Self { state, watched, rest: Some(span), retained }
+    }
+
+    /// The next events, at least one; `None` after the last.
+    ///
+    /// # Errors
+    /// [`ChunkError`].
+    pub async fn next(&mut self) -> Result<Option<Vec<Event>>, ChunkError> {
+        while let Some(span) = self.rest {
+            let (watched, retained) = (self.watched.clone(), self.retained.clone());
+            let piece = read_history(&self.state, move |newest| {
+                let tables = retained.tables();
+                let history = History { tables: tables.as_ref().unwrap_or(newest.tables), ..*newest };
+                history.piece(span, CHUNK_MAX_BYTES, |change| watched.interest(change))
+            });
+            let Some(Piece { changes, rest }) = piece.await? else {
+                return Err(ChunkError::Compacted { oldest: self.state.marks().compacted() });
+            };
+            self.rest = rest;
+            if !changes.is_empty() {
+                return Ok(Some(changes.iter().map(|change| change.event(true)).collect()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// All events if they are about as few as a chunk has, and otherwise `None`.
+    pub(super) async fn all_if_few(mut self) -> Result<Option<Vec<Event>>, ChunkError> {
+        let mut events = Vec::new();
+        while let Some(chunk) = self.next().await? {
+            events.extend(chunk);
+            if self.rest.is_some() && bytes_of(&events) >= CHUNK_MAX_BYTES {
+                return Ok(None);
+            }
+        }
+        Ok(Some(events))
+    }
+}
+
+/// What decides whether a change concerns a watch: its range and its filters.
+type Selection = (Bytes, Bytes, bool, bool);
+
+fn selection(watched: &Watched) -> Selection {
+    (watched.range.key.clone(), watched.range.range_end.clone(), watched.puts, watched.deletions)
+}
+
+/// The span of a large revision that concerns each watch. Watches that select the same changes are looked up as one.
+pub(super) struct Spans {
+    whole: Span,
+    numbers: HashMap<Selection, usize>,
+    index: Index<usize>,
+    found: Vec<(Arc<Watched>, Option<Span>)>,
+}
+
+impl Spans {
+    /// Scans a revision for these watches. It blocks. Returns `None` if the revision is compacted.
+    pub(super) fn find(
+        state: &WatchedState,
+        revision: Revision,
+        retained: &Retained,
+        watches: Vec<Arc<Watched>>,
+    ) -> Result<Option<Self>, StateError> {
+        let whole = Span::of_revisions(revision, revision);
+        let mut spans = Self { whole, numbers: HashMap::new(), index: Index::default(), found: Vec::new() };
+        for watched in watches {
+            spans.numbers.entry(selection(&watched)).or_insert_with(|| {
+                spans.index.add(&watched.range, spans.found.len());
+                spans.found.push((watched, None));
+                spans.found.len() - 1
+            });
+        }
+        let mut rest = Some(whole);
+        while let Some(span) = rest {
+            let piece = state.look(|newest| {
+                let tables = retained.tables();
+                let tables = tables.as_ref().unwrap_or(newest);
+                state.watches().history(tables).piece(span, CHUNK_MAX_BYTES, |change| {
+                    spans.note(change);
+                    Interest::Nothing
+                })
+            });
+            let Some(piece) = piece? else { return Ok(None) };
+            rest = piece.rest;
+        }
+        Ok(Some(spans))
+    }
+
+    /// The span for a watch; `None` if no change concerns it. A watch that began during the scan reads the whole revision.
+    pub(super) fn of(&self, watched: &Watched) -> Option<Span> {
+        self.numbers.get(&selection(watched)).map_or(Some(self.whole), |number| self.found[*number].1)
+    }
+
+    fn note(&mut self, change: Candidate<'_>) {
+        for number in self.index.of(change.key) {
+            let (watched, span) = &mut self.found[number];
+            if watched.passes_filters(change) {
+                span.get_or_insert(Span { first: change.at, last: change.at }).last = change.at;
+            }
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! The watches of one stream: what they report next, and how far they have come.
+//!
+//! # Invariants
+//! Progress is reported only when no earlier event waits, and is never below a watch's position: the revision before its
+//! start, or the last one that it has read. A client resumes after the reported revision, and would get events twice.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::Arc;
+
+use aspen_model::{Event, Revision};
+
+use super::history::{Next, Span};
+use super::inbox::{Delivery, Inbox};
+use super::large::{ChunkError, Chunks, LargeRevision};
+use super::retained::Retained;
+use super::task::{Task, read_history};
+use super::{News, Watched, WatchedState, Watcher};
+use crate::mvcc::error::StateError;
+#[cfg(madsim)]
+use crate::testing::planted::{self, Bug};
+
+/// The watches of one stream.
+pub struct WatchStream {
+    state: Arc<WatchedState>,
+    inbox: Arc<Inbox>,
+    /// By the ids that the client knows them by.
+    known: BTreeMap<i64, Known>,
+    /// The watches that wait to read the history.
+    behind: VecDeque<i64>,
+    /// The read in progress, with the id of its watch. Nothing else is reported before its result.
+    reading: Option<(i64, Task<Read>)>,
+    /// The revision whose progress is asked for.
+    progress_of: Option<Revision>,
+}
+
+struct Known {
+    watched: Arc<Watched>,
+    /// Its number in the registry; none while it reads the history.
+    number: Option<u64>,
+    /// The revision at which it entered the registry, or at which it goes on in the history.
+    from: Revision,
+    _open: Arc<()>,
+}
+
+impl Known {
+    /// Whether a client that resumes after this revision gets nothing twice, and nothing from before its start.
+    fn may_report(&self, progress: Revision) -> bool {
+        #[cfg(madsim)]
+        if planted::has(Bug::ProgressBelowStart) {
+            return true;
+        }
+        self.from <= progress.next()
+    }
+}
+
+/// The result of a read for one watch.
+enum Read {
+    Events { events: Vec<Event>, up_to: Revision },
+    Large(LargeRevision),
+    Compacted,
+}
+
+impl WatchStream {
+    pub(crate) fn new(state: Arc<WatchedState>) -> Self {
+        let (known, behind) = Default::default();
+        Self { state, inbox: Arc::default(), known, behind, reading: None, progress_of: None }
+    }
+
+    /// Begins a watch at a revision, or with the next change. Returns the newest revision.
+    pub fn add(&mut self, id: i64, watched: Watched, from: Option<Revision>) -> Revision {
+        let newest = self.state.marks().revision();
+        #[cfg(madsim)]
+        let from = if planted::has(Bug::WatchResumesLate) { from.map(Revision::next) } else { from };
+        let (from, open) = (from.unwrap_or(newest.next()), self.state.watches().open.clone());
+        self.known.insert(id, Known { watched: Arc::new(watched), number: None, from, _open: open });
+        self.inbox.queue().watch_count = self.known.len();
+        self.enter(id, from);
+        newest
+    }
+
+    /// Ends a watch. It reports nothing more.
+    pub fn remove(&mut self, id: i64) -> bool {
+        let is_known = self.known.contains_key(&id);
+        if is_known {
+            self.remove_all(&[id].into());
+        }
+        is_known
+    }
+
+    /// Ends several watches, with one pass over what waits for the stream.
+    pub fn remove_all(&mut self, ids: &BTreeSet<i64>) {
+        let mut was_any_behind = false;
+        for known in ids.iter().filter_map(|id| self.known.remove(id)) {
+            match known.number {
+                Some(number) => self.state.watches().registry().remove(number),
+                None => was_any_behind = true,
+            }
+        }
+        if was_any_behind {
+            self.behind.retain(|behind| !ids.contains(behind));
+        }
+        self.reading.take_if(|(reader, _)| ids.contains(reader));
+        let mut queue = self.inbox.queue();
+        queue.forget(|id| ids.contains(&id));
+        queue.watch_count = self.known.len();
+    }
+
+    /// Has [`Self::next`] say when all watches have reported what was applied before this call. If a watch begins at a
+    /// revision that this node has not reached, the answer waits for that.
+    pub fn ask_progress(&mut self) {
+        self.progress_of = self.progress_of.max(Some(self.state.marks().revision()));
+    }
+
+    /// The progress of each of these watches that has reported all its events and has reached its start.
+    pub fn progress_of_each(&self, ids: impl Iterator<Item = i64>) -> Vec<(i64, Revision)> {
+        // In this order: the deliveries up to `seen` are in the inbox by then.
+        let seen = self.state.watches().registry().seen;
+        let mut busy = self.inbox.queue().ids();
+        busy.extend(self.reading.as_ref().map(|(id, _)| *id));
+        let is_live = |known: &Known| known.number.is_some() && known.may_report(seen);
+        let idle = ids.filter(|id| !busy.contains(id) && self.known.get(id).is_some_and(is_live));
+        idle.map(|id| (id, seen)).collect()
+    }
+
+    /// A reader of the events of [`News::Large`].
+    pub fn chunks(&self, large: LargeRevision) -> Chunks {
+        Chunks::new(self.state.clone(), large)
+    }
+
+    /// What happens next. It waits for that as long as it takes, and can be dropped at any time.
+    ///
+    /// # Errors
+    /// Where the state cannot be read.
+    pub async fn next(&mut self) -> Result<News, StateError> {
+        #[cfg(madsim)]
+        if let Some(revision) = self.progress_of.take_if(|_| planted::has(Bug::ProgressTooEarly)) {
+            return Ok(News::Progress { revision });
+        }
+        let (state, inbox) = (self.state.clone(), self.inbox.clone());
+        loop {
+            if let Some((id, task)) = &mut self.reading {
+                let (id, read) = (*id, task.result().await);
+                self.reading = None;
+                if let Some(news) = self.finish(id, read?) {
+                    return Ok(news);
+                }
+            }
+            let mut told = pin!(state.watches().told.notified());
+            told.as_mut().enable();
+            let delivery = inbox.queue().take();
+            if let Some((id, delivery)) = delivery {
+                if let Some(news) = self.take(id, delivery) {
+                    return Ok(news);
+                }
+            } else if let Some(id) = self.behind.pop_front() {
+                let Known { watched, from, .. } = &self.known[&id];
+                self.reading = Some((id, Task::spawn(read_from(state.clone(), watched.clone(), *from))));
+            } else if let Some(revision) = self.progress() {
+                self.progress_of = None;
+                return Ok(News::Progress { revision });
+            } else {
+                tokio::select! {
+                    () = inbox.filled.notified() => {}
+                    () = told, if self.progress_of.is_some() => {}
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, id: i64, delivery: Delivery) -> Option<News> {
+        let known = self.known.get_mut(&id)?;
+        match delivery {
+            Delivery::Changes { events, revision } => {
+                return Some(News::Changes { id, events, up_to: revision });
+            }
+            Delivery::Large(large) => {
+                self.reading = Some((id, Task::spawn(read_if_few(self.state.clone(), large))));
+            }
+            Delivery::Behind { from } => {
+                (known.number, known.from) = (None, from);
+                self.behind.push_back(id);
+            }
+        }
+        None
+    }
+
+    fn finish(&mut self, id: i64, read: Read) -> Option<News> {
+        let (news, up_to) = match read {
+            Read::Events { events, up_to } => {
+                #[cfg(madsim)]
+                let events = planted::in_history(events);
+                ((!events.is_empty()).then_some(News::Changes { id, events, up_to }), up_to)
+            }
+            Read::Large(large) => {
+                let revision = large.revision();
+                (Some(News::Large { id, large }), revision)
+            }
+            Read::Compacted => {
+                self.remove(id);
+                return Some(News::Compacted { id, oldest: self.state.marks().compacted() });
+            }
+        };
+        if self.known[&id].number.is_none() {
+            self.enter(id, up_to.next());
+        }
+        news
+    }
+
+    /// Registers a watch that has had all changes before a revision, or leaves it to the history.
+    fn enter(&mut self, id: i64, from: Revision) {
+        let known = self.known.get_mut(&id).expect("the watch has not ended");
+        let watcher = Watcher { id, watched: known.watched.clone(), from, inbox: self.inbox.clone() };
+        let mut registry = self.state.watches().registry();
+        // Under the lock: what is applied later finds the watch.
+        (known.number, known.from) = (registry.add(watcher, self.state.marks().revision()), from);
+        drop(registry);
+        if known.number.is_none() {
+            self.behind.push_back(id);
+        }
+    }
+
+    /// How far all watches have come, if that is as far as was asked for. No watch may be in the history.
+    fn progress(&self) -> Option<Revision> {
+        let asked = self.progress_of?;
+        if self.known.is_empty() {
+            return Some(self.state.marks().revision());
+        }
+        // In this order: the deliveries up to `seen` are in the inbox by then.
+        let seen = self.state.watches().registry().seen;
+        let has_all = seen >= asked && self.inbox.queue().is_empty();
+        (has_all && self.known.values().all(|known| known.may_report(seen))).then_some(seen)
+    }
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        // The lock is taken for each watch, so that a stream with very many holds up no other.
+        for number in self.known.values().filter_map(|known| known.number) {
+            self.state.watches().registry().remove(number);
+        }
+    }
+}
+
+/// Reads the next events of a watch from the history.
+async fn read_from(
+    state: Arc<WatchedState>,
+    watched: Arc<Watched>,
+    from: Revision,
+) -> Result<Read, StateError> {
+    // The marks are set after the tables, so the view has this revision.
+    let (newest, wanted) = (state.marks().revision(), watched.clone());
+    let next =
+        read_history(&state, move |history| history.next(from, newest, |change| wanted.interest(change)));
+    Ok(match next.await? {
+        Next::Revisions { changes, up_to } => {
+            Read::Events { events: changes.iter().map(|change| change.event(true)).collect(), up_to }
+        }
+        Next::Large => {
+            let (span, retained) = (Span::of_revisions(from, from), Retained::new(&state, from));
+            read_if_few(state, LargeRevision { watched, span, retained }).await?
+        }
+        Next::Compacted => Read::Compacted,
+    })
+}
+
+/// Reads a watch's part of a large revision if that part is small.
+async fn read_if_few(state: Arc<WatchedState>, large: LargeRevision) -> Result<Read, StateError> {
+    match Chunks::new(state, large.clone()).all_if_few().await {
+        Ok(Some(events)) => Ok(Read::Events { events, up_to: large.revision() }),
+        Ok(None) => Ok(Read::Large(large)),
+        Err(ChunkError::Compacted { .. }) => Ok(Read::Compacted),
+        Err(ChunkError::State(error)) => Err(error),
+    }
+}

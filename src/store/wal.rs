@@ -1,0 +1,370 @@
+//! The log on disk: entries, votes, committed and purged ids, as records in segment files (`wal/format.rs`).
+//!
+//! Calls change the view (`log_view`) at once and queue the write. One thread owns the files and puts all queued changes on
+//! disk with one write and one sync. Vote, append, truncate and purge share the queue, because reordering them loses data.
+//! The log must never report a write before it is on disk, and never write again after a write failed: what the disk holds
+//! is unknown from then on.
+//!
+//! # Invariants
+//! - An append returns at once unless `QUEUE_MAX_BYTES` are queued.
+//! - A write holds at most `BATCH_MAX_BYTES`, unless one change is larger.
+//! - The committed id on disk never exceeds the entries on disk.
+//! - The log is purged no further than the state on disk. The file of a purged segment is used again or removed.
+
+mod error;
+mod files;
+mod format;
+mod index;
+mod open;
+mod queue;
+mod reader;
+mod replay;
+mod scrub;
+mod segment;
+mod thread;
+pub(crate) mod view;
+mod writer;
+
+pub(crate) mod force_new_cluster;
+pub(crate) mod import;
+pub(crate) mod verify;
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aspen_model::limits;
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use tokio::sync::{Notify, oneshot};
+use tracing::debug;
+
+pub use self::error::OpenLogError;
+#[cfg(test)]
+pub(super) use format::claim_newer;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) use format::{Record, write_for_fuzzing, write_of};
+pub use open::is_there;
+pub(super) use open::unfinished;
+pub use reader::DiskLogReader;
+pub(super) use scrub::{LogScrub, ScrubPosition};
+
+use self::files::Files;
+use self::index::Catalog;
+use self::queue::{LogChange, Queued};
+use self::thread::Running;
+use self::view::{LogError, LogView, entry_bytes};
+use self::writer::Writer;
+use super::disk::{Disk, RealDisk};
+use crate::corruption::DamageAlarm;
+use crate::durability::watermarks::Progress;
+#[cfg(madsim)]
+use crate::testing::planted::{self, Bug};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
+
+/// The log's directory in a data directory. Must stay stable.
+pub const LOG_DIR: &str = "raft-log";
+
+/// The newest entries are kept in memory, so that replication and apply need no disk read.
+const TAIL_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// Entries in one write. Writing this much takes about as long as a sync, so larger writes would gain little. Small in
+/// tests, so that appends are split and the power fails between the pieces.
+const BATCH_MAX_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 2 * 1024 * 1024 };
+
+/// Entries in the queue. Further appends wait: a stalled disk must slow Raft down, not fill the memory.
+pub(super) const QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
+
+const _: () = assert!(BATCH_MAX_BYTES < QUEUE_MAX_BYTES);
+const _: () = assert!(limits::APPEND_BATCH_MAX_BYTES < TAIL_MAX_BYTES);
+
+/// The log in segment files. Dropping it writes what is queued and ends its thread.
+#[derive(Debug)]
+pub struct DiskLog {
+    shared: Arc<Shared>,
+    running: Running,
+}
+
+/// The state that the log, its readers and its thread share.
+#[derive(Debug)]
+struct Shared {
+    path: PathBuf,
+    alarm: DamageAlarm,
+    progress: Arc<Progress>,
+    state: Mutex<State>,
+    /// Notified after each write, and when one fails.
+    drained: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    view: LogView,
+    /// As of the last write that is on disk.
+    catalog: Catalog,
+    /// None once the log is dropped. Changes are sent under this lock, so that they are queued in the order in which they
+    /// changed the view.
+    queue: Option<queue::Sender>,
+    queued_bytes: usize,
+    failure: Option<Arc<str>>,
+    #[cfg(test)]
+    observed: tests::Observed,
+}
+
+impl DiskLog {
+    /// Opens the log in the directory `path`, or makes it. It reads from and writes to the disk, so it belongs on a
+    /// thread that may block.
+    ///
+    /// # Errors
+    /// A file cannot be opened, is foreign or damaged, or something is missing.
+    pub fn open(path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
+        Self::open_on(Arc::new(RealDisk), path, progress)
+    }
+
+    /// The same on any disk.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_on(disk: Arc<dyn Disk>, path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
+        let (files, catalog) = Files::open(&disk, path)?;
+        let view = open::view_of(&catalog)?;
+        progress.set_flushed(view.flushed());
+        let (queue, changes) = queue::channel();
+        let state = State {
+            view,
+            catalog,
+            queue: Some(queue),
+            queued_bytes: 0,
+            failure: None,
+            #[cfg(test)]
+            observed: tests::Observed::default(),
+        };
+        let shared = Arc::new(Shared {
+            path: path.to_owned(),
+            alarm: DamageAlarm::default(),
+            progress,
+            state: Mutex::new(state),
+            drained: Notify::new(),
+        });
+        let writer = Writer::new(Arc::clone(&shared), files);
+        #[cfg(not(madsim))]
+        let running = Running::start(writer, changes);
+        #[cfg(madsim)]
+        let running = Running::start(writer, changes, disk);
+        Ok(Self { shared, running: running.map_err(OpenLogError::Thread)? })
+    }
+
+    /// A reader, which may outlive the log.
+    pub fn reader(&self) -> DiskLogReader {
+        DiskLogReader::new(Arc::clone(&self.shared))
+    }
+
+    /// The index up to which the log is purged.
+    pub fn purged_index(&self) -> Option<u64> {
+        self.shared.lock().view.purged().map(|purged| purged.index)
+    }
+
+    /// The last entry of the log, or the last purged one where there is none.
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.shared.lock().view.last()
+    }
+
+    /// The alarm that is raised when a read finds damage.
+    pub fn alarm(&self) -> DamageAlarm {
+        self.shared.alarm.clone()
+    }
+
+    pub(super) fn scrub(&self) -> LogScrub {
+        LogScrub::new(Arc::clone(&self.shared))
+    }
+
+    /// Waits until the queue is below its bound, or the log has failed.
+    async fn room_in_queue(&self) {
+        loop {
+            let drained = self.shared.drained.notified();
+            {
+                let state = self.shared.lock();
+                if state.queued_bytes < QUEUE_MAX_BYTES || state.failure.is_some() {
+                    return;
+                }
+            }
+            drained.await;
+        }
+    }
+
+    /// The id up to which the log may be purged now: `to`, or the end of the state on disk if that is lower. A later purge
+    /// removes the rest.
+    async fn purgeable(&self, to: LogId) -> Result<Option<LogId>, LogError> {
+        let durable = self.shared.progress.durable();
+        #[cfg(madsim)]
+        let durable = match planted::has(Bug::PurgePastCheckpoint) {
+            true => durable.max(Some(to.index)),
+            false => durable,
+        };
+        let (indexes, purged) = {
+            let state = self.shared.lock();
+            state.check()?;
+            (state.view.indexes(), state.view.purged())
+        };
+        if purged.is_some_and(|purged| purged.index >= to.index) {
+            return Ok(None);
+        }
+        if durable >= Some(to.index) {
+            return Ok(Some(to));
+        }
+        if to.index >= indexes.end {
+            return Err(LogError::PurgesUnsavedState { index: to.index, next: indexes.end, durable });
+        }
+        debug!(asked = to.index, durable, "the log is purged only as far as the state is on disk");
+        let Some(index) = durable.filter(|index| indexes.contains(index)) else { return Ok(None) };
+        let entries = self.reader().read(index..index + 1, usize::MAX).await?;
+        Ok(entries.first().map(|entry| entry.log_id))
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+impl State {
+    /// Refuses all work after a write failed.
+    fn check(&self) -> Result<(), LogError> {
+        self.failure.as_ref().map_or(Ok(()), |failure| Err(LogError::Failed(Arc::clone(failure))))
+    }
+
+    /// Queues a change for the writer. The view shows it already.
+    fn send(&mut self, change: LogChange) {
+        let position = match &change {
+            // The view may already show later pieces of the same append, which are not part of this write.
+            LogChange::Append { entries, .. } => {
+                entries.last().map_or(self.view.position(), |last| self.view.position_at(last.log_id.index))
+            }
+            _ => self.view.position(),
+        };
+        let queued = Queued { position, bytes: change.bytes(), change };
+        self.queued_bytes += queued.bytes;
+        #[cfg(test)]
+        self.observed.count_sent();
+        self.queue
+            .as_ref()
+            .expect("only the log itself sends, and it is not dropped")
+            .send(queued)
+            .expect("the thread receives until it fails, which was checked under this lock");
+    }
+
+    /// Queues entries in pieces that fit into a write; the last piece carries the callback.
+    fn send_entries(&mut self, entries: Vec<Entry>, callback: IOFlushed<TypeConfig>) {
+        let (mut piece, mut piece_bytes) = (Vec::new(), 0);
+        for entry in entries {
+            let bytes = entry_bytes(&entry);
+            if !piece.is_empty() && piece_bytes + bytes > BATCH_MAX_BYTES {
+                let entries = std::mem::take(&mut piece);
+                self.send(LogChange::Append { entries, bytes: piece_bytes, callback: IOFlushed::noop() });
+                piece_bytes = 0;
+            }
+            piece.push(entry);
+            piece_bytes += bytes;
+        }
+        self.send(LogChange::Append { entries: piece, bytes: piece_bytes, callback });
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for DiskLog {
+    type LogReader = DiskLogReader;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let state = self.shared.lock();
+        Ok(LogState { last_purged_log_id: state.view.purged(), last_log_id: state.view.last() })
+    }
+
+    async fn get_log_reader(&mut self) -> DiskLogReader {
+        self.reader()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let written = {
+            let mut state = self.shared.lock();
+            state.check()?;
+            let (ack, written) = oneshot::channel();
+            state.send(LogChange::SaveVote { vote: *vote, ack });
+            written
+        };
+        Ok(acknowledged(written).await?)
+    }
+
+    /// Causes no write: the writer includes the newest id in the next one.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        let mut state = self.shared.lock();
+        state.check()?;
+        state.view.committed = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        Ok(self.shared.lock().view.committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        self.room_in_queue().await;
+        let mut state = self.shared.lock();
+        state.check()?;
+        state.view.append(&entries)?;
+        state.send_entries(entries, callback);
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        #[cfg(madsim)]
+        let last = match last {
+            Some(last) if planted::has(Bug::TruncationOffByOne) => {
+                Some(LogId { index: last.index + 1, ..last })
+            }
+            last => last,
+        };
+        let written = {
+            let mut state = self.shared.lock();
+            state.check()?;
+            if !state.view.truncate_after(last)? {
+                return Ok(());
+            }
+            // Lowered before the disk changes. Otherwise a checkpoint could pass the log.
+            self.shared.progress.set_flushed(state.view.flushed());
+            let (ack, written) = oneshot::channel();
+            let next = state.view.indexes().end;
+            state.send(LogChange::Truncate { next, ack });
+            written
+        };
+        Ok(acknowledged(written).await?)
+    }
+
+    /// Does not wait for the disk, because Raft does nothing else meanwhile.
+    async fn purge(&mut self, to: LogId) -> Result<(), io::Error> {
+        let Some(to) = self.purgeable(to).await? else { return Ok(()) };
+        let mut state = self.shared.lock();
+        state.check()?;
+        state.view.purge(to);
+        state.send(LogChange::Purge { to });
+        Ok(())
+    }
+}
+
+impl Drop for DiskLog {
+    /// Blocks until all that is queued is on disk.
+    fn drop(&mut self) {
+        self.shared.lock().queue = None;
+        self.running.join();
+    }
+}
+
+async fn acknowledged(written: oneshot::Receiver<Result<(), LogError>>) -> Result<(), LogError> {
+    written.await.expect("the thread answers every change, and a failure answers those that are left")
+}

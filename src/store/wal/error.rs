@@ -1,0 +1,35 @@
+//! Why a log cannot be opened.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::corruption::{Damage, WHAT_TO_DO};
+
+/// Why a log could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenLogError {
+    /// The operating system refused.
+    #[error("cannot open the log {}: {source}. Check that the directory is writable for this user, and has free space", path.display())]
+    Io {
+        /// Its directory.
+        path: PathBuf,
+        /// What the operating system said.
+        source: io::Error,
+    },
+    /// Another process holds the lock.
+    #[error("{} is in use by another process. Stop that process, or give this node another data directory", path.display())]
+    InUse {
+        /// Its directory.
+        path: PathBuf,
+    },
+    /// What is on disk is not what was written, or cannot be read.
+    #[error("{}{}", .0, what_to_do(.0))]
+    Disk(Damage),
+    /// The operating system gave no thread.
+    #[error("cannot start the thread that writes the log: {0}. Check the limits on processes and memory")]
+    Thread(io::Error),
+}
+
+fn what_to_do(damage: &Damage) -> String {
+    if damage.is_damage() { format!(". {WHAT_TO_DO}") } else { String::new() }
+}

@@ -1,0 +1,435 @@
+//! The files of the log as its writer sees them: the segment that it writes to, and the files that wait to become one.
+//!
+//! A file is filled with zeros when it is made, and used again once everything in it was purged. So the length and the
+//! blocks of a file do not change when a write is synced.
+//!
+//! # Invariants
+//! - A write that does not fit goes to the next segment. Before it, that segment's header is synced, then a `Close`
+//!   record in the current one.
+//! - The next segment is made while no change waits, [`FILL_STEP_BYTES`] at a time, or between two writes if changes
+//!   come without a pause.
+//! - Segments are small while the log is short, and on a small disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tracing::{info, warn};
+
+use super::error::OpenLogError;
+use super::format::{Header, RecordKind, SECTOR_BYTES, Start, WriteBuffer, as_len};
+use super::index::Catalog;
+use super::replay::{LastWrite, Replayed, replay};
+use super::segment::Segment;
+use crate::corruption::Damage;
+use crate::disk::{self, DirLock, Disk, DiskFile};
+use crate::types::LogId;
+
+/// Segments are small in tests and simulations, which go through many of them.
+const IS_TEST: bool = cfg!(any(test, madsim));
+
+/// The length of the first segment. Each is twice as long as the one before it, up to the maximum.
+const SEGMENT_MIN_BYTES: u64 = if IS_TEST { 32 << 10 } else { 1 << 20 };
+const SEGMENT_MAX_BYTES: u64 = if IS_TEST { 64 << 10 } else { 16 << 20 };
+
+/// A segment takes at most this fraction of the free space, as a divisor.
+const SEGMENT_ROOM_DIVISOR: u64 = 32;
+
+/// A segment is made before it is needed only if this many times its length are free.
+const SEGMENT_ROOM_FACTOR: u64 = 8;
+
+/// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
+const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
+
+/// Purged segments that are kept to be used again. The log grows by fewer between two purges, unless its entries are
+/// large.
+const SPARES_MAX_COUNT: usize = 4;
+
+/// Extension of a segment. Must stay stable.
+const SEGMENT: &str = "segment";
+/// Extension of a file that is still being filled.
+const UNFINISHED: &str = "new";
+
+/// The segment that is written to, and the files that wait.
+pub(super) struct Files {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// Drawn at each start, so that the remains of an earlier process's write are never taken for a part of a new one.
+    process: u64,
+    buffer: WriteBuffer,
+    current: Arc<Segment>,
+    /// Where the next write begins in the current segment.
+    at: u64,
+    next: Option<Arc<Segment>>,
+    /// Segments begun since the last [`Self::take_begun`].
+    begun: Vec<Arc<Segment>>,
+    /// Files of purged segments, to be used again.
+    spares: Vec<Unfinished>,
+    /// The file that will be the next segment.
+    unfinished: Option<Unfinished>,
+    /// There was no space for the next segment. The writer tries again later.
+    is_put_off: bool,
+    /// Limit for the next file. It is low after a file found no space, whatever space the system reports as free.
+    longest_bytes: u64,
+    /// The highest number in a file's name.
+    last_name: u64,
+    mark: Mark,
+    _lock: DirLock,
+}
+
+/// The mark behind the last write, which says that this write is on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mark {
+    Missing,
+    Written,
+    Synced,
+}
+
+/// A file that is to become a segment.
+struct Unfinished {
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    filled: u64,
+}
+
+/// The files of the log in a directory, sorted: segments, and files that were still being filled.
+pub(super) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+    let mut files = disk.list(dir)?;
+    files.retain(|path| path.extension().is_some_and(|ending| ending == SEGMENT || ending == UNFINISHED));
+    Ok(files.into_iter().partition(|path| path.extension().is_some_and(|ending| ending == SEGMENT)))
+}
+
+fn number_in(path: &Path) -> u64 {
+    path.file_stem().and_then(|name| name.to_str()?.parse().ok()).unwrap_or(0)
+}
+
+impl Files {
+    /// Opens the log in a directory, or makes one.
+    pub(super) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(Self, Catalog), OpenLogError> {
+        let failed = |source| OpenLogError::Io { path: dir.to_owned(), source };
+        disk.create_dir_all(dir).map_err(failed)?;
+        let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => OpenLogError::InUse { path: dir.to_owned() },
+            _ => failed(error),
+        })?;
+        let (segments, unfinished) = list(&**disk, dir).map_err(failed)?;
+        unfinished.iter().try_for_each(|path| disk.remove(path)).map_err(failed)?;
+        if segments.is_empty() {
+            create(&**disk, dir).map_err(failed)?;
+            info!(path = %dir.display(), "made a new log");
+        }
+        // The last process may have died before these names were durable.
+        disk.sync_dir(dir).and_then(|()| disk.sync_dir(disk::parent(dir))).map_err(failed)?;
+
+        let (segments, _) = list(&**disk, dir).map_err(failed)?;
+        let last_name = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
+        let open = |path: &PathBuf| match disk.open_to_write(path) {
+            Ok(file) => Segment::open(path, file),
+            Err(error) => Err(Damage::of_io(path, crate::corruption::Place::File, &error)),
+        };
+        let replayed = replay(dir, segments.iter().map(open).collect());
+        let Replayed { mut catalog, last, next, left_over, unfit, unmarked_end } =
+            replayed.map_err(|mut damage| OpenLogError::Disk(damage.swap_remove(0)))?;
+        if let Some(end) = unmarked_end {
+            warn!("{end}");
+        }
+        for file in &unfit {
+            let aside = file.file.with_extension("damaged");
+            warn!("{file}. The log is whole without it, and it is kept as {}", aside.display());
+            disk.rename(&file.file, &aside).map_err(failed)?;
+        }
+        let (current, at) = (catalog.last_segment(), catalog.end);
+        let mut files = Self {
+            disk: Arc::clone(disk),
+            dir: dir.to_owned(),
+            process: rand::random(),
+            buffer: WriteBuffer::default(),
+            current,
+            at,
+            next: None,
+            begun: Vec::new(),
+            spares: Vec::new(),
+            unfinished: None,
+            is_put_off: false,
+            longest_bytes: SEGMENT_MAX_BYTES,
+            last_name,
+            mark: Mark::Missing,
+            _lock: lock,
+        };
+        files.settle(&catalog, &last).map_err(failed)?;
+        files.unfinished = next.as_deref().map(Unfinished::filled);
+        catalog.end = files.at;
+        files.give_up(left_over.into_iter().chain(catalog.release()).collect());
+        Ok((files, catalog))
+    }
+
+    /// Writes the last write again, as it was read and checked, and marks it. The last process may have died before its
+    /// sync, or because the sync failed. After a failed sync, the system may show bytes that it never wrote to the disk,
+    /// until it drops them from its memory.
+    fn settle(&mut self, catalog: &Catalog, last: &LastWrite) -> io::Result<()> {
+        in_place(&*self.disk, &self.dir, || last.segment.file.write_all_at(last.begins, &last.bytes))?;
+        last.segment.file.sync_data()?;
+        if last.closes {
+            self.write(&catalog.start, catalog.committed, Durability::Synced, &mut |_| {})?;
+        }
+        self.mark(catalog.committed, Durability::Synced)
+    }
+
+    /// Writes the records that `fill` adds, in one write. `fill` is called again if they do not fit into the current
+    /// segment.
+    pub(super) fn write(
+        &mut self,
+        start: &Start,
+        committed: Option<LogId>,
+        durability: Durability,
+        fill: &mut dyn FnMut(&mut WriteBuffer),
+    ) -> io::Result<()> {
+        loop {
+            let end = self.encode(start, committed, fill);
+            if self.buffer.is_empty() {
+                return Ok(());
+            }
+            // A `Close` record always fits behind it.
+            if end + SECTOR_BYTES <= self.current.length {
+                return self.put(end, durability);
+            }
+            // With the header, the `Start` record and the `Close` record of a new segment.
+            let needed = end - self.at + 3 * SECTOR_BYTES;
+            while self.next.is_none() {
+                self.prepare(needed, Need::Now)?;
+            }
+            let end = self.encode(start, committed, &mut |buffer| {
+                buffer.put(RecordKind::Close, &());
+            });
+            self.put(end, Durability::Synced)?;
+            self.current = self.next.take().expect("it was made above");
+            self.at = SECTOR_BYTES;
+            // There may be space for the next one by now.
+            self.is_put_off = false;
+            self.begun.push(Arc::clone(&self.current));
+        }
+    }
+
+    fn encode(
+        &mut self,
+        start: &Start,
+        committed: Option<LogId>,
+        fill: &mut dyn FnMut(&mut WriteBuffer),
+    ) -> u64 {
+        self.buffer.begin(self.current.seed, self.at, self.process, committed);
+        if self.at == SECTOR_BYTES {
+            self.buffer.put(RecordKind::Start, start);
+        }
+        fill(&mut self.buffer);
+        self.buffer.finish()
+    }
+
+    fn put(&mut self, end: u64, durability: Durability) -> io::Result<()> {
+        let bytes = self.buffer.padded(self.current.length);
+        in_place(&*self.disk, &self.dir, || self.current.file.write_all_at(self.at, bytes))?;
+        if durability == Durability::Synced {
+            self.current.file.sync_data()?;
+        }
+        (self.at, self.mark) = (end, Mark::Missing);
+        Ok(())
+    }
+
+    /// Writes a mark behind the last write: it is on disk, and the log is committed up to an id. The next write replaces
+    /// the mark.
+    pub(super) fn mark(&mut self, committed: Option<LogId>, durability: Durability) -> io::Result<()> {
+        self.buffer.begin(self.current.seed, self.at, self.process, committed);
+        self.buffer.finish();
+        self.put(self.at, durability)?;
+        self.mark = if durability == Durability::Synced { Mark::Synced } else { Mark::Written };
+        Ok(())
+    }
+
+    /// Whether the last write has no mark yet.
+    pub(super) fn is_unmarked(&self) -> bool {
+        self.mark == Mark::Missing
+    }
+
+    /// Whether a power cut may remove the mark.
+    pub(super) fn is_mark_unsynced(&self) -> bool {
+        self.mark != Mark::Synced
+    }
+
+    /// Where the next write begins.
+    pub(super) fn end(&self) -> u64 {
+        self.at
+    }
+
+    /// The segments begun since the last call.
+    pub(super) fn take_begun(&mut self) -> Vec<Arc<Segment>> {
+        std::mem::take(&mut self.begun)
+    }
+
+    /// Whether the next segment still has to be made.
+    pub(super) fn wants_next(&self) -> bool {
+        self.next.is_none() && !self.is_put_off
+    }
+
+    /// Whether the current segment may be full before the next one is ready, unless that is filled between writes.
+    pub(super) fn is_late(&self) -> bool {
+        let left = self.unfinished.as_ref().map_or(self.current.length, |new| new.length - new.filled);
+        self.wants_next() && 2 * left > self.current.length - self.at
+    }
+
+    /// Allows another attempt after there was no space for the next segment.
+    pub(super) fn try_again(&mut self) {
+        self.is_put_off = false;
+    }
+
+    /// Makes a step towards the next segment. A new file holds `least_bytes`; a spare one may be shorter. A file for
+    /// which there is no space is removed. If the segment is needed now, a spare file, a short one and the spare room are
+    /// tried before the error is returned.
+    pub(super) fn prepare(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
+        let full = match self.step(least_bytes, need) {
+            Err(error) if disk::is_full(&error) => error,
+            Err(error) if need == Need::Later && disk::lacks_file_descriptors(&error) => {
+                self.is_put_off = true;
+                return Ok(());
+            }
+            stepped => return stepped,
+        };
+        // Its header may already have the number of the next segment. After a power cut, no other file may have it too.
+        if let Some(failed) = self.unfinished.take() {
+            disk::remove_if_there(&*self.disk, &failed.path)?;
+            self.disk.sync_dir(&self.dir)?;
+        }
+        if need == Need::Later {
+            self.is_put_off = true;
+            return Ok(());
+        }
+        let can_be_shorter = self.longest_bytes > SEGMENT_MIN_BYTES;
+        self.longest_bytes = SEGMENT_MIN_BYTES;
+        let has_other = !self.spares.is_empty() || can_be_shorter;
+        if has_other || self.disk.take_spare_room(disk::parent(&self.dir)) { Ok(()) } else { Err(full) }
+    }
+
+    fn step(&mut self, least_bytes: u64, need: Need) -> io::Result<()> {
+        self.unfinished = self.unfinished.take().or_else(|| self.spares.pop());
+        if let Some(file) = &mut self.unfinished {
+            if file.filled < file.length {
+                return file.fill();
+            }
+            let header = file.header(self.current.number + 1);
+            self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header)?));
+            self.unfinished = None;
+            self.longest_bytes = SEGMENT_MAX_BYTES;
+            return Ok(());
+        }
+        let free = self.disk.free_bytes(&self.dir)?;
+        let most = (free / SEGMENT_ROOM_DIVISOR).clamp(SEGMENT_MIN_BYTES, self.longest_bytes);
+        let length = (2 * self.current.length).min(most).max(least_bytes);
+        if need == Need::Later && free < length * SEGMENT_ROOM_FACTOR {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.last_name += 1;
+        let path = self.dir.join(format!("{}.{UNFINISHED}", self.last_name));
+        self.unfinished = Some(Unfinished::create(&*self.disk, path, length)?);
+        Ok(())
+    }
+
+    /// Keeps the files of purged segments to use them again, or removes them.
+    pub(super) fn give_up(&mut self, segments: Vec<Arc<Segment>>) {
+        for segment in segments {
+            let path = segment.path.clone();
+            // A segment that is still being read must not change.
+            let spare = Arc::into_inner(segment).filter(|segment| self.has_use_for(segment));
+            match spare.and_then(|segment| Unfinished::filled(&segment).retired().ok()) {
+                Some(spare) => self.spares.push(spare),
+                None => self.disk.discard(&path),
+            }
+        }
+    }
+
+    fn has_use_for(&self, segment: &Segment) -> bool {
+        segment.length >= self.current.length
+            && self.spares.len() < SPARES_MAX_COUNT
+            && self.disk.free_bytes(&self.dir).unwrap_or(0) >= segment.length * SEGMENT_ROOM_FACTOR
+    }
+}
+
+/// Whether a write must be on disk when it returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Durability {
+    Synced,
+    Unsynced,
+}
+
+/// When the next segment is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Now,
+    Later,
+}
+
+/// Replaces bytes of a segment. A file system that never writes in place needs space for that, too.
+fn in_place(disk: &dyn Disk, dir: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    disk::with_room(write, || disk.take_spare_room(disk::parent(dir)))
+}
+
+/// Makes the first segment, which begins with an empty log.
+fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let path = dir.join(format!("1.{UNFINISHED}"));
+    let mut file = Unfinished::create(disk, path, SEGMENT_MIN_BYTES)?;
+    while file.filled < file.length {
+        file.fill()?;
+    }
+    let header = file.header(1);
+    let mut buffer = WriteBuffer::default();
+    buffer.begin(header.seed(), SECTOR_BYTES, rand::random(), None);
+    buffer.put(RecordKind::Start, &Start::default());
+    buffer.finish();
+    file.file.write_all_at(SECTOR_BYTES, buffer.padded(file.length))?;
+    file.finish(disk, dir, header).map(drop)
+}
+
+impl Unfinished {
+    fn create(disk: &dyn Disk, path: PathBuf, least_bytes: u64) -> io::Result<Self> {
+        const PAGE_BYTES: u64 = 4096;
+        let file = disk.create(&path)?;
+        Ok(Self { path, file, length: least_bytes.next_multiple_of(PAGE_BYTES), filled: 0 })
+    }
+
+    /// The file of a segment that is to become another one.
+    fn filled(segment: &Segment) -> Self {
+        let Segment { path, file, length, .. } = segment;
+        Self { path: path.clone(), file: Arc::clone(file), length: *length, filled: *length }
+    }
+
+    /// Marks the file as unused, so that the next start does not read it: nobody would notice damage in it before, and
+    /// it must not stop the node. A sync is not worth its time: without this header, the file is read in vain.
+    fn retired(self) -> io::Result<Self> {
+        self.file.write_all_at(0, &self.header(Header::UNUSED).encode())?;
+        Ok(self)
+    }
+
+    fn header(&self, number: u64) -> Header {
+        Header { number, salt: rand::random(), length: self.length }
+    }
+
+    /// Fills a part with zeros.
+    fn fill(&mut self) -> io::Result<()> {
+        let step = FILL_STEP_BYTES.min(self.length - self.filled);
+        self.file.write_all_at(self.filled, &vec![0; as_len(step)])?;
+        self.file.sync()?;
+        self.filled += step;
+        Ok(())
+    }
+
+    /// Makes the file a segment, durably. It gets the name of one only when it is complete.
+    fn finish(&mut self, disk: &dyn Disk, dir: &Path, header: Header) -> io::Result<Segment> {
+        let path = self.path.with_extension(SEGMENT);
+        let segment = Segment::begin(path, Arc::clone(&self.file), header)?;
+        segment.file.sync_data()?;
+        if self.path != segment.path {
+            disk.rename(&self.path, &segment.path)?;
+            self.path.clone_from(&segment.path);
+            disk.sync_dir(dir)?;
+        }
+        Ok(segment)
+    }
+}

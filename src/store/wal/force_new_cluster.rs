@@ -1,0 +1,65 @@
+//! The log of a stopped node, continued by a membership of that node alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use aspen_model::{NodeId, NodeInfo};
+use openraft::vote::RaftLeaderId;
+use openraft::{EntryPayload, Membership};
+
+use super::OpenLogError;
+use super::files::{Durability, Files};
+use super::format::RecordKind;
+use super::verify::LogFacts;
+use crate::disk::{Disk, RealDisk};
+use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
+
+type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
+
+/// Where log and state end.
+pub(crate) struct Ends<'s> {
+    pub(crate) log: &'s LogFacts,
+    pub(crate) applied: Option<LogId>,
+}
+
+/// Appends an entry that makes `node_id` the only member, behind all others, in a term above all that the
+/// log and the vote have seen; behind it `request`; and the vote for that term: all or none. Returns the id
+/// of the first of them.
+pub(crate) fn append_sole_member(
+    path: &Path,
+    ends: Ends<'_>,
+    node_id: NodeId,
+    info: NodeInfo,
+    request: Proposal,
+) -> Result<LogId, OpenLogError> {
+    let Ends { log, applied } = ends;
+    let last = log.last.max(applied);
+    let voted = log.vote.map_or(0, |vote| vote.leader_id.term());
+    let term = voted.max(last.map_or(0, |last| last.leader_id.term)) + 1;
+    let index = last.map_or(0, |last| last.index + 1);
+    let id = |index| LogId::new(LeaderId::new(term, node_id), index);
+    let membership = Membership::new(vec![BTreeSet::from([node_id])], BTreeMap::from([(node_id, info)]));
+    let membership = membership.expect("the voter has its node");
+    let entries = [
+        Entry { log_id: id(index), payload: EntryPayload::Membership(membership) },
+        Entry { log_id: id(index + 1), payload: EntryPayload::Normal(request) },
+    ];
+    let vote = Vote::new_committed(term, node_id);
+
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let (mut files, catalog) = Files::open(&disk, path)?;
+    let written = files.write(&catalog.start, catalog.committed, Durability::Synced, &mut |write| {
+        write.put(RecordKind::Vote, &vote);
+        // A state that came as a snapshot is ahead of the log, which then begins behind it.
+        if let Some(applied) = applied.filter(|applied| Some(*applied) > log.last) {
+            write.put(RecordKind::Purge, &applied);
+        }
+        for entry in &entries {
+            write.put(RecordKind::Entry, entry);
+        }
+    });
+    let marked = written.and_then(|()| files.mark(catalog.committed, Durability::Synced));
+    marked.map_err(|source| OpenLogError::Io { path: path.to_owned(), source })?;
+    Ok(id(index))
+}

@@ -1,0 +1,44 @@
+//! Why a log could not be opened, and what its callers see of one that was.
+//!
+//! Nothing is repaired: a node that guesses about its log can lose what others count on.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::error::OpenLogError;
+use super::files;
+use super::index::Catalog;
+use super::view::LogView;
+use crate::corruption::Damage;
+use crate::disk::Disk;
+use crate::types::LogId;
+
+/// Whether there is a log in a directory. It may be damaged.
+///
+/// # Errors
+/// Where the directory cannot be read.
+pub fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+    Ok(disk.exists(path)? && !files::list(disk, path)?.0.is_empty())
+}
+
+/// Segments that a crash has left unfinished. The next start removes them.
+pub(crate) fn unfinished(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
+    files::list(disk, path).map(|(_, unfinished)| unfinished).unwrap_or_default()
+}
+
+/// What the callers of a log see that was just opened.
+pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
+    let mut view = LogView::on_disk(catalog.start.purged, last_id(catalog).map_err(OpenLogError::Disk)?);
+    view.vote = catalog.start.vote;
+    (view.committed, view.saved_committed) = (catalog.committed, catalog.committed);
+    Ok(view)
+}
+
+/// The id of the last entry, or of the last purged one where there is none.
+pub(super) fn last_id(catalog: &Catalog) -> Result<Option<LogId>, Damage> {
+    let next = catalog.start.next;
+    if catalog.first() == next {
+        return Ok(catalog.start.purged);
+    }
+    Ok(catalog.read(&(next - 1..next), usize::MAX)?.last().map(|entry| entry.log_id))
+}

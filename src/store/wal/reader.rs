@@ -1,0 +1,131 @@
+//! Reads of the log: of the newest entries from memory, of the others from disk.
+//!
+//! # Invariants
+//! A read for replication or for apply takes at most [`limits::APPEND_BATCH_MAX_BYTES`], but at least one entry. Each record
+//! that is read is checked.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Range, RangeBounds};
+use std::sync::Arc;
+
+use aspen_model::limits;
+use futures::{Stream, TryStreamExt, stream};
+use openraft::OptionalSend;
+use openraft::storage::RaftLogReader;
+
+use super::view::{LogError, half_open, refuse_purged};
+use super::{Shared, index};
+use crate::corruption::{Damage, Place};
+use crate::metadata::rollback::Reached;
+use crate::runtime;
+use crate::types::{Entry, TypeConfig, Vote};
+
+/// A reader of the log. Clones are cheap and see every append as soon as it returns.
+#[derive(Clone, Debug)]
+pub struct DiskLogReader {
+    shared: Arc<Shared>,
+}
+
+impl DiskLogReader {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    /// The newest committed id that is on disk, and the vote.
+    pub fn reached(&self) -> Reached {
+        let state = self.shared.lock();
+        Reached { log: state.view.saved_committed, vote: state.view.vote }
+    }
+
+    /// The end of the log, whether it is committed or not, and the vote.
+    pub fn end(&self) -> Reached {
+        let state = self.shared.lock();
+        Reached { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
+    }
+
+    /// Entries of the log in `range`, as many as fit into `max_bytes`, but at least one.
+    pub(super) async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
+        let (on_disk, tail) = {
+            let state = self.shared.lock();
+            state.check()?;
+            let range = state.view.clamp(&range);
+            let seam = state.view.tail_first().clamp(range.start, range.end);
+            let on_disk = state.catalog.locations(&(range.start..seam), max_bytes);
+            // A limited read may end at the seam. The next read continues in memory.
+            let with_tail = on_disk.is_empty() || max_bytes == usize::MAX;
+            let tail =
+                if with_tail { state.view.read_tail(&(seam..range.end), max_bytes) } else { Vec::new() };
+            (on_disk, tail)
+        };
+        if on_disk.is_empty() {
+            return Ok(tail);
+        }
+        // These entries stay readable even if they are purged meanwhile: no file is used again while a reader holds it.
+        let read = runtime::blocking(move || index::read(&on_disk)).await;
+        let read = read.map_err(|error| Damage::of_io(&self.shared.path, Place::File, &error)).flatten();
+        let mut entries = read.map_err(|damage| {
+            self.shared.alarm.raise(damage.clone());
+            LogError::Disk(damage)
+        })?;
+        entries.extend(tail);
+        Ok(entries)
+    }
+}
+
+impl RaftLogReader<TypeConfig> for DiskLogReader {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, io::Error> {
+        Ok(self.read(half_open(&range), usize::MAX).await?)
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        let state = self.shared.lock();
+        state.check()?;
+        Ok(state.view.vote)
+    }
+
+    /// Refuses a range that begins with purged entries: a follower would get entries that do not
+    /// continue its log.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let entries = self.read(start..end, limits::APPEND_BATCH_MAX_BYTES).await?;
+        // Looked at after the read, because of purges during it. No entry is left if one removed the whole range.
+        let first = match entries.first() {
+            Some(entry) => entry.log_id.index,
+            None => self.shared.lock().view.indexes().start,
+        };
+        if start < end && start < first {
+            return Err(refuse_purged(start, first).await);
+        }
+        Ok(entries)
+    }
+
+    /// Reads batch by batch while the stream is consumed: a replay after a start may be long.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let range = self.shared.lock().view.clamp(&half_open(&range));
+        let reader = self.clone();
+        stream::try_unfold((reader, range), async |(reader, range)| {
+            if range.is_empty() {
+                return Ok(None);
+            }
+            let batch = reader.read(range.clone(), limits::APPEND_BATCH_MAX_BYTES).await?;
+            match batch.first().map(|entry| entry.log_id.index) {
+                Some(first) if first == range.start => {}
+                Some(first) => return Err(LogError::Purged { index: range.start, first }),
+                None => return Err(LogError::Removed(range.start)),
+            }
+            let next = range.start + batch.len() as u64;
+            Ok(Some((stream::iter(batch.into_iter().map(Ok::<_, LogError>)), (reader, next..range.end))))
+        })
+        .try_flatten()
+        .map_err(io::Error::from)
+    }
+}

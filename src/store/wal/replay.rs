@@ -1,0 +1,215 @@
+//! Reading a log from its first record to its last, and telling a torn end from damage.
+//!
+//! A write begins only after the one before it was synced. So if a write is not whole, and another one begins anywhere
+//! behind it, acknowledged records are damaged. If none does, the power failed during the write: it was never
+//! acknowledged, and is ignored. The mark behind the last write (`format`) makes damage in that write known, too.
+//!
+//! Each segment but the last ends with a `Close` record, which is on disk before the next segment is written to. So a
+//! missing segment is noticed.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::format::{Header, Location, Record, SECTOR_BYTES};
+use super::index::Catalog;
+use super::segment::{NoWrite, Segment, Write};
+use crate::corruption::{Damage, Kind, Place};
+use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
+
+/// A log that was read.
+pub(super) struct Replayed {
+    pub(super) catalog: Catalog,
+    pub(super) last: LastWrite,
+    /// The segment in which the log will go on, made beforehand.
+    pub(super) next: Option<Arc<Segment>>,
+    /// Files of purged segments.
+    pub(super) left_over: Vec<Arc<Segment>>,
+    /// Files that are no segment, and that the log does not need.
+    pub(super) unfit: Vec<Damage>,
+    pub(super) unmarked_end: Option<UnmarkedEnd>,
+}
+
+/// The log ends without a mark. A write that was cut short looks the same as an end that was wiped together with its mark.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the log ends abruptly after entry {0}. A crash or a power cut during a write leaves it so, and loses nothing. Otherwise its end was overwritten, and the last writes may be lost here: check the disk"
+)]
+pub(crate) struct UnmarkedEnd(u64);
+
+/// The last whole write that is no mark.
+pub(super) struct LastWrite {
+    pub(super) segment: Arc<Segment>,
+    pub(super) begins: u64,
+    pub(super) bytes: Vec<u8>,
+    /// Whether the log goes on in the next segment, which is empty yet.
+    pub(super) closes: bool,
+}
+
+struct Replay<'d> {
+    dir: &'d Path,
+    catalog: Catalog,
+    last: Option<LastWrite>,
+    damage: Vec<Damage>,
+    is_marked: bool,
+    unfit: Vec<Damage>,
+}
+
+/// Reads what is in the files of a directory, each a segment or the reason why it is none.
+pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<Replayed, Vec<Damage>> {
+    let (mut segments, mut left_over, mut unfit) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for file in files {
+        match file {
+            Ok(unused) if unused.number == Header::UNUSED => left_over.push(Arc::new(unused)),
+            Ok(segment) => {
+                if let Some(twin) = segments.insert(segment.number, Arc::new(segment)) {
+                    let problem = format!("another file is segment {} of the log as well", twin.number);
+                    return Err(vec![Damage::new(&twin.path, Place::File, problem)]);
+                }
+            }
+            Err(damage) if damage.kind == Kind::Damaged => unfit.push(damage),
+            Err(newer_or_unreadable) => return Err(vec![newer_or_unreadable]),
+        }
+    }
+    // Segments below a gap were purged. If they were not, their entries are missed below.
+    let mut run: Vec<Arc<Segment>> = Vec::new();
+    while let Some((number, _)) = segments.last_key_value()
+        && run.last().is_none_or(|above| above.number == number + 1)
+    {
+        run.extend(segments.pop_last().map(|(_, segment)| segment));
+    }
+    run.reverse();
+    left_over.extend(segments.into_values());
+    let mut replay =
+        Replay { dir, catalog: Catalog::default(), last: None, damage: Vec::new(), is_marked: false, unfit };
+    let next = replay.read(run).unwrap_or_else(|failure| {
+        replay.damage.push(failure);
+        None
+    });
+    replay.check();
+    match (replay.damage.is_empty(), replay.last) {
+        (true, Some(last)) => {
+            let end = replay.catalog.start.next.checked_sub(1);
+            let unmarked_end = end.filter(|_| !replay.is_marked).map(UnmarkedEnd);
+            Ok(Replayed { catalog: replay.catalog, last, next, left_over, unfit: replay.unfit, unmarked_end })
+        }
+        _ => Err(replay.damage),
+    }
+}
+
+impl Replay<'_> {
+    /// Reads the segments, and returns the one behind the end of the log.
+    fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, Damage> {
+        let mut run = run.into_iter().peekable();
+        while let Some(segment) = run.next() {
+            if self.damage.is_empty() {
+                self.catalog.begin(Arc::clone(&segment));
+            }
+            let goes_on = self.read_segment(&segment, run.peek())?;
+            if !goes_on {
+                return Ok(run.next());
+            }
+            if run.peek().is_none() {
+                self.miss(&format!("segment {} of the log is missing", segment.number + 1));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a segment, and returns whether the log goes on in the next one.
+    fn read_segment(&mut self, segment: &Arc<Segment>, next: Option<&Arc<Segment>>) -> Result<bool, Damage> {
+        let mut at = SECTOR_BYTES;
+        while self.damage.len() < VERIFY_FINDINGS_MAX_COUNT {
+            let torn = match segment.write_at(at)? {
+                Ok(write) if !write.records.is_empty() => {
+                    let end = write.end;
+                    if self.apply(segment, at, write) {
+                        return Ok(true);
+                    }
+                    at = end;
+                    continue;
+                }
+                Ok(mark) => {
+                    self.catalog.committed = mark.head.committed;
+                    None
+                }
+                Err(torn) => Some(torn),
+            };
+            let behind = segment.goes_on_behind(at)?;
+            let is_used = |next: &Arc<Segment>| Ok(next.write_at(SECTOR_BYTES)?.is_ok());
+            let goes_on = behind.is_some() || next.map_or(Ok(false), is_used)?;
+            if !goes_on && torn.as_ref().is_none_or(NoWrite::may_be_torn) {
+                (self.catalog.end, self.is_marked) = (at, torn.is_none());
+                return Ok(false);
+            }
+            self.damage.push(segment.damage_of(&torn.unwrap_or_else(|| NoWrite::at(at))));
+            match behind {
+                Some(behind) => at = behind,
+                None => return Ok(goes_on),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Adds a write to the catalog. Returns whether it closes the segment.
+    fn apply(&mut self, segment: &Arc<Segment>, begins: u64, write: Write) -> bool {
+        let closes = matches!(write.records.last(), Some((_, Record::Close)));
+        if self.damage.is_empty() {
+            self.catalog.committed = write.head.committed;
+            for (location, record) in &write.records {
+                self.apply_record(segment, *location, record);
+            }
+            let segment = Arc::clone(segment);
+            self.last = Some(LastWrite { segment, begins, bytes: write.bytes, closes });
+        }
+        closes
+    }
+
+    fn apply_record(&mut self, segment: &Segment, location: Location, record: &Record) {
+        let catalog = &mut self.catalog;
+        match record {
+            Record::Start(start) if self.last.is_none() => catalog.start = *start,
+            Record::Start(_) | Record::Close => {}
+            Record::Vote(vote) => catalog.start.vote = Some(*vote),
+            Record::Truncate(next) => catalog.truncate(*next),
+            Record::Purge(to) => catalog.purge(*to),
+            Record::Entry(entry) => {
+                let (index, next) = (entry.log_id.index, catalog.start.next);
+                if !catalog.append(index, location) {
+                    let problem = format!("it holds entry {index}, and entry {next} must follow");
+                    self.damage.push(Damage::new(
+                        &segment.path,
+                        Place::Offset(location.range().start),
+                        problem,
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Checks that the log is complete: a missing segment at its start or end leaves no damage in the others.
+    fn check(&mut self) {
+        if !self.damage.is_empty() {
+            return;
+        }
+        let Catalog { start, committed, .. } = &self.catalog;
+        let (first, expected) = (self.catalog.first(), start.purged.map_or(0, |purged| purged.index + 1));
+        if self.last.is_none() {
+            self.miss("the log has no beginning");
+        } else if first != expected {
+            self.miss(&format!("the log begins at entry {first} and must begin at {expected}"));
+        } else if let Some(committed) = committed.filter(|committed| committed.index >= start.next) {
+            let problem =
+                format!("entry {} is committed, and the log ends before {}", committed.index, start.next);
+            self.damage.push(Damage::new(self.dir, Place::File, problem));
+        }
+    }
+
+    /// Reports a missing part of the log. If there are files that are no segments, they are the cause.
+    fn miss(&mut self, problem: &str) {
+        if self.unfit.is_empty() {
+            self.damage.push(Damage::new(self.dir, Place::File, problem));
+        }
+        self.damage.append(&mut self.unfit);
+    }
+}

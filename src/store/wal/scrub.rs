@@ -1,0 +1,81 @@
+//! The log as the scrub sees it: write after write, as the disk has them now.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Shared;
+use super::format::{Record, SECTOR_BYTES};
+use crate::corruption::{Damage, DamageAlarm};
+use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
+
+/// Reads the log from the disk again.
+#[derive(Clone, Debug)]
+pub(crate) struct LogScrub {
+    shared: Arc<Shared>,
+}
+
+/// A write in the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScrubPosition {
+    segment: u64,
+    offset: u64,
+}
+
+/// What one step has checked.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ScrubbedWrites {
+    /// The write to go on with; none at the end.
+    pub(crate) next: Option<ScrubPosition>,
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+}
+
+impl ScrubPosition {
+    pub(crate) const START: Self = Self::start_of(0);
+
+    const fn start_of(segment: u64) -> Self {
+        Self { segment, offset: SECTOR_BYTES }
+    }
+}
+
+impl LogScrub {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    pub(crate) fn alarm(&self) -> &DamageAlarm {
+        &self.shared.alarm
+    }
+
+    /// Checks writes from a position on: each must be whole.
+    pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Damage> {
+        self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
+    }
+
+    fn check(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Damage> {
+        let mut done = ScrubbedWrites::default();
+        let Some((segment, end)) = self.shared.lock().catalog.segment_from(from.segment) else {
+            return Ok(done);
+        };
+        // A segment may have been purged since the last step.
+        let mut at = if segment.number == from.segment { from.offset } else { SECTOR_BYTES };
+        segment.file.forget_cached(at, SCRUB_STEP_MAX_BYTES as u64);
+        let until = Instant::now() + Duration::from_millis(SCRUB_STEP_MAX_MS);
+        while at < end {
+            let write = segment.write_at(at)?.map_err(|no_write| segment.damage_of(&no_write))?;
+            done.entries +=
+                write.records.iter().filter(|(_, record)| matches!(record, Record::Entry(_))).count() as u64;
+            done.bytes += write.end - at;
+            at = write.end;
+            if matches!(write.records.last(), Some((_, Record::Close))) {
+                done.next = Some(ScrubPosition::start_of(segment.number + 1));
+                return Ok(done);
+            }
+            if done.bytes >= SCRUB_STEP_MAX_BYTES as u64 || Instant::now() >= until {
+                done.next = Some(ScrubPosition { segment: segment.number, offset: at });
+                return Ok(done);
+            }
+        }
+        Ok(done)
+    }
+}

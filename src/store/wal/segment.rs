@@ -1,0 +1,172 @@
+//! One segment: a file of a fixed length with a part of the log.
+//!
+//! One way of reading serves the start, the scrub and the checks of a stopped node: write after write, each checked.
+//! Single entries are read by their location.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::format::{
+    self, Head, Header, HeaderProblem, Location, Record, RecordProblem, SECTOR_BYTES, as_len,
+};
+use crate::corruption::{Damage, Kind, Place};
+use crate::disk::DiskFile;
+use crate::types::Entry;
+
+/// Bytes read of a write before its length is known. Most are shorter.
+const READ_FIRST_BYTES: u64 = 4096;
+
+/// Bytes read at once, unless one write or record is longer.
+const READ_MAX_BYTES: u64 = 1024 * 1024;
+
+/// An open segment.
+pub(super) struct Segment {
+    pub(super) number: u64,
+    /// Of the file.
+    pub(super) length: u64,
+    pub(super) seed: u32,
+    pub(super) path: PathBuf,
+    pub(super) file: Arc<dyn DiskFile>,
+}
+
+impl fmt::Debug for Segment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "segment {} in {}", self.number, self.path.display())
+    }
+}
+
+/// A write that is whole.
+pub(super) struct Write {
+    /// The head and the records.
+    pub(super) bytes: Vec<u8>,
+    pub(super) head: Head,
+    pub(super) records: Vec<(Location, Record)>,
+    /// Where the next one begins.
+    pub(super) end: u64,
+}
+
+/// No whole write begins where one was looked for.
+#[derive(Debug)]
+pub(super) struct NoWrite {
+    offset: u64,
+    problem: RecordProblem,
+}
+
+impl Segment {
+    /// Opens a file that should be a segment.
+    pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, Damage> {
+        let unreadable = |error| Damage::of_io(path, Place::File, &error);
+        let length = file.len().map_err(unreadable)?;
+        let mut sector = vec![0; as_len(length.min(SECTOR_BYTES))];
+        file.read_exact_at(0, &mut sector).map_err(unreadable)?;
+        let header = Header::decode(&sector, length).map_err(|problem| {
+            let kind = if matches!(problem, HeaderProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
+            Damage { kind, ..Damage::new(path, Place::Offset(0), problem) }
+        })?;
+        Ok(Self { number: header.number, length, seed: header.seed(), path: path.to_owned(), file })
+    }
+
+    /// Has a file begin as a new segment. It is one once the file is synced.
+    pub(super) fn begin(path: PathBuf, file: Arc<dyn DiskFile>, header: Header) -> io::Result<Self> {
+        file.write_all_at(0, &header.encode())?;
+        Ok(Self { number: header.number, length: header.length, seed: header.seed(), path, file })
+    }
+
+    /// Reads the write that begins at `at`.
+    pub(super) fn write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, Damage> {
+        if at + SECTOR_BYTES > self.length {
+            return Ok(Err(NoWrite::at(at)));
+        }
+        let mut bytes = self.read(at, READ_FIRST_BYTES.min(self.length - at))?;
+        let Some(head) = Head::find(&bytes, self.seed, at) else {
+            return Ok(Err(NoWrite::at(at)));
+        };
+        let length = u64::from(head.bytes.0) + u64::from(head.bytes.1);
+        if at + length > self.length {
+            return Ok(Err(NoWrite::at(at)));
+        }
+        if length > bytes.len() as u64 {
+            bytes = self.read(at, length)?;
+        }
+        let mut records = Vec::new();
+        let mut offset = at + u64::from(head.bytes.0);
+        while offset < at + length {
+            match head.record(&bytes[as_len(offset - at)..as_len(length)], offset) {
+                Ok((location, record)) => {
+                    offset = location.range().end;
+                    records.push((location, record));
+                }
+                Err(problem) => return Ok(Err(NoWrite { offset, problem })),
+            }
+        }
+        bytes.truncate(as_len(length));
+        Ok(Ok(Write { bytes, head, records, end: head.end(at) }))
+    }
+
+    /// Whether a write begins anywhere behind `at`. If so, all up to `at` was on disk before it was written.
+    pub(super) fn goes_on_behind(&self, at: u64) -> Result<Option<u64>, Damage> {
+        let mut from = at + SECTOR_BYTES;
+        while from < self.length {
+            let bytes = self.read(from, READ_MAX_BYTES.min(self.length - from))?;
+            let sectors = (from..).step_by(as_len(SECTOR_BYTES)).zip(bytes.chunks(as_len(SECTOR_BYTES)));
+            let found =
+                sectors.into_iter().find(|(offset, sector)| Head::find(sector, self.seed, *offset).is_some());
+            if let Some((offset, _)) = found {
+                return Ok(Some(offset));
+            }
+            from += bytes.len() as u64;
+        }
+        Ok(None)
+    }
+
+    /// Reads entries, which stand one behind the other.
+    pub(super) fn entries(&self, locations: &[Location], entries: &mut Vec<Entry>) -> Result<(), Damage> {
+        let mut rest = locations;
+        while let Some(first) = rest.first() {
+            let start = first.range().start;
+            let fits = |location: &&Location| location.range().end - start <= READ_MAX_BYTES;
+            let (now, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+            let end = now.last().expect("there is one at least").range().end;
+            let bytes = self.read(start, end - start)?;
+            for location in now {
+                let record =
+                    &bytes[as_len(location.range().start - start)..as_len(location.range().end - start)];
+                let entry = format::entry_at(*location, record);
+                entries.push(entry.map_err(|problem| self.damage(location.range().start, &problem))?);
+            }
+            rest = later;
+        }
+        Ok(())
+    }
+
+    /// Damage at an offset, for which no torn write can be the reason.
+    pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> Damage {
+        let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
+        Damage { kind, ..Damage::new(&self.path, Place::Offset(offset), problem) }
+    }
+
+    pub(super) fn damage_of(&self, no_write: &NoWrite) -> Damage {
+        self.damage(no_write.offset, &no_write.problem)
+    }
+
+    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Damage> {
+        let mut bytes = vec![0; as_len(length)];
+        let read = self.file.read_exact_at(offset, &mut bytes);
+        read.map_err(|error| Damage::of_io(&self.path, Place::Offset(offset), &error))?;
+        Ok(bytes)
+    }
+}
+
+impl NoWrite {
+    /// No whole write is at an offset at which one was.
+    pub(super) fn at(offset: u64) -> Self {
+        Self { offset, problem: RecordProblem::Checksum }
+    }
+
+    /// Whether a power cut can have left it. A record whose checksum is right was written so.
+    pub(super) fn may_be_torn(&self) -> bool {
+        self.problem == RecordProblem::Checksum
+    }
+}

@@ -1,0 +1,61 @@
+//! What the writer runs on: a thread of its own, or a task in the simulation, which has one thread and virtual time.
+
+use std::io;
+
+use super::queue::Changes;
+use super::writer::Writer;
+
+/// A writer at work.
+#[derive(Debug)]
+pub(super) struct Running {
+    #[cfg(not(madsim))]
+    thread: Option<std::thread::JoinHandle<()>>,
+}
+
+impl Running {
+    /// Runs a writer until the log is dropped or a write fails.
+    #[cfg(not(madsim))]
+    pub(super) fn start(mut writer: Writer, mut changes: Changes) -> io::Result<Self> {
+        let thread = std::thread::Builder::new().name("aspen-log".to_owned()).spawn(move || {
+            loop {
+                let next = changes.next_batch(writer.patience());
+                if writer.turn(next, &mut changes).is_break() {
+                    return;
+                }
+            }
+        })?;
+        Ok(Self { thread: Some(thread) })
+    }
+
+    /// Runs a writer until the log is dropped or a write fails. Each turn that syncs takes the time that the simulated disk
+    /// takes.
+    #[cfg(madsim)]
+    pub(super) fn start(
+        mut writer: Writer,
+        mut changes: Changes,
+        disk: std::sync::Arc<dyn crate::disk::Disk>,
+    ) -> io::Result<Self> {
+        tokio::spawn(async move {
+            loop {
+                let next = changes.next_batch(writer.patience()).await;
+                if writer.will_sync(&next) {
+                    tokio::time::sleep(disk.sync_time()).await;
+                }
+                if writer.turn(next, &mut changes).is_break() {
+                    return;
+                }
+            }
+        });
+        Ok(Self {})
+    }
+
+    /// Waits until the writer has ended. The queue must be closed.
+    pub(super) fn join(&mut self) {
+        #[cfg(not(madsim))]
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the thread that writes the log panicked. Its message is above");
+        }
+    }
+}

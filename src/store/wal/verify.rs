@@ -1,0 +1,103 @@
+//! The log of a stopped node, looked at as a whole: every record, and what they say about each other.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use openraft::vote::RaftLeaderId;
+
+use super::index::Catalog;
+use super::replay::{Replayed, UnmarkedEnd, replay};
+use super::segment::Segment;
+use super::{files, open};
+use crate::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
+use crate::corruption::{Damage, Place};
+use crate::disk::{Disk, RealDisk};
+use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
+use crate::types::{Entry, LogId, Vote};
+
+/// A log that was checked, and can be read.
+pub(crate) struct LogSurvey {
+    path: PathBuf,
+    catalog: Catalog,
+    pub(crate) facts: LogFacts,
+    pub(crate) unmarked_end: Option<UnmarkedEnd>,
+}
+
+/// What is in the log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogFacts {
+    pub(crate) vote: Option<Vote>,
+    pub(crate) committed: Option<LogId>,
+    pub(crate) purged: Option<LogId>,
+    /// The last entry, or the last purged one where there is none.
+    pub(crate) last: Option<LogId>,
+    pub(crate) entries: u64,
+}
+
+impl LogSurvey {
+    /// Reads all of a log, and changes nothing.
+    pub(crate) fn of(path: &Path) -> Result<Self, Vec<Damage>> {
+        let unreadable = |error| vec![Damage::of_io(path, Place::File, &error)];
+        let (segments, _) = files::list(&RealDisk, path).map_err(unreadable)?;
+        let open = |path: &PathBuf| match RealDisk.open(path) {
+            Ok(file) => Segment::open(path, file),
+            Err(error) => Err(Damage::of_io(path, Place::File, &error)),
+        };
+        let Replayed { catalog, unmarked_end, .. } = replay(path, segments.iter().map(open).collect())?;
+        let last = open::last_id(&catalog).map_err(|damage| vec![damage])?;
+        let facts = LogFacts {
+            vote: catalog.start.vote,
+            committed: catalog.committed,
+            purged: catalog.start.purged,
+            last,
+            entries: catalog.start.next - catalog.first(),
+        };
+        let survey = Self { path: path.to_owned(), catalog, facts, unmarked_end };
+        let damage = survey.look().map_err(|damage| vec![damage])?;
+        if damage.is_empty() { Ok(survey) } else { Err(damage) }
+    }
+
+    /// Entries of a range, as many as go into one batch, one at least.
+    pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, Damage> {
+        let (first, next) = (self.catalog.first(), self.catalog.start.next);
+        let start = range.start.clamp(first, next);
+        let most = start.saturating_add(APPLY_BATCH_MAX_ENTRIES as u64);
+        self.catalog.read(&(start..range.end.min(next).min(most).max(start)), APPLY_BATCH_MAX_BYTES)
+    }
+
+    /// The id of an entry in the log.
+    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, Damage> {
+        if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
+            return Ok(Some(purged));
+        }
+        Ok(self.entries(index..index + 1)?.first().map(|entry| entry.log_id))
+    }
+
+    /// Looks whether the records fit together. That they are whole is known.
+    fn look(&self) -> Result<Vec<Damage>, Damage> {
+        let LogFacts { vote, committed, purged, last, .. } = self.facts;
+        let mut problems = Vec::new();
+        let mut before = purged;
+        let mut next = self.catalog.first();
+        while next < self.catalog.start.next {
+            for entry in self.entries(next..u64::MAX)? {
+                if let Some(before) = before.filter(|before| entry.log_id <= *before) {
+                    problems.push(format!("entry {} does not come after {before}", entry.log_id));
+                }
+                before = Some(entry.log_id);
+                next += 1;
+            }
+        }
+        if let Some(committed) = committed.filter(|committed| Some(*committed) > purged)
+            && self.id_at(committed.index)? != Some(committed)
+        {
+            problems.push(format!("entry {committed} is committed, and another one is there"));
+        }
+        let term = vote.map_or(0, |vote| vote.leader_id.term());
+        if let Some(last) = last.filter(|last| last.leader_id.term > term) {
+            problems.push(format!("the vote is of term {term}, and the last entry is {last}"));
+        }
+        problems.truncate(VERIFY_FINDINGS_MAX_COUNT);
+        Ok(problems.into_iter().map(|problem| Damage::new(&self.path, Place::File, problem)).collect())
+    }
+}

@@ -1,0 +1,221 @@
+//! The writer of the log files: puts all changes that have gathered on disk with one write and one sync, then answers
+//! them.
+//!
+//! # Invariants
+//! Every change that has an answer gets it exactly once: after the sync of the write that holds the change, or with the
+//! failure that ended the writer.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use tracing::error;
+
+use super::files::{Durability, Files, Need};
+use super::format::Location;
+use super::queue::{Changes, LogDropped, Patience, Queued};
+use super::segment::Segment;
+use super::view::{LogError, Position};
+use super::{Shared, State, TAIL_MAX_BYTES};
+use crate::durability::fsync_monitor::SyncedFile;
+use crate::types::LogId;
+
+/// Writes to the log. One thread owns it.
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    files: Files,
+    /// Where the log on disk ends.
+    position: Position,
+    /// The committed id on disk.
+    committed: Option<LogId>,
+    /// Segments that hold no entry any more.
+    unneeded: Vec<Arc<Segment>>,
+    #[cfg(test)]
+    handled: u64,
+}
+
+impl Writer {
+    /// A writer for a log that was just opened, so that everything in its view is on disk.
+    pub(super) fn new(shared: Arc<Shared>, files: Files) -> Self {
+        let (position, committed) = {
+            let state = shared.lock();
+            (state.view.position(), state.view.committed)
+        };
+        Self {
+            shared,
+            files,
+            position,
+            committed,
+            unneeded: Vec::new(),
+            #[cfg(test)]
+            handled: 0,
+        }
+    }
+
+    /// How long the writer may wait for the next change.
+    pub(super) fn patience(&mut self) -> Patience {
+        if self.files.is_unmarked() || self.files.wants_next() {
+            return Patience::None;
+        }
+        #[cfg(test)]
+        self.shared.tell_settled(self.handled);
+        Patience::UntilChores
+    }
+
+    /// Whether a turn will sync.
+    #[cfg(madsim)]
+    pub(super) fn will_sync(&self, next: &Result<Vec<Queued>, LogDropped>) -> bool {
+        !self.files.is_unmarked() || next.as_ref().is_ok_and(|batch| !batch.is_empty())
+    }
+
+    /// Writes a batch or, if it is empty, does a chore. Breaks once the log was dropped or a write has failed.
+    pub(super) fn turn(
+        &mut self,
+        next: Result<Vec<Queued>, LogDropped>,
+        changes: &mut Changes,
+    ) -> ControlFlow<()> {
+        let is_last = next.is_err();
+        let batch = next.unwrap_or_default();
+        #[cfg(test)]
+        {
+            self.handled += batch.len() as u64;
+        }
+        let progress = Arc::clone(&self.shared.progress);
+        let watch = |work: &mut dyn FnMut() -> io::Result<()>| progress.syncs().watch(SyncedFile::Log, work);
+        let worked = match &batch[..] {
+            [] if is_last => watch(&mut || self.save_committed()),
+            [] => watch(&mut || self.chore()),
+            batch => watch(&mut || self.write(batch)),
+        };
+        if let Err(error) = worked {
+            self.fail(batch, changes, &error);
+            return ControlFlow::Break(());
+        }
+        // The newest append is answered first, because its answer includes the older ones. openraft would pass on the
+        // oldest at once, and wait a millisecond or two before it looks for the next.
+        for queued in batch.into_iter().rev() {
+            queued.change.answer(Ok(()));
+        }
+        let unneeded = std::mem::take(&mut self.unneeded);
+        progress.syncs().watch(SyncedFile::Log, || self.files.give_up(unneeded));
+        if self.files.is_late()
+            && let Err(error) = watch(&mut || self.files.prepare(0, Need::Later))
+        {
+            self.fail(Vec::new(), changes, &error);
+            return ControlFlow::Break(());
+        }
+        if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The newest committed id whose entry is on disk.
+    fn newest_committed(&self) -> Option<LogId> {
+        self.shared.lock().view.committed_within(self.position).max(self.committed)
+    }
+
+    /// Writes a batch, and publishes it once it is on disk.
+    fn write(&mut self, batch: &[Queued]) -> io::Result<()> {
+        let committed = self.newest_committed();
+        let start = self.shared.lock().catalog.start;
+        let (durability, mut locations) = (durability(batch), Vec::new());
+        let progress = Arc::clone(&self.shared.progress);
+        progress.syncs().time(SyncedFile::Log, || {
+            self.files.write(&start, committed, durability, &mut |write| {
+                locations.clear();
+                batch.iter().for_each(|queued| queued.change.put(write, &mut locations));
+            })
+        })?;
+        count(batch);
+        self.position = batch.last().expect("a batch is not empty").position;
+        self.committed = committed;
+        self.publish(batch, locations);
+        Ok(())
+    }
+
+    /// Enters a batch that is on disk into the view and the catalog.
+    fn publish(&mut self, batch: &[Queued], locations: Vec<Location>) {
+        let mut state = self.shared.lock();
+        let State { view, catalog, queued_bytes, .. } = &mut *state;
+        self.files.take_begun().into_iter().for_each(|segment| catalog.begin(segment));
+        catalog.end = self.files.end();
+        let mut locations = locations.into_iter();
+        for queued in batch {
+            queued.change.apply(catalog, &mut locations);
+            *queued_bytes -= queued.bytes;
+        }
+        self.unneeded = catalog.release();
+        view.vote = catalog.start.vote;
+        view.saved_committed = self.committed;
+        view.set_flushed(self.position);
+        view.shrink_tail(TAIL_MAX_BYTES);
+        self.shared.progress.set_flushed(view.flushed());
+        #[cfg(test)]
+        state.observed.count_sync();
+        drop(state);
+        self.shared.drained.notify_waiters();
+    }
+
+    /// Does one thing that can wait for a pause.
+    fn chore(&mut self) -> io::Result<()> {
+        if self.files.is_unmarked() {
+            return self.files.mark(self.newest_committed(), Durability::Unsynced);
+        }
+        if self.files.wants_next() {
+            return self.files.prepare(0, Need::Later);
+        }
+        self.files.try_again();
+        self.save_committed()
+    }
+
+    /// Writes a synced mark with the newest committed id, unless the one on disk has it.
+    fn save_committed(&mut self) -> io::Result<()> {
+        let committed = self.newest_committed();
+        if committed == self.committed && !self.files.is_mark_unsynced() {
+            return Ok(());
+        }
+        let progress = Arc::clone(&self.shared.progress);
+        progress.syncs().time(SyncedFile::Log, || self.files.mark(committed, Durability::Synced))?;
+        self.committed = committed;
+        let mut state = self.shared.lock();
+        state.view.saved_committed = committed;
+        #[cfg(test)]
+        state.observed.count_sync();
+        drop(state);
+        self.shared.drained.notify_waiters();
+        Ok(())
+    }
+
+    /// Answers the batch, all queued changes and all later ones with the failure.
+    fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
+        let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
+        error!(%failure, "a write to the log failed: it takes no more");
+        // Nothing is queued after the failure is set, so the queue is empty for good once it is drained below.
+        self.shared.lock().failure = Some(Arc::clone(&failure));
+        self.shared.drained.notify_waiters();
+        for queued in batch.into_iter().chain(changes.drain()) {
+            queued.change.answer(Err(LogError::Failed(Arc::clone(&failure))));
+        }
+    }
+}
+
+/// Whether a batch is synced before it is answered. It always is, unless a bug is planted.
+fn durability(#[cfg_attr(not(madsim), expect(unused_variables))] batch: &[Queued]) -> Durability {
+    #[cfg(madsim)]
+    {
+        use crate::testing::planted::{self, Bug};
+        let all = |is: fn(&LogChange) -> bool| batch.iter().all(|queued| is(&queued.change));
+        if planted::has(Bug::FlushBeforeSync) && all(|change| matches!(change, LogChange::Append { .. }))
+            || planted::has(Bug::VoteNotSynced) && all(|change| matches!(change, LogChange::SaveVote { .. }))
+        {
+            return Durability::Unsynced;
+        }
+    }
+    Durability::Synced
+}
+
+fn count(batch: &[Queued]) {
+    let entries = batch.iter().map(|queued| queued.change.entries()).sum::<usize>() as u64;
+    metrics::counter!("aspen_log_entries_total").increment(entries);
+    if entries > 0 {
+        metrics::histogram!("aspen_log_batch_entries").record(entries as f64);
+    }
+}

@@ -1,0 +1,168 @@
+//! Checks keys after the handshake: connections of keys that nobody declared end there, and those of clients that would
+//! speak as nodes.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use aspen_model::PublicKey;
+use aspen_store::metadata::Metadata;
+use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
+
+use crate::address_book::PeerBook;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of};
+use aspen_access::Access;
+use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+
+/// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
+/// about more of them.
+const STRANGERS_REMEMBERED_MAX_COUNT: usize = 64;
+
+/// Time after which a refused key is logged, if it is still unknown. A node that joins calls the members, and is called by
+/// them, before all of them have heard of it.
+const JOINING_GRACE_MS: u64 = 5_000;
+
+/// What it is told.
+pub(crate) const STRANGER: &str = "the key is neither a member's nor a declared peer's";
+
+/// The keys that may connect, and for what.
+#[derive(Clone, Debug)]
+pub(crate) struct AllowedKeys {
+    book: PeerBook,
+    access: Access,
+}
+
+impl AllowedKeys {
+    pub(crate) fn new(book: PeerBook, access: Access) -> Self {
+        Self { book, access }
+    }
+
+    /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
+    pub(crate) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
+        if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) {
+            return self.book.is_members(key);
+        }
+        self.book.admitted(key).is_some()
+    }
+
+    /// Whether a key may use anything at all.
+    pub(crate) fn knows(&self, key: &PublicKey) -> bool {
+        self.book.admitted(key).is_some() || self.access.client_with_key(key).is_some()
+    }
+}
+
+/// Which strangers' attempts are worth a line. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StrangerLog(Arc<Mutex<HashMap<PublicKey, Instant>>>);
+
+/// Whether a stranger has called before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    First,
+    Again,
+}
+
+impl StrangerLog {
+    /// Whether this stranger's attempt is worth a line: each one is, but only once in a while.
+    pub(crate) fn is_worth_a_line(&self, key: PublicKey) -> bool {
+        self.line_for(key).is_some()
+    }
+
+    /// The same, and whether it is the first one.
+    fn line_for(&self, key: PublicKey) -> Option<Call> {
+        let interval = Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
+        let mut logged = self.0.lock().expect("no code panics while it holds this lock");
+        if logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT {
+            logged.retain(|_, at| at.elapsed() < interval);
+        }
+        let is_full = logged.len() >= STRANGERS_REMEMBERED_MAX_COUNT;
+        if is_full || logged.get(&key).is_some_and(|at| at.elapsed() < interval) {
+            return None;
+        }
+        let before = logged.insert(key, Instant::now());
+        Some(if before.is_some() { Call::Again } else { Call::First })
+    }
+
+    /// This one is a stranger for a moment only: what it attempts is not worth a line for a while.
+    pub(crate) fn expect_call_of(&self, key: PublicKey) {
+        self.line_for(key);
+    }
+}
+
+/// Lets known keys in and turns all others away.
+#[derive(Debug)]
+pub(crate) struct HandshakeCheck {
+    allowed_keys: AllowedKeys,
+    log: StrangerLog,
+    metadata: Metadata,
+}
+
+impl HandshakeCheck {
+    /// Lets in the allowed keys.
+    pub(crate) fn new(allowed_keys: AllowedKeys, log: StrangerLog, metadata: Metadata) -> Self {
+        Self { allowed_keys, log, metadata }
+    }
+
+    /// What it may mean that a stranger calls a node which is alone in its cluster. A new node calls once, and waits
+    /// until it is added. The members of a cluster that this node has forgotten do not stop calling.
+    fn what_it_may_mean(&self, call: Call) -> String {
+        let to_add = "a new node becomes a member with `aspen member add-learner` and its ticket, or by itself with a join ticket (`aspen ticket new`)";
+        if call == Call::First {
+            return to_add.to_owned();
+        }
+        let cluster = self.metadata.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        format!(
+            "it keeps calling this node, which is alone in cluster {cluster}; {to_add}. If this node was in another cluster before, it lost its data directory and founded anew: stop it and bring the directory back, or remove it there (`aspen member remove`) and let it join on an empty one (`aspen-node --join`)"
+        )
+    }
+}
+
+impl EndpointHooks for HandshakeCheck {
+    async fn after_handshake(&self, connection: &Connection) -> AfterHandshakeOutcome {
+        // Whom this node calls itself is checked by key already.
+        if connection.side() == Side::Client {
+            return AfterHandshakeOutcome::Accept;
+        }
+        // Strangers may use these protocols alone, which ask them for a ticket.
+        if [ALPN_JOIN, ALPN_CLIENT].contains(&protocol_of(connection)) {
+            return AfterHandshakeOutcome::Accept;
+        }
+        let key = public_key(&connection.remote_id());
+        if self.allowed_keys.admits(&key, connection.alpn()) {
+            return AfterHandshakeOutcome::Accept;
+        }
+        if self.allowed_keys.book.admitted(&key).is_some() {
+            // A declared peer calls again once this node's log tells that it is a member.
+            return refuse(reason(connection.alpn()));
+        }
+        self.allowed_keys.book.have_members_asked();
+        metrics::counter!("aspen_transport_rejected_total").increment(1);
+        let reason = reason(connection.alpn());
+        if let Some(call) = self.log.line_for(key) {
+            if self.allowed_keys.book.is_alone_and_never_knew(&key) {
+                tracing::warn!(%key, "a connection was turned away: {reason}; {}", self.what_it_may_mean(call));
+            } else {
+                let allowed_keys = self.allowed_keys.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(JOINING_GRACE_MS)).await;
+                    if allowed_keys.book.admitted(&key).is_none() {
+                        tracing::warn!(%key, "a connection was turned away: {reason}");
+                    }
+                });
+            }
+        }
+        refuse(reason)
+    }
+}
+
+fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
+    AfterHandshakeOutcome::Reject {
+        error_code: VarInt::from_u32(REFUSED),
+        reason: reason.as_bytes().to_vec(),
+    }
+}
+
+fn reason(alpn: &[u8]) -> &'static str {
+    if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) { "the key is not a member's" } else { STRANGER }
+}

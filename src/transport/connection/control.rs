@@ -1,0 +1,96 @@
+//! Connections of the control plane. The transport authenticates them and hands them over; it does not read them.
+//!
+//! # Invariants
+//! - Only members get one, by their key and by their hello.
+//! - Their failures never count as a lost member, and close no other connection.
+
+use std::time::Duration;
+
+use aspen_model::{ClusterVersion, NodeId};
+use iroh::endpoint::{Connection, VarInt};
+use tokio::sync::mpsc;
+
+use super::pool::Lane;
+use crate::Transport;
+use crate::ticket::node::public_key;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
+
+/// What is spoken on a connection of the control plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ControlProtocol {
+    /// A session of `ractor_cluster`.
+    Actors,
+    /// Calls to agents, with a member that has no control actor.
+    Legacy,
+}
+
+impl ControlProtocol {
+    /// The protocol with this ALPN, if it is one of the control plane.
+    pub fn of(alpn: &[u8]) -> Option<Self> {
+        match alpn {
+            ALPN_ACTOR => Some(Self::Actors),
+            ALPN_AGENT => Some(Self::Legacy),
+            _ => None,
+        }
+    }
+}
+
+/// An authenticated connection with a member. It is closed when this is dropped.
+#[derive(Debug)]
+pub struct ControlConnection {
+    /// The member.
+    pub peer: NodeId,
+    /// What is spoken on it.
+    pub protocol: ControlProtocol,
+    /// The connection, after its hello.
+    pub connection: Connection,
+}
+
+impl Drop for ControlConnection {
+    fn drop(&mut self) {
+        self.connection.close(VarInt::from_u32(0), b"the session ended");
+    }
+}
+
+impl Transport {
+    /// Connects to a member, within the connect timeout.
+    ///
+    /// # Errors
+    /// Why there is no connection.
+    pub async fn dial_control(
+        &self,
+        peer: NodeId,
+        protocol: ControlProtocol,
+    ) -> Result<ControlConnection, String> {
+        let lane = match protocol {
+            ControlProtocol::Actors => Lane::Actor,
+            ControlProtocol::Legacy => Lane::Agent,
+        };
+        let connection = self.connection(peer, lane).await.map_err(|error| error.to_string())?;
+        Ok(ControlConnection { peer, protocol, connection })
+    }
+
+    /// The newest cluster version that a node's binary supports, by its last hello.
+    pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
+        let key = self.0.book.lookup(peer)?.info.public_key;
+        Some(self.0.book.process_of(&key)?.supports)
+    }
+
+    /// Time after which a connection to an unresponsive node ends.
+    pub fn idle_timeout(&self) -> Duration {
+        self.0.timeouts.idle
+    }
+
+    /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.
+    pub(crate) fn pass_on(
+        &self,
+        connection: Connection,
+        protocol: ControlProtocol,
+        queue: &mpsc::Sender<ControlConnection>,
+    ) {
+        let Some(peer) = self.0.book.admitted(&public_key(&connection.remote_id())) else { return };
+        if queue.try_send(ControlConnection { peer, protocol, connection }).is_err() {
+            tracing::debug!(%peer, "a control connection of node {peer} was closed: nothing takes it");
+        }
+    }
+}

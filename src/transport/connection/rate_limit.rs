@@ -1,0 +1,316 @@
+//! Limits who may begin a handshake.
+//!
+//! A handshake costs both sides about a millisecond of a processor, and iroh remembers for a minute whom it
+//! was with, before anybody knows whether the key is let in. So whoever has turned out to be a stranger uses
+//! up what is allowed to strangers, from where it came and altogether; once that is gone, connections from
+//! there are refused by their first packet. Known nodes are never refused for what a stranger does, though
+//! it may be behind the same address. Whoever begins a handshake and leaves it there is a stranger as well.
+//!
+//! # Invariants
+//! - At most `WIRE_HANDSHAKES_MAX_COUNT` handshakes are under way, of which
+//!   `WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT` are with one source. From half of either on, callers
+//!   first have to show that they can be reached where they say; nothing is kept of those who cannot.
+//! - Another `WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT` are for addresses at which nodes are known, once
+//!   all of the others are taken.
+//! - A source has a stranger turned away once in `STRANGER_SOURCE_INTERVAL_MS`, all of them
+//!   together once in `STRANGER_INTERVAL_MS`, each after a number at once.
+//! - At most `STRANGER_SOURCES_MAX_COUNT` sources are remembered of either kind.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use iroh::endpoint::IncomingAddr;
+
+pub(super) use aspen_access::connection_limit::Source;
+use aspen_access::connection_limit::{Place, Places};
+pub(super) use aspen_access::log_throttle::SeldomLine;
+
+/// Connections of strangers in their handshake at a time.
+const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
+
+/// The same from one address, or of IPv6 from one network. A handshake takes milliseconds, unless it is left
+/// half done.
+pub(crate) const WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT: usize = 64;
+
+/// Handshakes at a time that are left for known nodes while strangers use up all others.
+const WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT: usize = 64;
+
+/// Strangers from one source that are refused without a pause. A misconfigured node or client, which tries
+/// every few seconds, never reaches this number.
+pub(crate) const STRANGERS_OF_SOURCE_MAX_COUNT: u64 = 50;
+
+/// Time after which one more stranger from the same source is refused. Five refusals a second cost less than
+/// a hundredth of a processor.
+const STRANGER_SOURCE_INTERVAL_MS: u64 = 200;
+
+/// Strangers from all sources that are refused without a pause. A handshake takes about a millisecond of a
+/// processor, so this many cost a fifth of a second.
+pub const STRANGERS_MAX_COUNT: u64 = 200;
+
+/// Time after which one more stranger from any source is refused. Twenty refusals a second cost a few
+/// hundredths of a processor. iroh also keeps some 200 bytes for each new key forever: 350 MB a day at worst.
+const STRANGER_INTERVAL_MS: u64 = 50;
+
+/// Sources of strangers that are remembered, and as many sources of admitted callers.
+const STRANGER_SOURCES_MAX_COUNT: usize = 1_024;
+
+const _: () = assert!(WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT * 2 <= WIRE_HANDSHAKES_MAX_COUNT);
+const _: () = assert!(STRANGER_INTERVAL_MS < STRANGER_SOURCE_INTERVAL_MS);
+const _: () = assert!(STRANGERS_OF_SOURCE_MAX_COUNT < STRANGERS_MAX_COUNT);
+
+/// Where a connection comes from.
+pub(crate) fn source_of(addr: &IncomingAddr) -> Source {
+    match addr {
+        IncomingAddr::Ip(addr) => Source::at(*addr),
+        _ => Source::Relay,
+    }
+}
+
+/// What is to become of a connection.
+#[derive(Debug)]
+pub(crate) enum Entry {
+    /// It may have its handshake while this is held.
+    Granted(Place),
+    /// It has to show first that it can be reached where it comes from.
+    Unproven,
+    /// Too many strangers came from there.
+    Refused,
+    /// There is no room.
+    Full,
+}
+
+/// Who may begin a handshake.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    handshakes: Places,
+    /// Those that are left for nodes that are known where they are.
+    of_known: Places,
+    strangers: Mutex<Strangers>,
+}
+
+#[derive(Debug)]
+struct Strangers {
+    all: Debt,
+    sources: HashMap<Source, Debt>,
+    /// Where somebody came from who was let in.
+    welcome: HashSet<Source>,
+    line: SeldomLine,
+}
+
+/// Strangers that were turned away, as the time by which another one may be.
+#[derive(Clone, Copy, Debug)]
+struct Debt(Instant);
+
+impl Debt {
+    fn add(&mut self, now: Instant, each_ms: u64) {
+        self.0 = self.0.max(now) + Duration::from_millis(each_ms);
+    }
+
+    fn is_above(self, now: Instant, count: u64, each_ms: u64) -> bool {
+        self.0.saturating_duration_since(now) >= Duration::from_millis(count * each_ms)
+    }
+}
+
+impl Gate {
+    pub(crate) fn new() -> Self {
+        let strangers = Strangers {
+            all: Debt(Instant::now()),
+            sources: HashMap::new(),
+            welcome: HashSet::new(),
+            line: SeldomLine::default(),
+        };
+        let of_known = WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT;
+        Self {
+            handshakes: Places::new(WIRE_HANDSHAKES_MAX_COUNT, WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT),
+            // All members may be behind one address.
+            of_known: Places::new(of_known, of_known),
+            strangers: Mutex::new(strangers),
+        }
+    }
+
+    /// Decides on a connection. `is_known` says whether a known node is at its address, and is asked only
+    /// where that matters.
+    pub(crate) fn knock(
+        &self,
+        source: Source,
+        is_proven: bool,
+        now: Instant,
+        is_known: impl Fn() -> bool,
+    ) -> Entry {
+        if self.has_enough_of(source, now) && !is_known() {
+            return Entry::Refused;
+        }
+        if !is_proven && self.handshakes.are_half_taken(source) {
+            return Entry::Unproven;
+        }
+        let place = self.handshakes.take(source).or_else(|| {
+            // Whoever comes here has shown where it is, so nobody takes these in a node's name.
+            if is_known() { self.of_known.take(source) } else { None }
+        });
+        place.map_or(Entry::Full, Entry::Granted)
+    }
+
+    fn has_enough_of(&self, source: Source, now: Instant) -> bool {
+        let strangers = self.lock();
+        let of_source = strangers.sources.get(&source).is_some_and(|debt| {
+            debt.is_above(now, STRANGERS_OF_SOURCE_MAX_COUNT, STRANGER_SOURCE_INTERVAL_MS)
+        });
+        let of_all = strangers.all.is_above(now, STRANGERS_MAX_COUNT, STRANGER_INTERVAL_MS);
+        of_source || of_all && !strangers.welcome.contains(&source)
+    }
+
+    /// Notes that whoever came from there was turned away.
+    pub(crate) fn note_stranger(&self, source: Source, now: Instant) {
+        let mut strangers = self.lock();
+        strangers.all.add(now, STRANGER_INTERVAL_MS);
+        if strangers.sources.len() >= STRANGER_SOURCES_MAX_COUNT {
+            strangers.sources.retain(|_, debt| debt.0 > now);
+        }
+        // Beyond that they are only counted among all.
+        if strangers.sources.len() < STRANGER_SOURCES_MAX_COUNT || strangers.sources.contains_key(&source) {
+            let debt = strangers.sources.entry(source).or_insert(Debt(now));
+            debt.add(now, STRANGER_SOURCE_INTERVAL_MS);
+        }
+    }
+
+    /// Notes that whoever came from there was let in.
+    pub(crate) fn note_admitted(&self, source: Source) {
+        let mut strangers = self.lock();
+        if strangers.welcome.len() < STRANGER_SOURCES_MAX_COUNT {
+            strangers.welcome.insert(source);
+        }
+    }
+
+    /// Notes a refusal, and says how many there were since the last line if one is due.
+    pub(crate) fn note_refusal(&self, now: Instant) -> Option<u64> {
+        self.lock().line.note(now)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Strangers> {
+        self.strangers.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+    use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+
+    const OF_SOURCE: u64 = STRANGERS_OF_SOURCE_MAX_COUNT;
+    const ALL: u64 = STRANGERS_MAX_COUNT;
+
+    fn source(number: u32) -> Source {
+        Source::Ip(IpAddr::V4((0x0a00_0000 + number).into()))
+    }
+
+    fn is_granted(gate: &Gate, source: Source, now: Instant) -> bool {
+        matches!(gate.knock(source, true, now, || false), Entry::Granted(_))
+    }
+
+    #[test]
+    fn a_source_of_strangers_is_refused_until_its_time_is_served_and_others_are_not() {
+        let (gate, now) = (Gate::new(), Instant::now());
+        for _ in 0..OF_SOURCE {
+            assert!(is_granted(&gate, source(1), now));
+            gate.note_stranger(source(1), now);
+        }
+        assert!(matches!(gate.knock(source(1), true, now, || false), Entry::Refused));
+        assert!(matches!(gate.knock(source(1), true, now, || true), Entry::Granted(_)), "a known node there");
+        assert!(is_granted(&gate, source(2), now));
+        assert!(is_granted(&gate, Source::Relay, now));
+
+        let later = now + Duration::from_millis(STRANGER_SOURCE_INTERVAL_MS);
+        assert!(is_granted(&gate, source(1), later), "one more has its turn");
+        gate.note_stranger(source(1), later);
+        assert!(!is_granted(&gate, source(1), later));
+    }
+
+    #[test]
+    fn strangers_from_everywhere_are_refused_but_not_where_somebody_was_let_in() {
+        let (gate, now) = (Gate::new(), Instant::now());
+        gate.note_admitted(source(0));
+        for number in 1..=u32::try_from(ALL).unwrap() {
+            assert!(is_granted(&gate, source(number), now));
+            gate.note_stranger(source(number), now);
+        }
+        assert!(!is_granted(&gate, source(1_000_000), now));
+        assert!(is_granted(&gate, source(0), now));
+        assert!(is_granted(&gate, source(1_000_000), now + Duration::from_millis(STRANGER_INTERVAL_MS)));
+        let sources = gate.lock().sources.len();
+        assert!(sources <= STRANGER_SOURCES_MAX_COUNT, "{sources}");
+    }
+
+    /// All handshakes that are granted to callers from these sources, one after the other.
+    fn fill(gate: &Gate, sources: impl Iterator<Item = u32>, is_proven: bool, is_known: bool) -> Vec<Place> {
+        let granted = sources.map_while(|number| {
+            match gate.knock(source(number), is_proven, Instant::now(), || is_known) {
+                Entry::Granted(place) => Some(place),
+                _ => None,
+            }
+        });
+        granted.collect()
+    }
+
+    #[test]
+    fn callers_show_where_they_are_once_many_handshakes_are_under_way() {
+        let (gate, now) = (Gate::new(), Instant::now());
+        let knock = |is_proven| gate.knock(source(0), is_proven, now, || false);
+        let mut under_way = fill(&gate, 1.., false, false);
+        assert_eq!(under_way.len(), WIRE_HANDSHAKES_MAX_COUNT / 2);
+        assert!(matches!(knock(false), Entry::Unproven));
+        under_way.extend(fill(&gate, 1.., true, false));
+        assert_eq!(under_way.len(), WIRE_HANDSHAKES_MAX_COUNT);
+        assert!(matches!(knock(true), Entry::Full));
+        drop(under_way);
+        assert!(matches!(knock(false), Entry::Granted(_)));
+    }
+
+    #[test]
+    fn one_source_takes_its_part_of_the_handshakes_and_the_latter_half_of_it_proven() {
+        let gate = Gate::new();
+        let of_one = || std::iter::repeat(1);
+        let mut under_way = fill(&gate, of_one(), false, false);
+        assert_eq!(under_way.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT / 2);
+        under_way.extend(fill(&gate, of_one(), true, false));
+        assert_eq!(under_way.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT);
+        assert!(matches!(gate.knock(source(1), true, Instant::now(), || false), Entry::Full));
+        assert!(is_granted(&gate, source(2), Instant::now()));
+        assert!(matches!(gate.knock(source(1), true, Instant::now(), || true), Entry::Granted(_)));
+    }
+
+    #[test]
+    fn known_nodes_have_their_handshakes_when_strangers_have_all_others() {
+        let (gate, now) = (Gate::new(), Instant::now());
+        let strangers = fill(&gate, 1.., true, false);
+        assert_eq!(strangers.len(), WIRE_HANDSHAKES_MAX_COUNT);
+        assert!(matches!(gate.knock(source(0), false, now, || true), Entry::Unproven), "anybody may say so");
+        let known = fill(&gate, std::iter::repeat(0), true, true);
+        assert_eq!(known.len(), WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT);
+        assert!(matches!(gate.knock(source(0), true, now, || true), Entry::Full));
+        drop(known);
+        assert!(matches!(gate.knock(source(0), true, now, || false), Entry::Full), "they are left for nodes");
+        assert!(matches!(gate.knock(source(0), true, now, || true), Entry::Granted(_)));
+    }
+
+    #[test]
+    fn refusals_are_worth_a_line_once_in_a_while_which_counts_them() {
+        let (gate, now) = (Gate::new(), Instant::now());
+        assert_eq!(gate.note_refusal(now), Some(1));
+        for _ in 0..9 {
+            assert_eq!(gate.note_refusal(now), None);
+        }
+        let later = now + Duration::from_millis(STRANGER_LOG_INTERVAL_MS);
+        assert_eq!(gate.note_refusal(later), Some(10));
+    }
+
+    #[test]
+    fn an_address_of_version_6_stands_for_its_network_and_a_mapped_one_for_itself() {
+        let of = |addr: &str| source_of(&IncomingAddr::Ip(addr.parse().unwrap()));
+        assert_eq!(of("[2001:db8:1:2:3::4]:1"), of("[2001:db8:1:2::9]:2"));
+        assert_ne!(of("[2001:db8:1:2::4]:1"), of("[2001:db8:1:3::4]:1"));
+        assert_eq!(of("[::ffff:192.0.2.1]:1"), of("192.0.2.1:2"));
+    }
+}

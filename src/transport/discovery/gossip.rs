@@ -1,0 +1,127 @@
+//! Learning from the members that this node knows who else belongs to the cluster, and where they are.
+//!
+//! A node that was away does not know who joined meanwhile: its own log will tell, but if a newcomer leads
+//! now, it is the newcomer who sends that log, and would never be let in. So when somebody unknown calls,
+//! or is to be called, the known members are asked. Their answers count until the own log is as new. An answer
+//! only ever lets somebody in: a member that is missing in it stays.
+//!
+//! They are asked as well when a node does not answer where it was: of two nodes that have moved, each has
+//! told those that stayed. What they answer is only a place to look: who is there shows by its key.
+//!
+//! A new node knows the one member whose ticket it was given, and no members that it could ask. That member does
+//! not let it in yet either. So when the leader is turned away by a new node, it asks the other members to tell
+//! that node who belongs to the cluster.
+//!
+//! # Invariants
+//! - Only nodes that are let in themselves are asked, and believed. Of these, a declared peer is believed only by a
+//!   node that knows of no cluster yet.
+//! - Strangers and lost nodes cause one round of questions in [`limits::VOUCHING_INTERVAL_MS`], however
+//!   many they are.
+
+use std::time::Duration;
+
+use aspen_model::{NodeId, NodeInfo, Peer, limits};
+use aspen_store::types::StoredMembership;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use iroh::endpoint::{Connection, VarInt};
+use irpc_iroh::IrohRemoteConnection;
+
+use crate::Transport;
+use crate::connection::pool::Lane;
+use crate::ticket::node::{endpoint_addr, public_key};
+use crate::wire::members::Members;
+use crate::wire::messages::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo, connect};
+
+impl Transport {
+    /// Asks whenever there is a reason to. It never ends.
+    pub async fn ask_members(&self) {
+        loop {
+            self.book().members_are_to_be_asked().await;
+            self.ask_who_belongs().await;
+            tokio::time::sleep(Duration::from_millis(limits::VOUCHING_INTERVAL_MS)).await;
+        }
+    }
+
+    /// A membership with what its nodes have said since about where they are.
+    pub(crate) fn members_where_they_are(&self, membership: &StoredMembership) -> Members {
+        let mut members = Members::of(membership);
+        for (node_id, info) in &mut members.nodes {
+            let heard = match *node_id == self.node_id() {
+                true => Some(self.own_peer().info),
+                false => self.book().heard_of(*node_id),
+            };
+            if let Some(heard) = heard.filter(|heard| heard.public_key == info.public_key) {
+                *info = heard;
+            }
+        }
+        members
+    }
+
+    /// Asks all members once that can be reached as far as is known. Those that do not answer in time are
+    /// left out.
+    async fn ask_who_belongs(&self) {
+        let limit = self.0.timeouts.connect + self.0.timeouts.rpc;
+        let is_lost = |peer: &Peer| {
+            self.last_error(peer.node_id).is_some() && self.connections_of(peer.info.public_key).is_empty()
+        };
+        let members = self.book().members().into_iter();
+        let members = members.filter(|node_id| self.book().lookup(*node_id).is_some_and(|it| !is_lost(&it)));
+        let answers = members.map(|node_id| async move {
+            match tokio::time::timeout(limit, self.ask_members_of(node_id)).await {
+                Ok(Some(members)) => {
+                    let places: Vec<NodeInfo> = members.nodes.values().cloned().collect();
+                    self.book().vouched(node_id, members);
+                    for info in places {
+                        self.book().told_of(&info.public_key, info.addresses);
+                    }
+                }
+                Ok(None) | Err(_) => {
+                    tracing::debug!(peer = %node_id, "node {node_id} did not say who belongs");
+                }
+            }
+        });
+        futures::future::join_all(answers).await;
+    }
+
+    async fn ask_members_of(&self, node_id: NodeId) -> Option<Members> {
+        let connection = self.connection(node_id, Lane::Control).await.ok()?;
+        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
+        client.rpc(AskMembers).await.ok()
+    }
+    /// Has another member tell a new node, which turned this one away, who belongs to the cluster. Returns whether
+    /// one did: the new node was given its ticket.
+    pub(crate) async fn have_vouched_for_members(&self, newcomer: &Peer) -> bool {
+        let others = self.book().members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
+        let told = others.map(|node_id| async move {
+            let Ok(connection) = self.connection(node_id, Lane::Control).await else { return false };
+            let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
+            client.rpc(VouchTo(newcomer.clone())).await.unwrap_or(false)
+        });
+        told.collect::<FuturesUnordered<_>>().any(async |told| told).await
+    }
+
+    /// Tells a new node who belongs to the cluster, if it lets this one in. The connection is of no other use: this
+    /// node does not let the new one in before it is a member.
+    pub(crate) async fn vouch_to(&self, newcomer: &Peer, members: Members) -> bool {
+        let limit = self.0.timeouts.connect;
+        let told = tokio::time::timeout(limit, async {
+            let addr = endpoint_addr(&newcomer.info)?;
+            let connection = connect(&self.0.endpoint, addr, ALPN_RAFT).await.ok()?;
+            self.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
+            let client =
+                irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
+            let told = client.rpc(TellMembers(members)).await;
+            connection.close(VarInt::from_u32(0), b"told");
+            told.ok()
+        });
+        matches!(told.await, Ok(Some(())))
+    }
+
+    /// Another node tells unasked who belongs to the cluster.
+    pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
+        if let Some(by) = self.book().admitted(&public_key(&connection.remote_id())) {
+            self.book().vouched(by, members);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Opens a stream of appends to a follower, and names the ways in which it fails.
+
+use std::time::Duration;
+
+use aspen_store::types::TypeConfig;
+use iroh::endpoint::Connection;
+use iroh::endpoint::VarInt;
+use irpc::channel::mpsc;
+use irpc_iroh::IrohRemoteConnection;
+use openraft::errors::RPCError;
+use openraft::errors::Unreachable;
+use openraft::raft::AppendEntriesRequest;
+use openraft::raft::StreamAppendResult;
+
+use crate::wire::messages::{AppendStream, RaftRpcProtocol};
+
+/// The code that a connection is closed with when its answers stop coming.
+pub(crate) const STALLED: u32 = 408;
+
+pub(crate) type RpcError = RPCError<TypeConfig>;
+
+pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
+
+pub(crate) type AppendResult = StreamAppendResult<TypeConfig>;
+
+/// Opens a stream of appends on a connection. One on which none can be opened in time is closed.
+pub(crate) async fn open_append_stream(
+    connection: &Connection,
+    patience: Duration,
+) -> Result<(mpsc::Sender<AppendRequest>, mpsc::Receiver<AppendResult>), RpcError> {
+    let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
+    let opened =
+        client.bidi_streaming::<_, AppendRequest, AppendResult>(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH);
+    match tokio::time::timeout(patience, opened).await {
+        Ok(opened) => opened.map_err(|error| unreachable(&error)),
+        Err(_) => {
+            connection.close(VarInt::from_u32(STALLED), b"no stream");
+            Err(broken("no stream could be opened in time"))
+        }
+    }
+}
+
+pub(crate) fn unreachable(error: &(impl std::error::Error + 'static)) -> RpcError {
+    RpcError::Unreachable(Unreachable::from_string(format!("{error:#}")))
+}
+
+pub(crate) fn broken(reason: &str) -> RpcError {
+    RpcError::Unreachable(Unreachable::from_string(reason))
+}
+
+/// Requests that may be on their way on one stream.
+const PIPELINE_DEPTH: usize = 64;

@@ -1,0 +1,190 @@
+//! The relay that a node serves, for its own cluster.
+//!
+//! It speaks plain HTTP. Who connects proves that it has its key, and has to be somebody whom this node
+//! would talk to: a member, a declared peer, a client, a node that has come in with a ticket and is no
+//! member yet, or one that shows that it holds a ticket which can still be used.
+//!
+//! # Invariants
+//! - At most `RELAY_CLIENTS_MAX_COUNT` connections of those who are let in; whoever comes beyond that
+//!   is told so. Others are bounded by themselves (`arrivals`), so that strangers take no place of theirs.
+//! - Who is let in no more is cut off as soon as this node learns of it, and at the latest
+//!   `RELAY_CHECK_INTERVAL_MS` afterwards.
+//! - What a connection has been sent and does not take is dropped: for those who speak through a relay it
+//!   is a network that may lose datagrams.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use bytes::Bytes;
+use http_body_util::Empty;
+use hyper::{HeaderMap, Method, StatusCode};
+use iroh::EndpointId;
+use iroh_relay::KeyCache;
+use iroh_relay::http::RELAY_PROBE_PATH;
+use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId, Handlers, RelayService};
+use tokio::net::TcpListener;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use super::{RELAY_HANDSHAKE_TIMEOUT_MS, RelayPass, pending};
+use crate::Transport;
+use crate::ticket::node::public_key;
+use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
+
+/// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
+/// check at once; only tickets expire without one.
+const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
+
+/// What a stranger is told.
+const REFUSED: &str = "this relay serves a cluster's members, declared peers and clients alone";
+
+/// What is told to those for whom there is no room.
+const FULL: &str = "this relay has as many connections as it takes";
+
+impl Transport {
+    /// Serves a relay until `stop`. It ends with all connections to it.
+    pub async fn serve_relay(&self, listener: TcpListener, stop: CancellationToken) {
+        let access = Arc::new(RelayAccess { transport: self.clone(), clients: Mutex::default() });
+        let figures = self.0.relay_figures.get_or_init(Arc::default).clone();
+        let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
+        let service =
+            RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = pending::accept(listener, &service, &figures) => {}
+            () = access.keep_watch(&service) => {}
+        }
+        let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
+        if tokio::time::timeout(limit, service.shutdown()).await.is_err() {
+            tracing::debug!("the relay was ended without waiting for all connections");
+        }
+    }
+}
+
+/// What is answered beside the relay itself: what endpoints measure the way to it by.
+fn handlers() -> Handlers {
+    let mut handlers = Handlers::default();
+    handlers.insert(
+        (Method::GET, RELAY_PROBE_PATH),
+        Box::new(|_, response| {
+            let response = response.status(StatusCode::OK).body(Box::new(Empty::<Bytes>::new()) as _)?;
+            Ok(response)
+        }),
+    );
+    handlers
+}
+
+/// Decides who may use the relay, and knows who does.
+struct RelayAccess {
+    transport: Transport,
+    clients: Mutex<HashMap<ConnectionId, RelayClient>>,
+}
+
+/// A connection to the relay.
+#[derive(Clone, Debug)]
+struct RelayClient {
+    id: EndpointId,
+    /// The pass that it showed.
+    shown: Option<String>,
+}
+
+impl fmt::Debug for RelayAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RelayAccess").field("clients", &self.clients).finish_non_exhaustive()
+    }
+}
+
+impl AccessControl for RelayAccess {
+    async fn on_connect(&self, request: &ClientRequest) -> Access {
+        let client = RelayClient { id: request.endpoint_id(), shown: request.auth_token() };
+        let key = public_key(&client.id);
+        if self.admits(&client) {
+            if self.seat(request.connection_id(), client) {
+                return Access::Allow;
+            }
+            metrics::counter!("aspen_relay_rejected_total").increment(1);
+            if self.transport.0.stranger_log.is_worth_a_line(key) {
+                tracing::warn!(%key, "the relay turned a connection away that it would let in: it has {RELAY_CLIENTS_MAX_COUNT} already, the most that it takes");
+            }
+            return Access::Deny { reason: Some(FULL.to_owned()) };
+        }
+        // It may belong to the cluster since an entry of the log that has not come here yet.
+        self.transport.book().have_members_asked();
+        metrics::counter!("aspen_relay_rejected_total").increment(1);
+        if self.transport.0.stranger_log.is_worth_a_line(key) {
+            tracing::warn!(%key, "the relay turned a connection away: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
+        }
+        Access::Deny { reason: Some(REFUSED.to_owned()) }
+    }
+
+    fn on_disconnect(&self, _: EndpointId, connection_id: ConnectionId) {
+        let mut clients = self.clients();
+        clients.remove(&connection_id);
+        count(&clients);
+    }
+}
+
+impl RelayAccess {
+    fn clients(&self) -> MutexGuard<'_, HashMap<ConnectionId, RelayClient>> {
+        self.clients.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Counts a client in, if there is room for one more.
+    fn seat(&self, connection_id: ConnectionId, client: RelayClient) -> bool {
+        let mut clients = self.clients();
+        if clients.len() >= RELAY_CLIENTS_MAX_COUNT {
+            return false;
+        }
+        clients.insert(connection_id, client);
+        count(&clients);
+        true
+    }
+
+    /// Whether somebody is let in, and may stay.
+    fn admits(&self, client: &RelayClient) -> bool {
+        let inner = &self.transport.0;
+        let key = public_key(&client.id);
+        if client.id == inner.endpoint.id() || inner.allowed_keys.knows(&key) {
+            return true;
+        }
+        // Until Raft has started, only those are let in who were known at the last stop.
+        let Some(reader) = inner.reader.get() else { return false };
+        // Members are in the book, and those who were one must not come in by what is left of them here.
+        let is_on_its_way = || {
+            let nodes = reader.admitted();
+            nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
+        };
+        let holds_ticket = |shown: &String| {
+            let tickets = reader.open_secrets(now_ms());
+            tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
+                || RelayPass::is_good(shown, &key, &inner.access.unexpired_tickets())
+        };
+        client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way()
+    }
+
+    /// Cuts off who is let in no more. It never ends.
+    async fn keep_watch(&self, service: &RelayService) {
+        let mut changes = self.transport.book().changes();
+        let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                changed = changes.changed() => changed.expect("this holds the book"),
+            }
+            let clients = self.clients().clone();
+            for (connection_id, client) in clients.iter().filter(|(_, client)| !self.admits(client)) {
+                let peer = client.id.fmt_short();
+                tracing::info!(%peer, "the relay cuts {peer} off, which is let in no more");
+                service.clients().disconnect(client.id, Some(*connection_id));
+            }
+        }
+    }
+}
+
+fn count(clients: &HashMap<ConnectionId, RelayClient>) {
+    metrics::gauge!("aspen_relay_connections").set(clients.len() as f64);
+}

@@ -1,0 +1,242 @@
+//! Three nodes in one process, one of which has a disk that hangs or is slow to read.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{DiskState, NodeId, NodeState, RangeRequest, Request};
+use aspen_raft::RaftHandle;
+use aspen_raft::backend::{ClusterController, KeyValueStore};
+use aspen_raft::consensus::observe;
+use aspen_raft::consensus::operations::Operations;
+use aspen_raft::consensus::start::{Started, start};
+use aspen_raft::service::disk::monitor;
+use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::{KvService, ServiceParts};
+use aspen_store::disk::SimulatedDisk;
+use aspen_store::disk_space::Space;
+use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
+use aspen_store::durability::watermarks::Progress;
+use aspen_store::metadata::Metadata;
+use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::store;
+use aspen_store::wal::{DiskLog, LOG_DIR};
+use bytes::Bytes;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::support::{PATIENCE, agree_to_found, nodes as by_id, raft_settings};
+use crate::address_book::PeerBook;
+use crate::handlers::Handlers;
+use crate::relay::Reach;
+use crate::ticket::node::public_key;
+use crate::{LinkTimeouts, Transport, TransportSettings};
+
+/// A node with all that a real one has between its endpoint and its log.
+struct Member {
+    transport: Transport,
+    raft: RaftHandle,
+    service: KvService,
+    cluster: RaftCluster,
+    disk: SimulatedDisk,
+    pressure: Arc<Pressure>,
+    _serving: DropGuard,
+    _watching: AbortOnDropHandle<()>,
+}
+
+impl Member {
+    async fn start(id: u64) -> Self {
+        let node_id = NodeId(id);
+        let secret_key = iroh::SecretKey::generate();
+        let key = public_key(&secret_key.public());
+        let metadata = Metadata::in_memory(node_id, key);
+        let settings = TransportSettings {
+            secret_key,
+            reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            mdns: false,
+            timeouts: LinkTimeouts::lan(),
+            access: aspen_access::Access::default(),
+            http_addr: None,
+            founders: None,
+        };
+        let transport =
+            Transport::bind(settings, metadata.clone(), PeerBook::new(node_id, key)).await.unwrap();
+
+        let progress = Arc::new(Progress::default());
+        let disk = SimulatedDisk::new("/disk", id);
+        let path = Path::new("/disk").join(LOG_DIR);
+        let log = DiskLog::open_on(disk.mount(), &path, progress.clone()).unwrap();
+        let state = store::in_memory(progress.clone());
+        let (reader, inbox) = (state.reader(), state.inbox());
+        let pressure = Arc::new(Pressure::new(Arc::new(Space::endless()), progress, reader.clone()));
+        let settings = raft_settings(node_id);
+        let Started { raft, freshness, voters } =
+            start(&settings, transport.network(), log, state).await.unwrap();
+        let service = KvService::new(ServiceParts {
+            raft: raft.clone(),
+            operations: Operations::on(raft.clone()),
+            control: None,
+            reader: reader.clone(),
+            timings: settings.timings,
+            forwarder: Arc::new(transport.clone()),
+            freshness: freshness.clone(),
+            voters,
+            disk: pressure.clone(),
+            limits: Default::default(),
+        });
+        let forward = Arc::new(service.clone());
+        let handlers = Handlers {
+            raft: raft.clone(),
+            inbox,
+            forward,
+            tunnels: None,
+            freshness,
+            reader,
+            disk: pressure.clone(),
+            control: tokio::sync::mpsc::channel(1).0,
+        };
+        let stop = CancellationToken::new();
+        tokio::spawn(transport.clone().serve(handlers, stop.clone()));
+        let own = transport.clone();
+        let cluster = RaftCluster::new(service.clone(), metadata, Arc::new(move || own.own_peer()));
+        let recovering = service.clone();
+        tokio::spawn(async move { recovering.recover().await });
+        let watching = AbortOnDropHandle::new(tokio::spawn(monitor::watch(service.clone())));
+        let serving = stop.drop_guard();
+        Self { transport, raft, service, cluster, disk, pressure, _serving: serving, _watching: watching }
+    }
+
+    fn id(&self) -> NodeId {
+        self.transport.node_id()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        observe::metrics(&self.raft).current_leader
+    }
+
+    async fn put(&self, key: &str) {
+        let command = Request::put(Bytes::from(key.to_owned()), Bytes::from("v"));
+        let written =
+            tokio::time::timeout(PATIENCE, self.service.write(command)).await.expect("it is bounded");
+        written.unwrap_or_else(|error| panic!("{key} through node {}: {error}", self.id()));
+    }
+
+    async fn has(&self, key: &str) -> bool {
+        let read = self.service.read(RangeRequest::get(Bytes::from(key.to_owned()))).await;
+        read.is_ok_and(|reply| reply.range.kvs.len() == 1)
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // The log's thread is waited for when the log is dropped.
+        self.disk.release_syncs();
+    }
+}
+
+async fn cluster() -> Vec<Member> {
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(Member::start(id).await);
+    }
+    let peers: Vec<_> = nodes.iter().map(|node| node.transport.own_peer()).collect();
+    for node in &nodes {
+        for peer in peers.iter().filter(|peer| peer.node_id != node.id()) {
+            node.transport.book().declare(peer.clone()).unwrap();
+        }
+    }
+    agree_to_found(&nodes.iter().map(|node| &node.transport).collect::<Vec<_>>());
+    nodes[0].raft.initialize(by_id(&peers)).await.unwrap();
+    nodes
+}
+
+async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+    let until = Instant::now() + PATIENCE;
+    while !holds().await {
+        assert!(Instant::now() < until, "not within {PATIENCE:?}: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The node that all of them follow.
+async fn leader(nodes: &[Member]) -> &Member {
+    let agreed =
+        async || nodes[0].leader().is_some() && nodes.iter().all(|n| n.leader() == nodes[0].leader());
+    eventually("all follow one leader", agreed).await;
+    nodes.iter().find(|node| Some(node.id()) == nodes[0].leader()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_whose_disk_hangs_hands_over_and_does_not_come_back_with_it() {
+    let nodes = cluster().await;
+    let stuck = leader(&nodes).await;
+    let others: Vec<_> = nodes.iter().filter(|node| node.id() != stuck.id()).collect();
+    stuck.put("before").await;
+
+    stuck.disk.hold_syncs(LOG_DIR);
+    let hung = Instant::now();
+    // The others are a majority and keep it, but the leader's own write begins to hang.
+    others[0].put("meanwhile").await;
+    let moved = async || others.iter().all(|node| node.leader().is_some_and(|leader| leader != stuck.id()));
+    eventually("another node leads", moved).await;
+    println!("another node led {:?} after the disk began to hang", hung.elapsed());
+    assert!(hung.elapsed() > Duration::from_millis(SYNC_STALLED_MS), "not for a hiccup");
+    others[0].put("after").await;
+    // Raft on the stuck node waits for its disk, yet clients of that node get their writes done.
+    stuck.put("through the stuck node").await;
+    let status = stuck.cluster.status();
+    assert_eq!(status.state, NodeState::DiskStalled, "{}", status.detail);
+    assert_eq!(status.disk.unwrap().state, DiskState::Stalled);
+
+    let second = others[0].leader();
+    stuck.disk.release_syncs();
+    eventually("it follows", async || stuck.leader() == second).await;
+    eventually("it has caught up", async || stuck.has("through the stuck node").await).await;
+    assert!(stuck.has("before").await && stuck.has("meanwhile").await && stuck.has("after").await);
+    assert_eq!(stuck.pressure.status(Instant::now()).state, DiskState::Stalled, "for a while yet");
+    assert_eq!(stuck.cluster.status().state, NodeState::Serving, "but it serves");
+    assert_eq!(others[0].leader(), second);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_whose_disk_hangs_costs_the_leader_nothing() {
+    let nodes = cluster().await;
+    let leading = leader(&nodes).await;
+    let stuck = nodes.iter().find(|node| node.id() != leading.id()).unwrap();
+    stuck.disk.hold_syncs(LOG_DIR);
+    leading.put("meanwhile").await;
+    let stalled = async || stuck.cluster.status().state == NodeState::DiskStalled;
+    eventually("the follower's disk is seen to hang", stalled).await;
+    leading.put("after").await;
+    assert!(nodes.iter().all(|node| node.leader() == Some(leading.id())));
+    stuck.disk.release_syncs();
+    eventually("it has caught up", async || stuck.has("after").await).await;
+}
+
+#[test]
+fn read_that_gets_no_thread_in_time_does_not_say_that_the_disk_hangs() {
+    const THREADS: usize = 16;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.max_blocking_threads(THREADS).enable_all().build().unwrap().block_on(async {
+        let nodes = cluster().await;
+        let busy = leader(&nodes).await;
+        busy.put("key").await;
+        assert!(busy.has("key").await);
+        let range =
+            RangeRequest { range_end: Bytes::from("z"), serializable: true, ..RangeRequest::get("a") };
+
+        // Each thread for blocking work is taken until its sender is dropped.
+        let taken = [(); THREADS].map(|()| {
+            let (sender, dropped) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || dropped.recv());
+            sender
+        });
+        let late = busy.service.read(range.clone()).await.unwrap_err();
+        assert_eq!(late.code(), "read_timed_out", "{late}");
+        assert!(late.to_string().contains("within 5000 ms: the node is too busy"), "{late}");
+
+        drop(taken);
+        assert_eq!(busy.service.read(range).await.unwrap().range.kvs.len(), 1);
+    });
+}

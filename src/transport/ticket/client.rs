@@ -1,0 +1,69 @@
+//! The ticket that `aspen connect` takes.
+
+use std::fmt;
+use std::str::FromStr;
+
+use aspen_model::{ClusterId, Peer};
+use iroh_tickets::{ParseError, Ticket};
+use serde::{Deserialize, Serialize};
+
+use super::join::{CLIENT_TICKET_KIND, JoinSecret, JoinTicket};
+use super::node::NodeTicket;
+
+/// Where a cluster is, and perhaps a secret that admits one key to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientTicket {
+    /// Absent if this was made of a node's ticket.
+    pub cluster_id: Option<ClusterId>,
+    /// Some of the members.
+    pub members: Vec<Peer>,
+    /// Absent for a key that is admitted already.
+    pub secret: Option<JoinSecret>,
+}
+
+/// A string that is no ticket for a client. The error does not repeat the string, which may be a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseClientTicketError {
+    /// It is meant for a node.
+    #[error("the ticket is a join ticket, which makes a node a member")]
+    JoinTicket,
+    /// It is something else, or only a part of a ticket.
+    #[error(
+        "the ticket is not understood; a whole one is a single word that starts with '{CLIENT_TICKET_KIND}'"
+    )]
+    Malformed,
+}
+
+impl Ticket for ClientTicket {
+    const KIND: &'static str = CLIENT_TICKET_KIND;
+
+    fn encode_bytes(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("a ticket has nothing that cannot be encoded")
+    }
+
+    fn decode_bytes(bytes: &[u8]) -> Result<Self, ParseError> {
+        Ok(postcard::from_bytes(bytes)?)
+    }
+}
+
+impl fmt::Display for ClientTicket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.encode_string())
+    }
+}
+
+impl FromStr for ClientTicket {
+    type Err = ParseClientTicketError;
+
+    /// Also takes the ticket of a node, which is all that an admitted key needs.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.trim().starts_with(JoinTicket::KIND) {
+            return Err(ParseClientTicketError::JoinTicket);
+        }
+        if let Ok(NodeTicket(member)) = text.parse() {
+            return Ok(Self { cluster_id: None, members: vec![member], secret: None });
+        }
+        let ticket = Self::decode_string(text.trim()).ok();
+        ticket.filter(|ticket| !ticket.members.is_empty()).ok_or(ParseClientTicketError::Malformed)
+    }
+}

@@ -1,0 +1,7 @@
+//! The messages between nodes, and how they are framed on streams.
+
+pub mod founding;
+pub(crate) mod frame;
+pub mod members;
+pub mod messages;
+pub(crate) mod mux;

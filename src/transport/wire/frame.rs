@@ -1,0 +1,147 @@
+//! Messages as they stand on a stream: a length, and as many bytes.
+//!
+//! # Invariants
+//! - Memory for a long message is taken as its bytes arrive, never as its length promises.
+//! - What has begun to arrive is there within `WIRE_REQUEST_READ_TIMEOUT_MS`, or the stream is
+//!   given up.
+
+use std::time::Duration;
+
+use aspen_model::limits;
+use iroh::endpoint::{RecvStream, SendStream};
+use irpc::rpc::RemoteService;
+use irpc::util::{AsyncReadVarintExt, WriteVarintExt};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Largest message between nodes.
+pub(crate) const WIRE_MESSAGE_MAX_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Time for a message that has begun, or is the first on a new stream, to arrive whole.
+pub(crate) const WIRE_REQUEST_READ_TIMEOUT_MS: u64 = 5_000;
+
+/// Time for an answer, or a message of answers, to be taken. The node or client that asked gives up earlier.
+pub(crate) const WIRE_ANSWER_TIMEOUT_MS: u64 = 10_000;
+
+/// Memory that is taken for a message before its bytes arrive. Most messages fit, and one byte more shows their end.
+const FIRST_BUFFER_MAX_BYTES: usize = 8 * 1024;
+
+const _: () = assert!((limits::APPEND_BATCH_MAX_BYTES as u64) * 2 < WIRE_MESSAGE_MAX_BYTES);
+const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS < WIRE_ANSWER_TIMEOUT_MS);
+
+/// Why one stream ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StreamError {
+    #[error("no whole message within {0} ms")]
+    TooSlow(u64),
+    #[error("a message of {0} bytes, more than a message may have")]
+    TooLarge(u64),
+    #[error("it ended inside a message")]
+    Truncated,
+    #[error("reading failed: {0}")]
+    Read(#[from] std::io::Error),
+    #[error("a message that cannot be decoded: {0}")]
+    Malformed(#[from] postcard::Error),
+    #[error("the caller runs release 9a7cb37")]
+    Legacy,
+    #[error("answers were not taken within {0} ms")]
+    NotTaken(u64),
+    #[error("sending the answer failed: {0}")]
+    Send(String),
+}
+
+/// Reads the first message of a stream, and makes channels of the rest.
+pub(crate) async fn read_request<S: RemoteService>(
+    send: SendStream,
+    mut recv: RecvStream,
+) -> Result<S::Message, StreamError> {
+    let request: S = read_first(&mut recv).await?;
+    Ok(request.with_remote_channels(recv, send))
+}
+
+/// Reads the first message of a stream, which is due as soon as the stream is open.
+pub(crate) async fn read_first<T: DeserializeOwned>(
+    recv: &mut (impl AsyncRead + Unpin),
+) -> Result<T, StreamError> {
+    read_first_within(recv, WIRE_MESSAGE_MAX_BYTES).await
+}
+
+/// The same, of at most so many bytes.
+pub(crate) async fn read_first_within<T: DeserializeOwned>(
+    recv: &mut (impl AsyncRead + Unpin),
+    max_bytes: u64,
+) -> Result<T, StreamError> {
+    Ok(postcard::from_bytes(&read_first_bytes(recv, max_bytes).await?)?)
+}
+
+/// The same, without decoding it.
+pub(crate) async fn read_first_bytes(
+    recv: &mut (impl AsyncRead + Unpin),
+    max_bytes: u64,
+) -> Result<Vec<u8>, StreamError> {
+    let read = async {
+        let len = recv.read_varint_u64().await?.ok_or(StreamError::Truncated)?;
+        check(len, max_bytes)?;
+        read_bytes(recv, len).await
+    };
+    in_time(read).await
+}
+
+/// Waits for a further message, however long, and reads its length. None if the stream ends before it.
+pub(crate) async fn next_len(
+    recv: &mut (impl AsyncRead + Unpin),
+    max_bytes: u64,
+) -> Result<Option<u64>, StreamError> {
+    let mut first = [0];
+    if AsyncReadExt::read(&mut *recv, &mut first).await? == 0 {
+        return Ok(None);
+    }
+    let rest = async {
+        let len = first.chain(recv).read_varint_u64().await?.ok_or(StreamError::Truncated)?;
+        check(len, max_bytes)?;
+        Ok(Some(len))
+    };
+    in_time(rest).await
+}
+
+/// Reads what stands behind a length.
+pub(crate) async fn read_rest<T: DeserializeOwned>(
+    recv: &mut (impl AsyncRead + Unpin),
+    len: u64,
+) -> Result<T, StreamError> {
+    Ok(postcard::from_bytes(&in_time(read_bytes(recv, len)).await?)?)
+}
+
+/// Writes a message behind its length.
+pub(crate) async fn write_message(
+    send: &mut SendStream,
+    message: &impl serde::Serialize,
+) -> Result<(), StreamError> {
+    let mut bytes = Vec::new();
+    bytes.write_length_prefixed(message)?;
+    let written =
+        tokio::time::timeout(Duration::from_millis(WIRE_ANSWER_TIMEOUT_MS), send.write_all(&bytes)).await;
+    written
+        .map_err(|_| StreamError::NotTaken(WIRE_ANSWER_TIMEOUT_MS))?
+        .map_err(|error| StreamError::Send(error.to_string()))
+}
+
+async fn in_time<T>(read: impl Future<Output = Result<T, StreamError>>) -> Result<T, StreamError> {
+    let limit_ms = WIRE_REQUEST_READ_TIMEOUT_MS;
+    let read = tokio::time::timeout(Duration::from_millis(limit_ms), read).await;
+    read.unwrap_or(Err(StreamError::TooSlow(limit_ms)))
+}
+
+fn check(len: u64, max_bytes: u64) -> Result<(), StreamError> {
+    if len > max_bytes { Err(StreamError::TooLarge(len)) } else { Ok(()) }
+}
+
+async fn read_bytes(recv: &mut (impl AsyncRead + Unpin), len: u64) -> Result<Vec<u8>, StreamError> {
+    let mut bytes =
+        Vec::with_capacity(usize::try_from(len).unwrap_or(usize::MAX).min(FIRST_BUFFER_MAX_BYTES) + 1);
+    recv.take(len).read_to_end(&mut bytes).await?;
+    if bytes.len() as u64 != len {
+        return Err(StreamError::Truncated);
+    }
+    Ok(bytes)
+}

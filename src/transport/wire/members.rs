@@ -1,0 +1,25 @@
+//! The membership as nodes tell it to each other.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{NodeId, NodeInfo};
+use aspen_store::types::{LogId, StoredMembership};
+use serde::Deserialize;
+use serde::Serialize;
+
+/// Who belongs to the cluster, as of an entry of the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// The entry; absent if there is no cluster yet.
+    pub log_id: Option<LogId>,
+    /// The nodes, with a vote or without.
+    pub nodes: BTreeMap<NodeId, NodeInfo>,
+}
+
+impl Members {
+    /// Those of a membership in Raft.
+    pub fn of(membership: &StoredMembership) -> Self {
+        let nodes = membership.nodes().map(|(node_id, info)| (*node_id, info.clone())).collect();
+        Self { log_id: *membership.log_id(), nodes }
+    }
+}

@@ -1,0 +1,292 @@
+//! The messages between nodes. Encoded with postcard; fields and variants are only ever added at the
+//! end, and the ALPN's number grows when that is not enough.
+
+use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
+use aspen_raft::forward::{ForwardReply, ForwardRequest};
+use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
+use bytes::Bytes;
+use iroh::endpoint::{ConnectError, ConnectOptions, Connection};
+use iroh::{Endpoint, EndpointAddr};
+use irpc::channel::{mpsc, oneshot};
+use irpc::rpc_requests;
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use super::founding::{FoundingRefusal, FoundingView};
+use super::members::Members;
+use super::mux::Numbered;
+
+/// Raft's messages and forwarded requests.
+pub(crate) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
+/// Snapshots, on connections of their own.
+pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
+/// Requests of clients, which are no nodes.
+pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
+/// Strangers that come with a ticket.
+pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
+/// Sessions between the node servers of members.
+pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
+/// Calls to agents, with members that have no control actor.
+pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
+/// All that this node answers.
+pub(crate) const ALPNS: [&[u8]; 6] =
+    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_ACTOR, ALPN_AGENT];
+
+/// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
+/// for other messages, which `legacy.rs` recognizes.
+const ALIASES: [(&[u8], &[u8]); 4] = [
+    (ALPN_RAFT, b"aspen/raft/1"),
+    (ALPN_SNAPSHOT, b"aspen/snapshot/1"),
+    (ALPN_CLIENT, b"aspen/client/1"),
+    (ALPN_JOIN, b"aspen/join/1"),
+];
+
+/// The names that a node accepts. The handshake picks the first one that the caller offers too.
+pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
+    ALPNS.into_iter().chain(ALIASES.map(|(_, alias)| alias)).map(<[u8]>::to_vec).collect()
+}
+
+/// The protocol of a connection, as one of [`ALPNS`].
+pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
+    let alpn = connection.alpn();
+    ALIASES.into_iter().find(|(_, alias)| *alias == alpn).map_or(alpn, |(protocol, _)| protocol)
+}
+
+/// Whether the other side knows the protocol only under the number 1.
+pub(crate) fn uses_alias(connection: &Connection) -> bool {
+    protocol_of(connection) != connection.alpn()
+}
+
+/// Connects for a protocol, and offers its alias too.
+pub(crate) async fn connect(
+    endpoint: &Endpoint,
+    addr: EndpointAddr,
+    alpn: &[u8],
+) -> Result<Connection, ConnectError> {
+    let aliases = ALIASES.iter().filter(|(protocol, _)| *protocol == alpn).map(|(_, alias)| alias.to_vec());
+    let options = ConnectOptions::new().with_additional_alpns(aliases.collect());
+    Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
+}
+
+/// The first request on every connection.
+#[rpc_requests(message = HelloMessage)]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum HelloProtocol {
+    /// Who calls whom.
+    #[rpc(tx = oneshot::Sender<Result<Welcome, Refusal>>)]
+    Hello(Hello),
+}
+
+/// Who calls whom, in which cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    /// The caller.
+    pub node_id: NodeId,
+    /// Whom it believes to call.
+    pub target: NodeId,
+    /// The caller's cluster, if it belongs to one.
+    pub cluster_id: Option<ClusterId>,
+    /// The caller's key and addresses of the moment.
+    pub info: NodeInfo,
+    /// The caller's process, and its data directory.
+    pub process: Process,
+    /// The numbers of its last starts, the newest first.
+    #[serde(deserialize_with = "or_empty")]
+    pub boots: Vec<u64>,
+}
+
+/// The answer of a node that lets the caller in.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Welcome {
+    /// The answering node.
+    pub node_id: NodeId,
+    /// Its cluster, if it belongs to one.
+    pub cluster_id: Option<ClusterId>,
+    /// Its key and addresses of the moment.
+    pub info: NodeInfo,
+    /// Its process, and its data directory.
+    pub process: Process,
+    /// The numbers of its last starts, the newest first.
+    #[serde(deserialize_with = "or_empty")]
+    pub boots: Vec<u64>,
+}
+
+/// Reads a list at the end of a message, which earlier programs do not send.
+#[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
+fn or_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
+    Ok(Vec::deserialize(deserializer).unwrap_or_default())
+}
+
+/// Why a hello was refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub(crate) enum Refusal {
+    #[error("this is node {own}, not node {asked}")]
+    NotMe { own: NodeId, asked: NodeId },
+    #[error("the caller's key belongs to node {known}, but it calls itself node {claimed}")]
+    NotYou { known: NodeId, claimed: NodeId },
+    #[error("this node belongs to cluster {own}, the caller to cluster {theirs}")]
+    OtherCluster { own: ClusterId, theirs: ClusterId },
+    #[error("the caller's key is not known here")]
+    Unknown,
+    #[error("this node could not note the cluster's id: {0}")]
+    NotNoted(String),
+    #[error(
+        "connections of the caller's former process, or to where it was, were in the way; they are closed now"
+    )]
+    Restarted,
+    #[error("this node belongs to no cluster yet, the caller looks for cluster {0}")]
+    NoCluster(ClusterId),
+    #[error(
+        "node {node_id} has another data directory than the cluster knows it by: what it has voted for and acknowledged is lost, so it must not come back under this id. Remove it (`aspen member remove {node_id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+    )]
+    OtherIncarnation { node_id: NodeId },
+    #[error(
+        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. What it has voted for and acknowledged since is lost there, so it must not come back under this id. Remove it (`aspen member remove {node_id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+    )]
+    RolledBack { node_id: NodeId },
+    #[error(
+        "the cluster has version {version}, and the program of node {node_id} supports versions up to {supports}: it would not know all that the cluster logs. Install the program that the other members run on node {node_id}, and it continues where it stopped"
+    )]
+    TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
+}
+
+impl Refusal {
+    /// The node that must not take part as it is, if that is the reason: its data directory lacks what it has promised,
+    /// or its program is too old.
+    pub fn unfit_node(&self) -> Option<NodeId> {
+        match self {
+            Self::OtherIncarnation { node_id }
+            | Self::RolledBack { node_id }
+            | Self::TooOld { node_id, .. } => Some(*node_id),
+            _ => None,
+        }
+    }
+}
+
+/// Raft's messages, and what followers forward.
+#[rpc_requests(message = RaftRpcMessage)]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum RaftRpcProtocol {
+    /// A stream of append-entries, answered in order.
+    #[rpc(tx = mpsc::Sender<StreamAppendResult<TypeConfig>>, rx = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>)]
+    Append(AppendStream),
+    /// A request for a vote.
+    #[rpc(tx = oneshot::Sender<Result<VoteResponse<TypeConfig>, String>>)]
+    Vote(CastVote),
+    /// A question whether a vote would be granted.
+    #[rpc(tx = oneshot::Sender<Result<VoteResponse<TypeConfig>, String>>)]
+    PreVote(CastPreVote),
+    /// The leader hands over.
+    #[rpc(tx = oneshot::Sender<Result<TransferLeaderResponse<TypeConfig>, String>>)]
+    TransferLeader(HandOver),
+    /// A request that only the leader can serve. Only members without a control actor send it.
+    #[rpc(tx = oneshot::Sender<ForwardAnswer>)]
+    Forward(Forwarded),
+    /// Who belongs to the cluster.
+    #[rpc(tx = oneshot::Sender<Members>)]
+    Members(AskMembers),
+    /// A stream of requests that only the leader can serve, each answered when it is served.
+    #[rpc(tx = mpsc::Sender<Numbered<ForwardAnswer>>, rx = mpsc::Receiver<Numbered<ForwardRequest>>)]
+    ForwardMany(ForwardStream),
+    /// How a node stands to founding a cluster.
+    #[rpc(tx = oneshot::Sender<FoundingView>)]
+    AskFounding(AskFounding),
+    /// A founding to agree to.
+    #[rpc(tx = oneshot::Sender<Result<(), FoundingRefusal>>)]
+    AgreeToFounding(AgreeToFounding),
+    /// A new node that is to be told who belongs to the cluster. The answer is whether it was.
+    #[rpc(tx = oneshot::Sender<bool>)]
+    VouchTo(VouchTo),
+    /// Who belongs to the cluster, told to a new node.
+    #[rpc(tx = oneshot::Sender<()>)]
+    TellMembers(TellMembers),
+    /// How far a member has got on disk. The answer is the furthest that it has said.
+    #[rpc(tx = oneshot::Sender<Reached>)]
+    TellReached(TellReached),
+}
+
+/// Opens a stream of append-entries.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AppendStream;
+
+/// A request for a vote.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CastVote(pub VoteRequest<TypeConfig>);
+
+/// A question whether a vote would be granted.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CastPreVote(pub VoteRequest<TypeConfig>);
+
+/// The leader hands over.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandOver(pub TransferLeaderRequest<TypeConfig>);
+
+/// A request that only the leader can serve.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Forwarded(pub ForwardRequest);
+
+/// Opens a stream of forwarded requests.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ForwardStream;
+
+/// What the leader says to a forwarded request.
+pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
+
+/// A question who belongs to the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AskMembers;
+
+/// A question how a node stands to founding a cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AskFounding;
+
+/// A founding to agree to.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AgreeToFounding(pub Founding);
+
+/// A new node that is to be told who belongs to the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VouchTo(pub Peer);
+
+/// Who belongs to the cluster, told to a new node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TellMembers(pub Members);
+
+/// How far a member has got on disk.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TellReached {
+    /// The process that says so.
+    pub boot: u64,
+    /// Its last committed entry and its vote.
+    pub reached: Reached,
+}
+
+/// Snapshots.
+#[rpc_requests(message = SnapshotRpcMessage)]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum SnapshotRpcProtocol {
+    /// A whole snapshot, in pieces.
+    #[rpc(tx = oneshot::Sender<Result<SnapshotResponse<TypeConfig>, String>>, rx = mpsc::Receiver<Bytes>)]
+    Install(InstallSnapshot),
+}
+
+/// What comes before the pieces of a snapshot.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct InstallSnapshot {
+    /// The leader's vote.
+    pub vote: Vote,
+    /// What the snapshot holds.
+    pub meta: SnapshotMeta,
+    /// How many bytes follow.
+    pub len: u64,
+}
+
+/// The code that a refused connection is closed with.
+pub const REFUSED: u32 = 403;
+
+/// Addresses of one node that others remember.
+pub const PEER_ADDRESSES_MAX_COUNT: usize = 16;
