@@ -1,0 +1,106 @@
+#!/usr/bin/env python3
+"""Fails if sibling modules of a crate import each other in a cycle.
+
+    scripts/check-imports.py [DIRECTORY]
+
+A file and its folder count as one module. A name that the parent imports or re-exports counts for the module that
+defines it. Tests and fuzz targets are left out. The compiler forbids cycles between crates.
+"""
+
+import re
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+
+Name = tuple[str, ...]
+
+TEST_MODULES = {"tests", "testing", "fuzz", "fakes"}
+# All knowledge of the formats of 9a7cb37 is in one folder, which the layers of the store both use and are used by.
+EXEMPT = {("store", "legacy")}
+COMMENTS_AND_LITERALS = re.compile(r"""//[^\n]*|\bb?r(#*)".*?"\1|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)'""", re.DOTALL)
+INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}|#\[cfg\(test\)\]\s*(?:pub\S* )?use [^;]*;", re.M | re.S)
+USE = re.compile(r"\buse ([\w:{},*\s]+);")
+PATH = re.compile(r"(?<![\w:])[a-z_]\w*(?:::\w+)+")
+
+
+def leaves(tree: str) -> Iterator[tuple[str, Name]]:
+    """The names that a `use` brings into scope, each with its path."""
+    prefixes: list[Name] = [()]
+    path: Name = ()
+    alias = ""
+    for token in [*re.findall(r"\bas \w+|\w+|[{},*]", tree), ","]:
+        if token == "{":
+            prefixes.append(prefixes[-1] + path)
+            path = ()
+        elif token in {",", "}"}:
+            if path:
+                whole = prefixes[-1] + (() if path == ("self",) else path)
+                yield alias or whole[-1], whole
+            path, alias = (), ""
+            if token == "}":
+                prefixes.pop()
+        elif token.startswith("as "):
+            alias = token.removeprefix("as ")
+        else:
+            path += (token,)
+
+
+class Crate:
+    def __init__(self, root: Path) -> None:
+        self.imports: dict[Name, dict[str, Name]] = {}
+        self.paths: dict[Name, list[Name]] = {}
+        for file in sorted(root.rglob("*.rs")):
+            parts = file.relative_to(root).with_suffix("").parts
+            if TEST_MODULES.isdisjoint(parts) and (root.name, parts[0]) not in EXEMPT:
+                module = () if parts == ("lib",) else parts
+                code = INLINE_TESTS.sub("", COMMENTS_AND_LITERALS.sub("", file.read_text()))
+                used = [leaf for tree in USE.findall(code) for leaf in leaves(tree)]
+                written = [tuple(path.split("::")) for path in PATH.findall(USE.sub("", code))]
+                self.imports[module] = dict(used)
+                self.paths[module] = [path for _, path in used] + written
+
+    def definer(self, module: Name, path: Name) -> Name | None:
+        """The module that defines what a path names in `module`. There is none if it lies in another crate."""
+        for index, part in enumerate(path):
+            imported = self.imports.get(module, {}).get(part)
+            if part in {"crate", "super", "self"}:
+                module = {"crate": (), "super": module[:-1], "self": module}[part]
+            elif (*module, part) in self.paths:
+                module = (*module, part)
+            elif imported and imported[0] != part:
+                return self.definer(module, imported + path[index + 1 :])
+            else:
+                return module if index > 0 and not imported else None
+        return module
+
+    def cycles(self) -> Iterator[list[Name]]:
+        """One cycle for each module whose children have any."""
+        children: dict[Name, dict[Name, set[Name]]] = defaultdict(lambda: defaultdict(set))
+        for module, paths in self.paths.items():
+            for target in filter(None, (self.definer(module, path) for path in paths)):
+                pairs = enumerate(zip(module, target, strict=False))
+                depth = next((depth for depth, (own, other) in pairs if own != other), None)
+                if depth is not None:
+                    children[module[:depth]][module[: depth + 1]].add(target[: depth + 1])
+        for graph in children.values():
+            try:
+                TopologicalSorter(graph).prepare()
+            except CycleError as error:
+                yield error.args[1][::-1]
+
+
+def main(source: Path) -> int:
+    roots = sorted(lib.parent for lib in source.glob("*/lib.rs"))
+    cycles = [(root, cycle) for root in roots for cycle in Crate(root).cycles()]
+    for root, cycle in cycles:
+        print(f"{root} has an import cycle: {' -> '.join('/'.join(module) for module in cycle)}")
+    if cycles:
+        print("Move what both sides need into a file of its own, or pass it in.")
+    print(f"checked {len(roots)} crates")
+    return 1 if cycles or not roots else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parent.parent / "src"))
