@@ -100,8 +100,12 @@ impl Medium {
         // Without an id or a ticket, a former member would bootstrap a second cluster at its old address.
         let is_reused = |node_id: &NodeId| config.node_id.map_or(!joins, |given| given == *node_id);
 
-        let has_its_votes =
-            !is_in_memory && stored.as_ref().is_some_and(|stored| stored.cluster_id().is_some());
+        // A cluster of one on disk may be older than the membership in memory under the same id.
+        let is_current = |stored: &Metadata| {
+            let is_older = stored.peers().is_empty() && before.former_ids.contains(&stored.node_id());
+            stored.cluster_id().is_some() && !is_older
+        };
+        let has_its_votes = !is_in_memory && stored.as_ref().is_some_and(is_current);
         if let Some(node_id) = before.former_ids.iter().copied().rfind(is_reused).filter(|_| !has_its_votes) {
             return Err(MediumError::Forgotten { node_id, record: dir.join(RECORD_FILE) });
         }

@@ -121,6 +121,17 @@ fn a_start_in_memory_leaves_the_data_on_disk_as_it_is() {
     let mut node = on_disk(node);
     node.start_serving();
     assert_eq!(node.value("key").as_deref(), Some("on disk"));
+
+    println!("once it has had other members in memory, its older data on disk is not served under that id");
+    node.kill();
+    let mut node = in_memory(node);
+    node.start_serving();
+    let mut other = Node::new(2, base.path(), &["--bootstrap", "never"]);
+    other.start();
+    node.post("/add-learner", &json!({ "ticket": other.ticket() })).ok();
+    wait_until_recorded(&node, 1);
+    node.kill();
+    assert_start_is_refused(&mut on_disk(node), 2, "has forgotten its log and its votes");
 }
 
 /// Three nodes that bootstrap a cluster together. Node 3 is in memory.
