@@ -245,9 +245,9 @@ impl TxnOp {
 
     fn into_message(self) -> Result<RequestOp, FormError> {
         Ok(match self {
-            Self::Put { key, value, lease } => {
-                let put = PutRequest::new(key.into_bytes(), value.into_bytes());
-                PutRequest { lease: lease.cast_signed(), ..put }.into()
+            // That release had no leases, so its number must not name one of today's.
+            Self::Put { key, value, lease: _ } => {
+                PutRequest::new(key.into_bytes(), value.into_bytes()).into()
             }
             Self::Delete { range } => DeleteRangeRequest::from(aspen_model::KeyRange::from(range)).into(),
             Self::Range { range, limit, keys_only } => range.read(limit, keys_only)?.into(),
