@@ -20,7 +20,7 @@ use crate::Transport;
 use crate::connection::errors::LinkError;
 use crate::connection::pool::Lane;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
-use crate::wire::messages::{ForwardAnswer, ForwardStream, RaftRpcProtocol};
+use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProtocol};
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{Numbered, Payload};
@@ -63,6 +63,9 @@ impl Forwarder for Transport {
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
         let until = Instant::now() + Duration::from_millis(timeout_ms);
+        if request.is_control_call() || matches!(request, ForwardRequest::ReportDisk { .. }) {
+            return self.forward_alone(leader, request, until).await;
+        }
         self.forward_line(leader, until).await?.ask(request, until).await
     }
 
@@ -152,6 +155,26 @@ impl Transport {
         let connection = self.forward_connection(leader, until).await?;
         let patience = self.0.timeouts.rpc;
         Ok(self.0.forward_lines.open(leader, || open_line(leader, connection, patience)))
+    }
+
+    /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
+    async fn forward_alone(
+        &self,
+        leader: NodeId,
+        request: ForwardRequest,
+        until: Instant,
+    ) -> Result<ForwardAnswer, ForwardError> {
+        let connection = self.forward_connection(leader, until).await?;
+        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
+        match tokio::time::timeout_at(until, client.rpc(Forwarded(request))).await {
+            Ok(Ok(answer)) => Ok(answer),
+            // Without a stream nothing was sent.
+            Ok(Err(error @ irpc::Error::Request { .. })) => {
+                Err(ForwardError::Unreachable { node_id: leader, reason: format!("{error:#}") })
+            }
+            Ok(Err(error)) => Err(ForwardError::NoAnswer { node_id: leader, reason: format!("{error:#}") }),
+            Err(_) => Err(ForwardError::NoAnswer { node_id: leader, reason: "its time is up".to_owned() }),
+        }
     }
 
     async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
