@@ -127,7 +127,8 @@ impl ControlPlane for ActorCluster {
         if legacy::is_spoken_by(&self.transport, leader) {
             return legacy::call_leader(&self.transport, leader, request, timeout_ms).await;
         }
-        Err(ForwardError::Unreachable { node_id: leader, reason: self.lost(leader).reason })
+        let reason = format!("there is no actor session with it: {}", self.lost(leader).reason);
+        Err(ForwardError::Unreachable { node_id: leader, reason })
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -32,7 +32,7 @@ pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
 /// Time for a caller to send its request, and again to take the answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a member lacks a node server. Every build that supports cluster version 2 has one.
+/// Whether a member lacks a node server. Every release that supports cluster version 2 has one.
 pub(crate) fn is_spoken_by(transport: &Transport, peer: NodeId) -> bool {
     transport.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
 }

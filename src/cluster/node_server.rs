@@ -86,7 +86,10 @@ impl NodeServerHandle {
         let server = NodeServer::new(0, COOKIE.to_owned(), name.clone(), name, None, mode)
             .with_listen_addr(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .with_max_inbound_frame_size(FRAME_MAX_BYTES);
-        let (server, _) = Actor::spawn(None, server, ()).await?;
+        let (server, _) = Actor::spawn(None, server, ()).await.map_err(|error| {
+            let advice = "the node server needs the address 127.0.0.1, so bring the loopback interface up";
+            SpawnErr::StartupFailed(format!("{advice}: {error}").into())
+        })?;
         let sessions = Sessions::default();
         let subscription = Box::new(Subscription(sessions.clone()));
         let subscribed =
