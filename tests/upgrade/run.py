@@ -36,6 +36,18 @@ def make_leader(store: Aspen, member: int) -> None:
     wait_for(f"member {member} to lead", leads)
 
 
+def assert_control_calls_cross_versions(store: Aspen) -> None:
+    """Each member, old or new, gets the reports of all, and has the leader issue a ticket."""
+
+    def has_all_reports(member: int) -> bool:
+        nodes = (store.request(member, "/cluster") or {}).get("nodes", [])
+        return sum(bool(node.get("report")) for node in nodes) == len(store.members)
+
+    for member in store.members:
+        wait_for(f"all reports at member {member}", lambda member=member: has_all_reports(member))
+        wait_for(f"a ticket through member {member}", lambda member=member: store.request(member, "/tickets", {}))
+
+
 def upgrade(store: Aspen, member: int) -> None:
     program = store.programs[member]
     program.terminate()
@@ -83,6 +95,7 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_versi
         with phase(f"member {member} ({age}) leads{refused}"):
             make_leader(store, member)
             load.await_writes(WRITES_EACH)
+            assert_control_calls_cross_versions(store)
             if refused:
                 assert_large_delete_is_refused(clients)
         if member != 2:
