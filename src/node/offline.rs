@@ -162,6 +162,7 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
 /// Where nothing can be made of it, or that failed on its way.
 pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, yes)?;
+    let mut text = String::new();
     if let Some(report) = quietly(|| legacy::verify(Path::new(HERE))) {
         if !yes || !report.damage.is_empty() {
             return Ok(unmigrated(dir, &report, RECOVERY_MIGRATES));
@@ -170,10 +171,11 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
         let migrated =
             quietly(|| legacy::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
         migrated.map_err(|source| CareError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
+        text.push_str("The directory was migrated from the format of release 9a7cb37.\n");
     }
     let failed = |source| CareError::Recover { dir: dir.to_owned(), source: Box::new(source) };
     let plan = quietly(|| recover::plan(Path::new(HERE))).map_err(failed)?;
-    let mut text = survivor(dir, &plan);
+    text.push_str(&survivor(dir, &plan));
     text.push('\n');
     if plan.is_alone() {
         let id = plan.node_id;

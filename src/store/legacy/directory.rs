@@ -112,7 +112,10 @@ pub(super) fn state_ahead_of_log(
     let applied = state.applied()?;
     let (next, first) = (next_index(applied), next_index(log.purged));
     if next < first {
-        return Err(state.corrupt(format!("it ends before entry {next}, and the log begins at {first}")));
+        return Err(state.corrupt(format!(
+            "it ends before entry {next}, and the log begins at {first}. If the node was stopped while it rebuilt its \
+             state from a snapshot, one start of release 9a7cb37 completes that"
+        )));
     }
     let Some(applied) = applied else { return Ok(None) };
     if log.id_at(applied.index)? == Some(applied) {
