@@ -126,9 +126,9 @@ fn a_start_in_memory_leaves_the_data_on_disk_as_it_is() {
     node.kill();
     let mut node = in_memory(node);
     node.start_serving();
-    let mut other = Node::new(2, base.path(), &["--bootstrap", "never"]);
+    let mut other = Node::new(2, base.path(), &["--peer", &node.endpoint()]);
     other.start();
-    node.post("/add-learner", &json!({ "ticket": other.ticket() })).ok();
+    node.post("/add-learner", &json!({ "ticket": other.endpoint() })).ok();
     wait_until_recorded(&node, 1);
     node.kill();
     assert_start_is_refused(&mut on_disk(node), 2, "has forgotten its log and its votes");
