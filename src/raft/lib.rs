@@ -1,4 +1,4 @@
-//! Consensus: openraft's types, its construction, and the actor that owns it.
+//! Consensus by openraft, the actor that owns it, and the key-value service on top of it.
 //!
 //! Reads and writes call [`RaftHandle`] directly; only lifecycle and membership go through the actor.
 //! It must never import the network: `node` injects one.
