@@ -52,6 +52,7 @@ use self::startup::resources::Ground;
 pub use self::startup::resources::check_secrets;
 use self::supervisor::Supervision;
 use self::tasks::Parts;
+use self::tasks::list::Member;
 use crate::config::{Bootstrap, Config, Loaded, Storage};
 use crate::metrics::Metrics;
 use aspen_api::ApiState;
@@ -284,32 +285,29 @@ impl Node {
             host_names: config.host_names(),
             client_urls: Arc::default(),
         };
-        parts.recovery(service.clone());
-        parts.promotion(service.clone());
+        let member = Member {
+            raft: started.raft.clone(),
+            service: service.clone(),
+            transport: transport.clone(),
+            sessions,
+            metadata: metadata.clone(),
+            scrubber: started.scrubber.clone(),
+            api: state.clone(),
+            data_dir: data_dir.path().to_owned(),
+        };
+        tasks::list::start(&parts, &member, &config);
         if let Some(come_in) = come_in {
-            parts.come_in(come_in, transport.clone(), started.raft.clone(), metadata.clone());
+            parts.once("come-in", &member, move |Member { transport, raft, metadata, .. }| {
+                come_in.clone().become_member(transport, raft, metadata)
+            });
         }
-        parts.disk(service.clone());
-        parts.room(service.clone());
-        parts.removal(service.clone());
-        parts.leases(service.clone());
-        parts.history(service.clone(), config.kv.history_revisions);
-        let (every_entries, every_bytes) =
-            (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
-        parts.log_bounds(started.raft.clone(), started.reader.clone(), every_entries, every_bytes);
-        parts.membership(started.raft.clone(), transport.clone());
-        parts.leaders(started.raft.clone());
-        parts.vouching(transport.clone());
-        parts.sessions(sessions);
-        parts.client_urls(state.clone(), data_dir.path().to_owned());
-        parts.peers(transport.clone(), metadata.clone());
         if let Some((founders, progress)) = founding {
             let (transport, raft) = (transport.clone(), started.raft.clone());
             let (metadata, cluster) = (metadata.clone(), cluster.clone());
-            parts.static_start(StaticStart { transport, raft, metadata, cluster, founders, progress });
+            let start = StaticStart { transport, raft, metadata, cluster, founders, progress };
+            parts.once("static-start", &start, |start| async move { start.run().await });
         }
         parts.rollback(transport.clone(), started.log);
-        parts.endpoint_file(transport.clone(), data_dir.path().to_owned());
         let presence = if let Medium::Memory(disk) = medium {
             let (raft, dir) = (started.raft.clone(), data_dir.path().to_owned());
             let watch = medium::watch(disk, raft, metadata.node_id(), dir, stop.clone());
@@ -320,10 +318,7 @@ impl Node {
             parts.presence(presence.clone());
             Some(presence)
         };
-        parts.whereabouts(transport.clone());
-        parts.addresses_of_members(service.clone());
-        parts.damage(started.scrubber.clone());
-        parts.scrub(started.scrubber, Duration::from_secs(config.storage_options.scrub_interval_s));
+        parts.damage(started.scrubber);
         parts.activity(figures, Some(started.reader.clone()));
         parts.figures(started.raft.clone(), started.reader, cluster.clone());
         let book = transport.book().clone();
@@ -342,7 +337,7 @@ impl Node {
         }
 
         if bootstrap::auto::founds_by_itself(&config, joins) {
-            parts.founder(started.raft.clone());
+            parts.once("founder", &started.raft, bootstrap::auto::warn_once_there_are_others);
             found_if_new(&started.raft, &metadata, &cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to found a cluster.

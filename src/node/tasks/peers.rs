@@ -1,0 +1,82 @@
+//! Keeps the transport's peers in step with the membership, and with the files in the data directory.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aspen_raft::RaftHandle;
+use aspen_store::metadata::Metadata;
+use aspen_transport::Transport;
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::wire::members::Members;
+use futures::StreamExt;
+use futures::future::pending;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::data_dir;
+use crate::data_dir::DataDirError;
+
+/// Pause before a node's ticket is written again to a disk that had no room for it.
+const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
+
+/// Admits members, and cuts former members off.
+pub(super) async fn follow_membership(raft: RaftHandle, transport: Transport) -> Result<(), anyhow::Error> {
+    // Not all metrics: those change with every entry.
+    let mut metrics = raft.server_metrics();
+    let mut last = None;
+    // The entry of a membership that the state may not have yet.
+    let mut awaited = None;
+    loop {
+        let membership = metrics.borrow_watched().membership_config.clone();
+        if last.as_ref() != Some(&membership) {
+            transport.cut_off(&transport.book().set_members(Members::of(&membership)));
+            awaited = membership.log_id().map(|log_id| log_id.index);
+            last = Some(membership);
+        }
+        tokio::select! {
+            changed = metrics.changed() => {
+                if changed.is_err() {
+                    // Raft has ended; its actor says why.
+                    pending::<()>().await;
+                }
+            }
+            told = transport.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
+                told?;
+                awaited = None;
+            }
+        }
+    }
+}
+
+/// Stores the known peers for the next start.
+pub(super) async fn save_peers(transport: Transport, metadata: Metadata) -> Result<(), anyhow::Error> {
+    let mut changes = transport.book().changes();
+    let mut saved = (metadata.peers(), metadata.once_members());
+    loop {
+        let known = (transport.book().to_keep(), transport.book().once_members());
+        if known != saved {
+            let (metadata, (peers, once_members)) = (metadata.clone(), known.clone());
+            tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await??;
+            saved = known;
+        }
+        changes.changed().await?;
+    }
+}
+
+/// Keeps the ticket in the data directory up to date.
+pub(super) async fn write_endpoint_file(transport: Transport, dir: PathBuf) -> Result<(), anyhow::Error> {
+    let mut moves = transport.own_moves();
+    loop {
+        let (dir, ticket) = (dir.clone(), NodeTicket(transport.own_peer()).to_string());
+        let write = move || data_dir::write_endpoint_file(&dir, &ticket);
+        match tokio::task::spawn_blocking(write).await? {
+            // Nothing but this file depends on it.
+            Err(DataDirError::Full { .. }) => {
+                tokio::time::sleep(Duration::from_millis(ENDPOINT_FILE_RETRY_MS)).await;
+            }
+            written => {
+                written?;
+                moves.next().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Paces the scrub, which reads log and state in the background to find corruption.
+
+use std::time::Duration;
+
+use aspen_store::integrity::scrub::Scrubber;
+use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
+use futures::future::pending;
+
+/// Time from the start to the first scrub, which checks what the open has not checked. By then the node has
+/// caught up.
+const SCRUB_FIRST_AFTER_S: u64 = 60;
+
+/// Bytes that a scrub reads in a second: a tenth of what the slowest disk in use reads, and a few percent of
+/// one core. A store of 1 GiB takes about four minutes.
+const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
+
+/// Bytes that the first scrub reads in a second. It is the first check of a state that was too large to be
+/// checked at the start, and takes half a minute for 1 GiB.
+const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
+
+const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);
+const _: () = assert!(SCRUB_MAX_BYTES_PER_SECOND <= SCRUB_FIRST_MAX_BYTES_PER_SECOND);
+
+/// Looks for corruption, again and again.
+pub(super) async fn scrub(scrubber: Scrubber, interval: Duration) -> Result<(), anyhow::Error> {
+    let mut pause = interval.min(Duration::from_secs(SCRUB_FIRST_AFTER_S));
+    // A large state was not checked at the start: the first pass makes up for that.
+    let mut bytes_per_second = SCRUB_FIRST_MAX_BYTES_PER_SECOND;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = interval;
+        let mut pass = scrubber.begin();
+        loop {
+            let scrubber = scrubber.clone();
+            let stepped = tokio::task::spawn_blocking(move || {
+                let read = scrubber.step(&mut pass);
+                (pass, read)
+            });
+            let read;
+            (pass, read) = stepped.await?;
+            match read {
+                Ok(Some(bytes)) => {
+                    // Keeps the scrub within its budget.
+                    tokio::time::sleep(Duration::from_micros(bytes * 1_000_000 / bytes_per_second)).await;
+                }
+                Ok(None) => break,
+                // The part that waits for damage has the word.
+                Err(_) => pending().await,
+            }
+        }
+        bytes_per_second = SCRUB_MAX_BYTES_PER_SECOND;
+        let (tally, took) = (pass.tally(), pass.duration());
+        tracing::info!(records = tally.records, blocks = tally.blocks, ?took, "searched the disk for damage");
+    }
+}
