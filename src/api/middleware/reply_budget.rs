@@ -2,7 +2,7 @@
 //!
 //! A handler puts the [`ReplyShare`] of such a reply beside its answer, and [`hold`] keeps the share until the last byte
 //! was sent. With HTTP/2 a client can keep a connection alive and leave one reply unread, so the pieces of replies that
-//! wait are counted for each connection ([`Untaken`]).
+//! wait are counted for each connection (`Untaken`).
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -10,7 +10,8 @@
 //! # Invariants
 //! - Rows that fit the newer layout are never converted, so a backup of 7a7473f is never misread.
 //! - A chunk of 9a7cb37 whose first row has lease 0 never fits the newer layout. That release had no leases, and only its
-//!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes. Those would be an empty value followed by an empty key, and no key is empty.
+//!   iroh client could store another number. After lease 0 the newer layout demands eight zero bytes.
+//!   Those would be an empty value followed by an empty key, and no key is empty.
 
 use bytes::Bytes;
 

@@ -112,7 +112,7 @@ impl Changes {
 #[cfg(madsim)]
 impl Changes {
     /// Waits for changes and takes those that fit into one write. Returns none if the patience ends first.
-    async fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
+    pub(super) async fn next_batch(&mut self, patience: Patience) -> Result<Vec<Queued>, LogDropped> {
         if let Some(carried) = self.carried.take() {
             return Ok(self.batch_after(carried));
         }

@@ -13,6 +13,8 @@ use tracing::error;
 
 use super::files::{Durability, Files, Need};
 use super::format::Location;
+#[cfg(madsim)]
+use super::queue::LogChange;
 use super::queue::{Changes, LogDropped, Patience, Queued};
 use super::segment::Segment;
 use super::view::{LogError, Position};

@@ -9,7 +9,7 @@
 //! # Invariants
 //! - A crash at any point leaves the old file or the new one, whole: the copy has another name until it
 //!   is on disk, and it never is ahead of the log.
-//! - At most [`SHRINK_BEHIND_MAX_BYTES`] of changes are kept for the copy; it is given up above
+//! - At most `SHRINK_BEHIND_MAX_BYTES` of changes are kept for the copy; it is given up above
 //!   that, when the store closes, and when a snapshot from a peer replaces the state.
 
 use std::io;
