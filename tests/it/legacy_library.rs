@@ -308,7 +308,7 @@ async fn the_iroh_client_reads_writes_and_reports_the_old_errors() {
     let large = Command::ops(vec![TxnOp::Put { key: key("a"), value: binary, lease: 0 }; 4]);
     assert!(matches!(refused(large).await, KvError::CommandTooLarge { .. }));
     let leased = Command::ops(vec![TxnOp::Put { key: key("a"), value: Value::default(), lease: 7 }]);
-    assert!(matches!(refused(leased).await, KvError::Other { code, .. } if code == "lease_not_found"));
+    assert_eq!(client.write(leased).await.unwrap().results, [OpResult::Put], "its number names no lease");
     let (requested, compacted) = (Revision(2), deleted.revision);
     let error = client.read(ReadRequest { revision: Some(requested), ..ReadRequest::get(key("a")) }).await;
     assert_eq!(error, Err(RequestError::Kv(KvError::Compacted { requested, compacted })));
