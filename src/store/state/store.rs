@@ -177,7 +177,7 @@ impl DiskState {
         let store = Arc::new(Store::open(disk, dir, options, progress, whole_check_max_bytes)?);
         store.file_bytes().map_err(StorageError::io("look at the length of", &store.path))?;
         store.keep_spare_room();
-        store.sweep_if_due().map_err(|error| content(&store.path, &store.handle().file, error))?;
+        caught(|| store.sweep_if_due()).map_err(|error| content(&store.path, &store.handle().file, error))?;
         let save = |store: &Store| {
             match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
                 Ok(true) => {}
@@ -379,7 +379,7 @@ impl Store {
         disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))?;
         let alarm = DamageAlarm::default();
         let handle = open_existing(&disk, &path, options, &alarm, whole_check_max_bytes)?;
-        let read = || {
+        let read = || -> Result<_, StateError> {
             let tables = Tables::on(handle.tables()?);
             head::load_membership(&tables)?;
             let leases = LeaseClock::default();
@@ -387,7 +387,7 @@ impl Store {
             Ok((handle.tables()?, Marks::load(&tables)?, admissions::copy(&tables)?, Arc::new(leases)))
         };
         let (tables, marks, admissions, leases) =
-            read().map_err(|source| content(&path, &handle.file, source))?;
+            caught(read).map_err(|source| content(&path, &handle.file, source))?;
         let published = PublishedMarks::default();
         published.set(marks);
         progress.set_durable(marks.applied_index);
