@@ -43,7 +43,7 @@ pub(crate) fn start(parts: &Parts<'_>, member: &Member, config: &Config) {
     parts.keep("leases", service, leases::expire);
     match history_revisions {
         Some(revisions) => {
-            parts.keep("history", service, move |service| compactor::keep_bounded(service, revisions))
+            parts.keep("history", service, move |service| compactor::keep_bounded(service, revisions));
         }
         None => parts.keep("history", service, compactor::keep_recent),
     }

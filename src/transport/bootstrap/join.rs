@@ -229,7 +229,7 @@ async fn ask_in_turn(
                 )));
             }
             Err(NoAnswer::Failed(reason)) => {
-                failure = JoinError::NotYet(format!("node {node_id} gives no answer: {reason}"))
+                failure = JoinError::NotYet(format!("node {node_id} gives no answer: {reason}"));
             }
         }
     }

@@ -66,7 +66,7 @@ fn raise_revisions(pattern: &mut Value) {
                 match (name.as_str(), value.as_u64()) {
                     ("create_revision", _) if is_restored => {}
                     ("revision" | "create_revision" | "mod_revision", Some(revision)) => {
-                        *value = (revision + 1).into()
+                        *value = (revision + 1).into();
                     }
                     _ => raise_revisions(value),
                 }
