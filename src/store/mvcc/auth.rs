@@ -1,4 +1,4 @@
-//! Users, roles and clients, in [`Table::Auth`]: a row for each of them, and one for the key with which tokens are authenticated.
+//! Users, roles and clients, in `Table::Auth`: a row for each of them, and one for the key with which tokens are authenticated.
 //!
 //! # Invariants
 //! Everything here is on disk. A user and a role are etcd's messages, which only grow.
