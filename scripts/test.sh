@@ -270,7 +270,8 @@ simulation_steps() {
 # All steps that install packages before the tests start are here, because apt allows one installation at a time.
 installing_steps() {
   step lint-scripts scripts/lint-scripts.sh
-step imports scripts/check-imports.py
+  step imports scripts/check-imports.py
+  step messages scripts/check-messages.py
   ((${#selected[@]} == 0)) || return 0
   # A step repeats a preparation that has failed here, and then reports why.
   {
