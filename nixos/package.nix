@@ -29,7 +29,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
   buildFeatures = features;
   cargoBuildFlags = [
     "--bins"
-    "--example=manual"
+    "--example=man-pages"
   ];
 
   cargoTestFlags = [ "--workspace" ];
@@ -62,7 +62,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
     install -D --mode=444 ${./monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
   ''
   + lib.optionalString (stdenv.buildPlatform.canExecute stdenv.hostPlatform) ''
-    target/${stdenv.hostPlatform.rust.cargoShortTarget}/release/examples/manual manual
+    target/${stdenv.hostPlatform.rust.cargoShortTarget}/release/examples/man-pages manual
     installManPage manual/man/man1/*
     installShellCompletion --bash manual/bash-completion/completions/*
     installShellCompletion --zsh manual/zsh/site-functions/*

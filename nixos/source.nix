@@ -11,12 +11,14 @@ lib.fileset.toSource {
     ../clippy.toml
     ../docs/backends.md
     ../docs/http-api.md
+    ../docs/reference
     ../docs/simulations
     ../examples
     ../fuzz/Cargo.toml
     ../fuzz/corpus
     ../fuzz/fuzz_targets
     ../rustfmt.toml
+    ../scripts/tools
     ../src
     ../tests
   ];

@@ -4,7 +4,7 @@
 #   scripts/coverage.sh                   measures, prints, and fails below the baseline
 #   scripts/coverage.sh --set-baseline    measures, prints, and writes the baseline
 #
-# The baseline is docs/coverage-baseline.txt: a percentage of lines for each crate, and for all. The first run
+# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all. The first run
 # makes it; without one this fails. Needs the component llvm-tools of the toolchain, or llvm-cov and llvm-profdata of
 # the LLVM that rustc has, or of a newer one, on the PATH or as LLVM_COV and LLVM_PROFDATA; and cargo-llvm-cov, which
 # is built into the target directory once. Builds instrumented binaries in a target directory of their own (5 GB).
@@ -15,7 +15,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/tested-build.sh
 
 LLVM_COV_VERSION=0.9.1
-BASELINE=docs/coverage-baseline.txt
+BASELINE=tests/coverage-baseline.txt
 # Lines that a race decides are run in one run and not in the next.
 TOLERANCE_PERCENT=0.5
 

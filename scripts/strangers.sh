@@ -23,7 +23,7 @@ done
 source scripts/cluster.sh
 source scripts/debian.sh
 install_missing jq:jq chrt:util-linux
-find_programs "${STRANGERS_PROFILE:-release}" yes --example strangers
+find_programs "${STRANGERS_PROFILE:-release}" yes --example handshake-flood
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/aspen-strangers.XXXXXX")
 stop() {
@@ -57,7 +57,7 @@ load() {
 
 # call: a run with strangers. They come before the load begins, and end after it.
 call() {
-  chrt --idle 0 "$bin/examples/strangers" "$(endpoint "$leader")" "$rate" $((seconds + 4)) >"$work/strangers" &
+  chrt --idle 0 "$bin/examples/handshake-flood" "$(endpoint "$leader")" "$rate" $((seconds + 4)) >"$work/strangers" &
   local calling=$!
   until grep -q ready "$work/strangers" 2>/dev/null; do sleep 0.1; done
   load strangers

@@ -7,7 +7,7 @@ TESTED_BUILD=(--workspace --features hiqlite)
 
 # build_tested: builds both programs as `cargo test` does. An example takes what tests take: without one, some of the
 # crates below had fewer features.
-build_tested() { cargo build --locked "${TESTED_BUILD[@]}" --bins --example manual; }
+build_tested() { cargo build --locked "${TESTED_BUILD[@]}" --bins --example man-pages; }
 
 # build_next_version: builds the program of the next version, which the tests of an upgrade upgrade to, and sets
 # ASPEN_NEXT_VERSION to it. It has no backend hiqlite, so that one build shows both. The tested programs take their place

@@ -1,7 +1,7 @@
 //! Calls a node as strangers do, at a steady rate:
 //!
 //! ```text
-//! cargo run --release --example strangers -- "$(cat n1/endpoint)" 200 10      # a second, seconds
+//! cargo run --release --example handshake-flood -- "$(cat n1/endpoint)" 200 10      # a second, seconds
 //! ```
 //!
 //! Each connection comes from one of many keys and of twenty addresses on loopback, on each protocol in turn.
