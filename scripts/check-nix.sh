@@ -94,16 +94,16 @@ scenarios_are_tests() {
   done
 }
 
-# The examples of docs/etcd.md are files, which the tests on virtual machines import.
+# The examples of docs/kubernetes.md are files, which the tests on virtual machines import.
 examples_are_documented() {
   python3 - <<'END'
 from pathlib import Path
 
-document = Path("docs/etcd.md").read_text()
+document = Path("docs/kubernetes.md").read_text()
 examples = list(Path("nixos/examples").glob("*.nix"))
 assert examples, "there are no examples"
 for example in examples:
-    assert f"```nix\n{example.read_text()}```\n" in document, f"docs/etcd.md does not show {example} as it is"
+    assert f"```nix\n{example.read_text()}```\n" in document, f"docs/kubernetes.md does not show {example} as it is"
 END
 }
 

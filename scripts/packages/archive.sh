@@ -3,13 +3,16 @@
 
 # install_shared_files ARCH MANUALS PREFIX: installs everything but the programs.
 install_shared_files() {
-  local arch=$1 manuals=$2 prefix=$3
+  local arch=$1 manuals=$2 prefix=$3 folder
   install -D -m 644 -t "$prefix/lib/systemd/system" nixos/*.service nixos/*.timer
   install -D nixos/aspen-backup.sh "$prefix/libexec/aspen-backup"
   install -D -m 644 -t "$prefix/share/aspen" scripts/packages/aspen.toml
   install -D -m 644 -t "$prefix/share/aspen/monitoring" nixos/monitoring/{dashboard.json,alerts.yml}
   install -D -m 644 -t "$prefix/share/doc/aspen" aspen.example.toml {README,CHANGELOG,SECURITY}.md LICENSE-{APACHE,MIT}
   install -D -m 644 -t "$prefix/share/doc/aspen/docs" docs/*.md
+  for folder in adr internals operating reference; do
+    install -D -m 644 -t "$prefix/share/doc/aspen/docs/$folder" "docs/$folder"/*.md
+  done
   cp -r --no-preserve=mode "$manuals"/{man,bash-completion,zsh,fish} "$prefix/share/"
   gzip -9n "$prefix"/share/man/man1/*
   python3 scripts/packages/sbom.py "$arch" "$prefix/share/doc/aspen"

@@ -6,13 +6,16 @@ in a backslash. Words behind `console` say more:
   terminals   each command has a terminal of its own: it is started and left running, and what the document shows is
               what it prints at first
   eventually  what a command prints comes about after a while: it is run until it does
+  fails       each command exits with an error; in other blocks, each exits with 0
   on NAME     on a machine of this name, with an address of its own, `/var/lib` of its own and no variables
 
 Other blocks are not run, and those in NOT_RUN are named with the reason.
 
-`…` stands for any text. In a command `aspenjoin…` stands for the join ticket that was printed last. Ids, keys, tickets,
-times and free space are never the same twice: both sides are compared without them (MASKS), and without the width of
-gaps.
+A line `<!-- check-docs: first run FILE#HEADING -->` runs the commands of that section of another document.
+
+`…` stands for any text. A word of PLACEHOLDERS in a command stands for the value that was printed last. Ids, keys,
+tickets, times and free space are never the same twice: both sides are compared without them (MASKS), and without the
+width of gaps.
 """
 
 import argparse
@@ -41,9 +44,16 @@ NOT_RUN = {
     "nix-shell": "it takes Nix",
 }
 
+UUID = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+
+# What a reader copies from earlier output into a command, and how it is found there.
+PLACEHOLDERS = {"aspenjoin…": r"\baspenjoin[a-z0-9]{20,}", "NEW_CLUSTER_ID": UUID}
+
+FIRST_RUN = re.compile(r"<!-- check-docs: first run (\S+)#(\S+) -->")
+
 # What differs between two runs, and what it is compared as. In this order.
 MASKS = [
-    (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UUID"),
+    (UUID, "UUID"),
     (r"\b[0-9a-f]{64}\b", "KEY"),
     (r"\baspen(node|join)[a-z0-9]+", r"aspen\1-TICKET"),
     (r"(iroh \(UDP\) ).*", r"\1ADDRESSES"),
@@ -61,19 +71,32 @@ MASKS = [
 
 
 class Command:
-    def __init__(self, line, text, words):
-        self.line, self.text, self.output = line, text, ""
+    def __init__(self, path, line, text, words):
+        self.path, self.line, self.text, self.output = path, line, text, ""
+        self.fails = "fails" in words
         self.in_terminal, self.eventually = "terminals" in words, "eventually" in words
         self.machine = words[words.index("on") + 1] if "on" in words else None
 
 
-def commands(document):
+def section(path, anchor):
+    """The commands under a second-level heading of a document."""
+    lines = enumerate(path.read_text().splitlines(), 1)
+    starts = {line[3:].lower().replace(" ", "-"): number for number, line in lines if line.startswith("## ")}
+    if anchor not in starts:
+        raise SystemExit(f"{path} has no heading for #{anchor}")
+    end = min((number for number in starts.values() if number > starts[anchor]), default=sys.maxsize)
+    return [command for command in commands(path)[0] if starts[anchor] < command.line < end]
+
+
+def commands(path):
     """The commands of a document, with the line that each stands in and what it shall print; and the blocks that are
     not run, each with its line and the reason."""
     found, left_out, words = [], [], None
     continued = False
-    for number, line in enumerate(document.splitlines(), 1):
-        if line.startswith("```"):
+    for number, line in enumerate(path.read_text().splitlines(), 1):
+        if first := FIRST_RUN.fullmatch(line):
+            found += section(path.parent / first[1], first[2])
+        elif line.startswith("```"):
             # At the end of a block there are no words.
             words = line[3:].split() if words is None else None
             if words and " ".join(words) in NOT_RUN:
@@ -85,10 +108,10 @@ def commands(document):
             found[-1].text += "\n" + line
             continued = line.endswith("\\")
         elif line.startswith("$ "):
-            found.append(Command(number, line[2:], words))
+            found.append(Command(path, number, line[2:], words))
             continued = line.endswith("\\")
         elif not found:
-            raise SystemExit(f"line {number}: a console block begins with a command behind '$ '")
+            raise SystemExit(f"{path}, line {number}: a console block begins with a command behind '$ '")
         else:
             found[-1].output += line + "\n"
     return found, left_out
@@ -146,6 +169,8 @@ class Shell:
         except subprocess.TimeoutExpired:
             return False, f"(nothing within {COMMAND_TIMEOUT_S} s)"
         printed = done.stdout.decode(errors="replace")
+        if (done.returncode != 0) != command.fails:
+            return False, f"{printed}(exit code {done.returncode})"
         return matches(command.output, printed), printed
 
     def open_terminal(self, command):
@@ -191,7 +216,7 @@ class Document:
         self.has_own_network = has_own_network
         self.own = Shell(directory, environment)
         self.machines, self.of_machines = Machines(), {}
-        self.ticket = None
+        self.values = {}
 
     def shell_of(self, command):
         if command.machine is None:
@@ -205,11 +230,12 @@ class Document:
 
     def run(self, command):
         shell = self.shell_of(command)
-        if "aspenjoin…" in command.text and self.ticket:
-            command.text = command.text.replace("aspenjoin…", self.ticket)
+        for placeholder, value in self.values.items():
+            command.text = command.text.replace(placeholder, value)
         good, printed = (shell.open_terminal if command.in_terminal else shell.run)(command)
-        for ticket in re.findall(r"\baspenjoin[a-z0-9]{20,}", printed):
-            self.ticket = ticket
+        for placeholder, pattern in PLACEHOLDERS.items():
+            for value in re.findall(pattern, printed):
+                self.values[placeholder] = value
         return good, printed
 
     def close(self):
@@ -219,7 +245,7 @@ class Document:
 
 
 def check(path, environment, has_own_network):
-    wanted, left_out = commands(path.read_text())
+    wanted, left_out = commands(path)
     if not wanted:
         print(f"FAIL  {path}: it has no console block", flush=True)
         return False
@@ -239,7 +265,7 @@ def check(path, environment, has_own_network):
                     continue
                 ran += 1
                 if not good:
-                    print(f"FAIL  {path}, line {command.line}:\n$ {command.text}")
+                    print(f"FAIL  {path}, at line {command.line} of {command.path.name}:\n$ {command.text}")
                     print(f"documented:\n{command.output.rstrip()}\nprinted:\n{printed.rstrip()}", flush=True)
                     return False
         finally:
