@@ -1,5 +1,7 @@
 //! Real nodes whose files are damaged: they say so and stop, and `verify` and `repair` do what they say.
 
+mod reports;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
