@@ -245,7 +245,7 @@ tests:
           - exp_labels: {job: aspen, instance: a, severity: warning}
             exp_annotations:
               summary: The TLS certificate of a expires in 1d 0h 10m 0s.
-              description: Renew the files of tls_cert and tls_key. The node loads them without a restart.
+              description: Replace the files named by tls_cert and tls_key. The node reloads them without a restart.
 
   - name: connections leak
     interval: 1m

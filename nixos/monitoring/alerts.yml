@@ -8,34 +8,35 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No node of {{ $labels.job }} answers Prometheus.
+          summary: Prometheus cannot scrape any node of {{ $labels.job }}.
           description: >-
-            Run `aspen status`. If the cluster serves, read the error on the Targets page of Prometheus: its token may
-            be revoked. Otherwise start the nodes, and read `journalctl -u aspen`.
+            Run `aspen status`. If the cluster is serving, read the error on the Targets page of Prometheus: its token
+            may have been revoked. Otherwise start the nodes, and read `journalctl -u aspen`.
       - alert: AspenNoLeader
         expr: max by (job) (aspen_raft_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The cluster {{ $labels.job }} has no leader and takes no writes.
+          summary: The cluster {{ $labels.job }} has no leader and cannot accept writes.
           description: >-
-            A majority of the voters must run and reach each other (UDP port 4601 by default). Run `aspen status` to see
-            which are missing. If they are lost for good, follow "Recover from a lost quorum" in docs/operating.md.
+            A majority of the voters must be running and reach each other (UDP port 4601 by default). Run `aspen status`
+            to see which are missing. If a majority is permanently lost, follow
+            docs/operating/recovery.md#recover-from-a-lost-quorum.
       - alert: AspenNodeDown
         expr: up{job=~".*aspen.*"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} does not answer Prometheus.
+          summary: Prometheus cannot scrape node {{ $labels.instance }}.
           description: >-
-            Read `journalctl -u aspen` on its machine, and start the node again before another one fails. If the machine
-            is lost, follow "Remove and replace" in docs/operating.md.
+            Read `journalctl -u aspen` on its machine, and restart the node before another one fails. If the machine
+            is lost, follow docs/operating/membership.md#replace-a-dead-node.
       - alert: AspenNodeNotServing
         expr: aspen_is_serving == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} runs but does not serve.
+          summary: Node {{ $labels.instance }} is running but not serving requests.
           description: Run `aspen status` against this node. It prints the reason and what to do.
       - alert: AspenLeaderChangesOften
         # A rolling restart changes the leader a few times within minutes, which `for` waits out.
@@ -45,8 +46,8 @@ groups:
         annotations:
           summary: The cluster {{ $labels.job }} keeps electing new leaders.
           description: >-
-            Look for packet loss, overloaded processors and slow disks. If the nodes are at several sites or use a relay
-            (PATH in `aspen status`), set network_profile = "wan" on all of them.
+            Look for packet loss, overloaded CPUs and slow disks. If the nodes are at several sites or use a relay
+            (the column PATH of `aspen status`), set network_profile = "wan" on all of them.
       - alert: AspenNodeLags
         # Nodes are scraped at different moments, so each is compared with the cluster as it was earlier.
         expr: aspen_raft_applied_index < on (job) group_left max by (job) (aspen_raft_committed_index offset 2m)
@@ -55,7 +56,7 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} is more than two minutes behind its cluster.
           description: >-
-            A new node may still be loading a snapshot. Otherwise check its processor, its disk, and its path to the
+            A new node may still be loading a snapshot. Otherwise check its CPU, its disk, and its network path to the
             leader in `aspen status`.
 
   - name: aspen-clients
@@ -67,7 +68,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the writes to {{ $labels.job }} fail."
           description: >-
-            Run `aspen status`, and look for nodes without a leader and for full or stalled disks. If all are well,
+            Run `aspen status`, and look for nodes without a leader and for full or stalled disks. If all are healthy,
             reduce the load or give the clients longer timeouts.
       - alert: AspenReadsFail
         expr: sum by (job) (rate(aspen_gets_failed_total[5m])) / sum by (job) (rate(aspen_gets_total[5m])) > 0.05
@@ -76,7 +77,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the reads from {{ $labels.job }} fail."
           description: >-
-            Run `aspen status`, and look for nodes without a leader and for stalled disks. If all are well, have the
+            Run `aspen status`, and look for nodes without a leader and for stalled disks. If all are healthy, make the
             clients read large ranges in pages, or give them longer timeouts.
       - alert: AspenRequestsFail
         # A request that the API refuses for overload is not counted as a write or a read. Probes are left out.
@@ -88,8 +89,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} are refused."
           description: >-
-            Run `aspen status`. If all nodes serve, they are overloaded: have the clients send fewer requests at a time,
-            or spread them over the nodes. Clients of etcd also get status 429 if a request or its reply is too large.
+            Run `aspen status`. If all nodes are serving, they are overloaded: reduce the clients' concurrency, or
+            spread them over the nodes. etcd clients also get status 429 if a request or its response is too large.
       - alert: AspenWritesSlow
         expr: histogram_quantile(0.99, rate(aspen_put_seconds_bucket[5m])) > 1
         for: 10m
@@ -98,7 +99,7 @@ groups:
           summary: More than 1% of the writes at {{ $labels.instance }} take over a second.
           description: >-
             A write waits for the disks of a majority and for the network. Compare the panel "Log fsync" with the
-            round-trip times in `aspen status`, and move the leadership away from a slow node with
+            round-trip times in `aspen status`, and transfer leadership away from a slow node with
             `aspen member transfer-leader`.
 
   - name: aspen-disk
@@ -109,7 +110,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} is full, so the node refuses writes that add data.
-          description: Enlarge the disk, or delete keys and run `aspen compact`. The node resumes by itself.
+          description: >-
+            Enlarge the disk, or delete keys and run `aspen compact REVISION` with the revision from `aspen status`.
+            The node resumes by itself. See docs/operating/recovery.md#full-disk.
       - alert: AspenDiskFillsUp
         expr: predict_linear(aspen_disk_free_bytes[6h], 24 * 3600) < aspen_disk_reserve_bytes
         for: 1h
@@ -132,15 +135,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 1% of the log's fsyncs on {{ $labels.instance }} take over half a second.
-          description: Move other busy programs off this disk, or move the data directory to a faster one.
+          description: Move other I/O-heavy processes off this disk, or move the data directory to a faster one.
       - alert: AspenDataDamaged
         expr: increase(aspen_storage_damage_total[1d]) > 0 or increase(aspen_snapshot_damaged_total[1d]) > 0
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} returned other bytes than were written.
+          summary: Node {{ $labels.instance }} found corrupt data on its disk.
           description: >-
-            The node replaces a damaged snapshot by itself, and stops if its log or state is damaged. Check the disk and
-            the memory, and follow "When a disk lies" in docs/operating.md.
+            The node rebuilds a corrupt snapshot by itself, and exits if its log or state is corrupt. Check the disk and
+            the RAM, and follow docs/operating/recovery.md#corruption.
       - alert: AspenScrubOverdue
         # Until the first scrub has ended, the time counts from the start of the node.
         expr: >-
@@ -149,8 +152,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} has not checked its disk for damage for two days.
-          description: Set storage_options.scrub_interval_s to a day or less. If it is, read the node's log for errors.
+          summary: Node {{ $labels.instance }} has not completed a scrub (a check for corruption) for two days.
+          description: Set storage_options.scrub_interval_s to a day or less. If it already is, check the node's log.
 
   - name: aspen-access
     rules:
@@ -160,27 +163,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          description: Renew the files of tls_cert and tls_key. The node loads them without a restart.
+          description: Replace the files named by tls_cert and tls_key. The node reloads them without a restart.
       - alert: AspenCertificateExpires
         expr: aspen_tls_certificate_expiry_timestamp_seconds - time() < 86400
         labels: {severity: critical}
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} expires within a day, or has expired.
           description: >-
-            Renew the files of tls_cert and tls_key now. If they are renewed already, the node's log says why it does
-            not load them.
+            Replace the files named by tls_cert and tls_key now. If they are already renewed, the node's log says why
+            it cannot load them.
       - alert: AspenOpenFilesRunOut
         expr: process_open_fds / process_max_fds > 0.8 and aspen_uptime_seconds
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit of open files.
-          description: Raise LimitNOFILE in its unit, and look with `ss -tn` for a client that leaks connections.
+          summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit.
+          description: Raise LimitNOFILE in its systemd unit, and use `ss -tn` to find a client that leaks connections.
       - alert: AspenStrangersFlood
         expr: increase(aspen_transport_strangers_refused_total[10m]) > 1000
         labels: {severity: warning}
         annotations:
-          summary: Unknown senders flood the UDP port of {{ $labels.instance }}.
+          summary: Unauthenticated peers are flooding the UDP port of {{ $labels.instance }}.
           description: >-
-            The node refuses them. Limit the port to members and clients in the firewall; see "Strangers" in
-            docs/operating.md.
+            The node rate-limits them. Use a firewall to restrict the port to members and clients; see
+            docs/operating/network.md#unauthenticated-peers.

@@ -66,15 +66,25 @@ def rule_problems(prometheus):
 
 
 def check_documented(prometheus, page):
-    guide = (ROOT / "docs/operating.md").read_text()
+    guide = (ROOT / "docs/operating/monitoring.md").read_text()
+    reference = (ROOT / "docs/reference/metrics.md").read_text()
     alerts = {rule["name"] for rule in prometheus.rules()}
     tested = set(re.findall(r'alertname="(\w+)"', (MONITORING / "alerts.test.yml").read_text()))
     assert alerts == tested, f"alerts.yml and its tests differ in {alerts ^ tested}"
     listed = set(re.findall(r"`(Aspen[A-Z]\w+)`", guide))
-    assert alerts == listed, f"alerts.yml and docs/operating.md differ in {alerts ^ listed}"
+    assert alerts == listed, f"alerts.yml and docs/operating/monitoring.md differ in {alerts ^ listed}"
     copies = set(re.findall(r"# HELP (etcd_\w+) The same as (\S+)", page))
-    listed = set(re.findall(r"^\| `(etcd_\w+)` \| `(\S+)` \|$", guide, re.MULTILINE))
-    assert copies and copies == listed, f"/metrics and docs/operating.md differ in {copies ^ listed}"
+    listed = set(re.findall(r"^\| `(etcd_\w+)` \| `(\S+)` \|$", reference, re.MULTILINE))
+    assert copies and copies == listed, f"/metrics and docs/reference/metrics.md differ in {copies ^ listed}"
+
+
+def check_links():
+    links = re.findall(r"(docs/[\w/]+\.md)#([\w-]+)", (MONITORING / "alerts.yml").read_text())
+    assert links, "the alerts link to no page"
+    for page, anchor in links:
+        headings = re.findall(r"^#+ (.+)$", (ROOT / page).read_text(), re.MULTILINE)
+        anchors = {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+        assert anchor in anchors, f"an alert links to {page}#{anchor}, which has no such heading"
 
 
 def check(cluster, prometheus):
@@ -99,7 +109,7 @@ def check(cluster, prometheus):
         page = cluster.get(address, "/metrics")
         run("promtool", "check", "metrics", input=page)
         check_documented(prometheus, page)
-    print("ok  promtool accepts /metrics, and the guide lists the alerts and the names of etcd")
+    print("ok  promtool accepts /metrics, and the manual lists the alerts and the names of etcd")
 
     for process in list(cluster.nodes.values())[1:]:
         process.kill()
@@ -108,6 +118,7 @@ def check(cluster, prometheus):
 
 
 def main():
+    check_links()
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         try:
