@@ -51,7 +51,7 @@ async fn of_node(nodes: &HttpNodes, address: &Address) -> Result<f64, OperationE
     let body = body.collect().await.map_err(|error| failed(&error))?.to_bytes();
     let text = String::from_utf8_lossy(&body);
     let value = text.lines().find_map(|line| line.strip_prefix(FIGURE)?.trim().parse().ok());
-    value.ok_or_else(|| failed(&"no process_cpu_seconds_total"))
+    value.ok_or_else(|| failed(&"the metric process_cpu_seconds_total is missing"))
 }
 
 #[cfg(test)]

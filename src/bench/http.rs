@@ -86,7 +86,7 @@ pub(super) async fn open(
     address: &Address,
 ) -> Result<SendRequest<Full<Bytes>>, OperationError> {
     let failed =
-        |error: &dyn std::fmt::Display| OperationError(format!("no connection to {address}: {error}"));
+        |error: &dyn std::fmt::Display| OperationError(format!("cannot connect to {address}: {error}"));
     let stream = connector.open(address).await.map_err(|error| failed(&error.source().unwrap_or(&*error)))?;
     let (sender, connection) = http1::handshake(stream).await.map_err(|error| failed(&error))?;
     tokio::spawn(connection);

@@ -56,7 +56,9 @@ pub struct Mix(Vec<(Kind, u32)>);
 
 /// A string that is no mix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no mix of operations: it must be like put=10,get=90, of put, get, stale-get, range, txn")]
+#[error(
+    "invalid mix '{0}': expected shares such as put=10,get=90 of the operations put, get, stale-get, range and txn"
+)]
 pub struct ParseMixError(String);
 
 impl FromStr for Mix {

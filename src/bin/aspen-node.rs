@@ -68,7 +68,7 @@ fn main() -> ExitCode {
             // A full queue would drop the next line.
             logging::flush();
             // Each error's sentence includes that of its cause.
-            tracing::error!("the node ends: {error}");
+            tracing::error!("the node exits: {error}");
             let is_final = |error: &NodeError| match error {
                 // The next start would make an empty directory, and perhaps an empty cluster.
                 NodeError::DataDir(DataDirError::Gone { .. }) => true,
@@ -154,10 +154,10 @@ fn stop_on_signals(stop: CancellationToken) -> anyhow::Result<()> {
                 _ = interrupt.recv() => "SIGINT",
             };
             if stop.is_cancelled() {
-                tracing::warn!("{name} again: the node ends at once");
+                tracing::warn!("received {name} again: exiting immediately");
                 std::process::exit(1);
             }
-            tracing::info!("{name}: the node stops");
+            tracing::info!("received {name}: shutting down");
             stop.cancel();
         }
     });

@@ -22,7 +22,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let known = KnownClusters::of_user();
     let exit = match Shell::requested() {
         Some(shell) => shell.run(&runtime, known, terminal),
-        None => runtime.block_on(aspen_cli::run(aspen_cli::parse(), known, terminal)),
+        None => runtime.block_on(aspen_cli::run(aspen_cli::parse_with_hints(), known, terminal)),
     };
     Ok(exit.into())
 }

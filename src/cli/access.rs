@@ -6,17 +6,19 @@ use aspen_model::json::{AuditRecordForm, ClientForm, NewClient, NewClientForm, R
 
 use super::args::{AddClientArgs, ClientCommand};
 use super::error::{CliError, Exit};
+use super::hints::{Reach, Words};
 use super::output::{Terminal, readable, time_of};
 
 pub(super) async fn client(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
+    reach: &Reach,
     command: ClientCommand,
 ) -> Result<Exit, CliError> {
     match command {
         ClientCommand::Add(args) => add(client, terminal, json, args).await?,
-        ClientCommand::List => list(client, terminal, json).await?,
+        ClientCommand::List => list(client, terminal, json, reach).await?,
         ClientCommand::Revoke { name } => {
             client.revoke_client(&name).await?;
             if json {
@@ -44,14 +46,15 @@ async fn add(
     }
     let (secret, hint) = match &added {
         NewClient::Ticket(ticket) if public_key.is_some() => {
-            (ticket, "on the client's machine, run `aspen connect --key-file FILE` with this ticket")
+            (ticket, "on the client's machine, run `aspen connect --key-file FILE TICKET` with this ticket")
         }
         NewClient::Ticket(ticket) => {
-            (ticket, "on the client's machine, run `aspen connect` with this ticket")
+            (ticket, "on the client's machine, run `aspen connect TICKET` with this ticket")
         }
-        NewClient::Token(token) => {
-            (token, "keep this token in a file for --token-file; it is not shown again")
-        }
+        NewClient::Token(token) => (
+            token,
+            "save this token in a file, and pass that file with --token-file; the token is not shown again",
+        ),
     };
     if terminal.is_interactive {
         terminal.note(hint);
@@ -59,13 +62,19 @@ async fn add(
     terminal.line(secret)
 }
 
-async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<(), CliError> {
+async fn list(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    reach: &Reach,
+) -> Result<(), CliError> {
     let all = client.clients().await?;
     if json {
         return terminal.json(&all);
     }
     if all.clients.is_empty() && all.configured.is_empty() {
-        terminal.note("there is no client; `aspen client add NAME` admits one");
+        let add = reach.aspen(&Words::of(&["client", "add", "NAME"]));
+        terminal.note(&format!("there are no clients; add one with `{add}`"));
         return Ok(());
     }
     let row = |client: &ClientForm, origin: &str| {

@@ -5,8 +5,6 @@ mod bench;
 mod cluster;
 mod keys;
 
-use std::ffi::OsString;
-use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +12,6 @@ use std::time::Duration;
 use aspen_client::Address;
 use aspen_client::tls::TlsFiles;
 use aspen_model::ClusterId;
-use aspen_transport::ticket::join::JoinTicket;
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
@@ -26,7 +23,7 @@ pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
 
-/// Talk to an Aspen cluster.
+/// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
 #[command(name = "aspen", version, after_help = AFTER_HELP)]
 pub struct Cli {
@@ -42,48 +39,48 @@ pub struct Cli {
 /// The flags that every command takes. Without a command, they start the shell.
 #[derive(Clone, Debug, Parser)]
 pub struct Globals {
-    /// Where members listen; the others are asked when one fails [default: http://127.0.0.1:4600]
+    /// Comma-separated client addresses of members; if one fails, the next is tried [default: http://127.0.0.1:4600]
     #[arg(long, global = true, env = "ASPEN_ADDR", value_name = "http://HOST:PORT", value_delimiter = ',')]
     pub addr: Vec<Address>,
 
-    /// Be served by this cluster alone, and remember it [default: the cluster that answered here before]
+    /// Accept responses only from this cluster, and remember it [default: the cluster last seen at --addr]
     #[arg(long, global = true, env = "ASPEN_CLUSTER_ID", value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
-    /// File that holds the bearer token
+    /// File that contains the bearer token
     #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 
-    /// PEM file with the authorities for https:// addresses [default: those of the system]
+    /// PEM file with the CA certificates for https:// addresses [default: the system's CAs]
     #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert")]
     pub ca_cert: Option<PathBuf>,
 
-    /// PEM file with a certificate, for nodes that ask for one
+    /// PEM file with a client certificate, for nodes that require one
     #[arg(long, global = true, env = "ASPEN_CERT", value_name = "FILE")]
     pub cert: Option<PathBuf>,
 
-    /// PEM file with the private key of --cert [default: the same file]
+    /// PEM file with the private key of --cert [default: the file of --cert]
     #[arg(long, global = true, env = "ASPEN_CERT_KEY", value_name = "FILE")]
     pub cert_key: Option<PathBuf>,
 
-    /// Print JSON, for programs; errors too
+    /// Print results and errors as JSON
     #[arg(long, global = true)]
     pub json: bool,
 
-    /// Keep trying for so many seconds [default: 20, for changes of members 45, and a few where nobody listens or
-    /// there is no quorum]
+    /// Total time for retries [default: 20; 45 for membership changes; less if no node is reachable or there is
+    /// no quorum]
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<Duration>,
 }
 
 const AFTER_HELP: &str = "\
-Without a command, on a terminal, aspen is a shell with completion and history.
+Run aspen without a command on a terminal to start an interactive shell with completion and history.
 
 Exit codes:
-  0  done
-  1  no such key, or the transaction's comparison failed
-  2  the command line or its input is wrong
-  3  the cluster cannot be reached, has no quorum, or is not formed yet
+  0  success
+  1  the key was not found, or a comparison of the transaction failed
+  2  invalid arguments or input
+  3  the cluster is unreachable, has no quorum, or is not bootstrapped yet
   4  the cluster refused the request
   5  the outcome is unknown: the change may or may not have taken effect
 
@@ -92,26 +89,6 @@ Examples:
   aspen get greeting
   aspen range --prefix config/ --json
   aspen --addr http://10.0.0.1:4600,http://10.0.0.2:4600 member list";
-
-/// Parses the command line of this process, or ends it with what is wrong, or with the help.
-pub fn parse<P: Parser>() -> P {
-    P::try_parse().unwrap_or_else(|error| {
-        print_parse_error(&error, std::env::args_os());
-        std::process::exit(error.exit_code());
-    })
-}
-
-/// Prints the help or the mistake, the latter without colours if the words ask for JSON. A join ticket in the wrong
-/// place is not printed again: it is a secret.
-pub(super) fn print_parse_error(error: &clap::Error, mut words: impl Iterator<Item = OsString>) {
-    let text = error.to_string();
-    let shown = JoinTicket::hide_in(&text);
-    if error.use_stderr() && (shown != text || words.any(|word| word == "--json")) {
-        write!(std::io::stderr(), "{shown}").ok();
-    } else {
-        error.print().ok();
-    }
-}
 
 impl Globals {
     pub(super) fn tls_files(&self) -> TlsFiles {
@@ -134,95 +111,95 @@ const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 /// A command.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the cluster and all its nodes; exits with 3 if the node that answers cannot serve
+    /// Show the status of the cluster and its nodes; exits with 3 if the queried node is not serving
     Status,
-    /// Print the address of the web console, and open it in a browser
+    /// Print the URL of the web console, and open it in a browser
     #[command(after_help = UI_HELP)]
     Ui(UiArgs),
-    /// Print the value of a key, and nothing else
+    /// Print the value of one key; use range to list several
     Get(GetArgs),
-    /// Set a key
+    /// Set the value of a key
     #[command(after_help = "Examples:\n  aspen put greeting hello\n  aspen put cert - < cert.pem")]
     Put(PutArgs),
     /// Delete a key, all keys with a prefix, or every key
     Del(DelArgs),
-    /// List keys in order, as of one revision
+    /// List keys and their values in key order, all at one revision
     #[command(
         after_help = "Examples:\n  aspen range --prefix config/\n  aspen range --from a --to c --limit 10 --keys-only"
     )]
     Range(RangeArgs),
-    /// Compare keys, then run one of two lists of operations, all or nothing
+    /// Run a transaction: compare keys, then atomically apply the success or the failure operations
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
-    /// Print changes of keys as they come, or run a command for each of them
+    /// Print changes to keys as they happen, or run a command for each change
     #[command(after_help = WATCH_HELP)]
     Watch(WatchArgs),
     /// Run a command while holding a lock; the command is stopped if the lock is lost
     #[command(after_help = LOCK_HELP)]
     Lock(LockArgs),
-    /// Stand for election under a name, print the key that was won, and lead until interrupted
+    /// Campaign in an election, print the leader key once elected, and stay leader until interrupted
     Elect(ElectArgs),
-    /// Grant, renew, show and revoke leases, with which keys end
+    /// Grant, renew, show and revoke leases; a key with a lease is deleted when the lease expires
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Open the cluster's client port on this machine, from anywhere
+    /// Open a local port that tunnels to the cluster, also through NAT
     Connect(ConnectArgs),
-    /// Add, list and revoke clients, which have a key or a token of their own
+    /// Add, list and revoke clients, each with its own key or token and its own permissions
     #[command(subcommand)]
     Client(ClientCommand),
-    /// Show who changed members, tickets, clients, users and roles, and who made or restored backups
+    /// Show the audit log: changes to members, tickets, clients, users and roles, backups and restores
     Audit {
-        /// Number of records, counted from the newest; the cluster keeps 10000
+        /// Number of most recent records to show; the cluster keeps 10000
         #[arg(long, value_name = "COUNT", default_value_t = 100)]
         limit: usize,
     },
-    /// List, add, promote and remove members
+    /// List, add, promote, remove and replace members, and transfer leadership
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Look at single nodes and operate them, through any member
+    /// Inspect and maintain a single node, through any member
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Make a new cluster of the one node at --addr; exits with 3 if it does not serve yet
+    /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving yet
     Init {
-        /// Do it although another cluster answered at this address before
+        /// Bootstrap even if another cluster was seen at this address before
         #[arg(long)]
         force: bool,
     },
-    /// Print the ticket of the node at --addr, which others need to reach it; or make, list and revoke those to
-    /// join with
+    /// Create, list and revoke join tickets; without a subcommand, print the node ticket (public key and
+    /// addresses) of the node at --addr
     Ticket {
-        /// A command about tickets to join with.
+        /// A command about join tickets.
         #[command(subcommand)]
         command: Option<TicketCommand>,
     },
-    /// Forget history: revisions before this one can no longer be read
+    /// Compact the history: discard all revisions before the given one
     Compact {
         /// The oldest revision to keep
         #[arg(value_name = "REVISION")]
         revision: u64,
     },
-    /// Write all keys, as of one revision, to a file; or check one that was written
+    /// Save all keys at one revision to a backup file, or verify such a file
     #[command(after_help = BACKUP_HELP)]
     Backup(BackupArgs),
-    /// Replace all keys by those of a backup, at one revision
+    /// Atomically replace all keys with those of a backup
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Copy a running etcd, with its leases, and follow it until interrupted
+    /// Copy the keys and leases of a running etcd, then mirror its changes until interrupted
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
-    /// Put the nodes at --addr under load, and measure them
+    /// Benchmark the nodes at --addr: measure throughput and latency
     #[command(after_help = BENCH_HELP)]
     Bench(BenchArgs),
 }
 
 const UI_HELP: &str = "\
-It picks a member of --addr that answers. The browser is the command in BROWSER, or else xdg-open where there
-is a display. The address holds no secret: the console asks for the token.";
+The URL is that of a reachable member from --addr. The browser is the command in BROWSER, or xdg-open if there
+is a display. The URL contains no secret: the console asks for the token.";
 
 const WATCH_HELP: &str = "\
-The command gets ASPEN_EVENT (put or delete), ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION, and runs for one
-change after the other. A variable is not set if it would have a zero byte or more than 127 KiB.
-A watch goes on where it was when a node fails. Without --timeout it waits for a cluster that is down.
+The command runs once for each change, in order, with the environment variables ASPEN_EVENT (put or delete),
+ASPEN_KEY, ASPEN_VALUE and ASPEN_REVISION. A variable is unset if it would contain a zero byte or exceed 127 KiB.
+If a node fails, the watch resumes where it stopped. Without --timeout, it keeps retrying through an outage.
 
 Examples:
   aspen watch --prefix config/
@@ -230,42 +207,42 @@ Examples:
   aspen watch certificate -- systemctl reload nginx";
 
 const LOCK_HELP: &str = "\
-The lock ends with the command, or a while after this machine is gone (--ttl). Clients of etcd that lock the
-same name wait for each other and for this one. If the lock cannot be kept, the command and its descendants get
-SIGTERM before others can have the lock, and SIGKILL when they can. If aspen itself is killed, only the
+The lock is released when the command exits, and expires after --ttl if this machine fails. It is the same lock
+that etcd clients take under this name. If its lease cannot be renewed, the command and its descendants get
+SIGTERM before the lease can expire, and SIGKILL when it can. If aspen itself is killed, only the
 command gets SIGTERM. --timeout limits each request, not the wait for the lock.
 
 Example:
   aspen lock backups -- /usr/local/bin/nightly-backup";
 
 const BACKUP_HELP: &str = "\
-A backup holds keys, values, revisions and leases, but no history and no members. It is checked while it
-comes in, and stands under its name only once all of it is on the disk.
+A backup contains keys, values, revisions and leases, but no history, members, users or roles. It is verified
+during the download, and gets its final name only once it is complete and synced to disk.
 
 Examples:
   aspen backup monday.aspen
   aspen backup --check monday.aspen";
 
 const RESTORE_HELP: &str = "\
-The whole file is checked before anything is sent. The cluster takes reads and writes until the keys of the
-backup are all there; then they replace what it holds, in one step. Its revision moves forward, beyond any
-that it or the cluster of the backup can have had: who reads or watches from an older one is told so.
+The file is verified before anything is sent. The cluster serves reads and writes during the upload, and then
+replaces its keys in one step. The revision jumps past any that this cluster or the backup's cluster can have
+reached. Reads and watches at an older revision fail as compacted.
 
 Examples:
   aspen restore monday.aspen
   aspen restore monday.aspen --replace";
 
 const IMPORT_HELP: &str = "\
-The cluster at --addr must be empty. It gets all keys as of one revision, then each change as it comes. Revisions
-are this cluster's own: programs that keep some, as the API server of Kubernetes does, are started anew.
-To move the programs, stop them, interrupt this command, and then start them on this cluster.
+The cluster at --addr must be empty. It receives all keys at one revision, and then every later change. Revisions
+are not preserved, so restart applications that remember them, such as the Kubernetes API server.
+To switch over, stop the applications, interrupt this command, and then start them against this cluster.
 
 Example:
   aspen import http://old:2379";
 
 const BENCH_HELP: &str = "\
-It writes keys that begin with --key-prefix and leaves them there. Each client has one request under way.
-Clients are dealt out to the connections, and those to the addresses of --addr. A connection carries one
+The benchmark writes keys under --key-prefix and does not delete them. Each client has one request in flight.
+Clients are spread over the connections, and connections over the addresses of --addr. A connection carries one
 request at a time.
 
 Examples:
@@ -273,9 +250,9 @@ Examples:
   aspen bench --mix put=10,get=90 --value-size 4096 --duration 30
   aspen bench --rate 1000 --histogram latency.hlog --json";
 
-const TXN_HELP: &str = r#"The transaction is the "txn" of POST /write, as docs/http-api.md describes it.
+const TXN_HELP: &str = r#"The transaction is JSON: the "txn" object of POST /write, described in docs/http-api.md.
 
-Example, which takes a lock unless somebody holds it:
+Example, which creates a key only if it does not exist:
   echo '{
     "compare": [{"key": "lock", "target": "version", "op": "equal", "number": 0}],
     "success": [{"put": {"key": "lock", "value": "me"}}],
@@ -284,11 +261,11 @@ Example, which takes a lock unless somebody holds it:
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 =
-        text.parse().map_err(|_| "it must be a number of seconds, such as 5 or 0.5".to_owned())?;
+        text.parse().map_err(|_| "expected a number of seconds, such as 5 or 0.5".to_owned())?;
     match Duration::try_from_secs_f64(seconds) {
         Ok(timeout) if timeout >= Duration::from_millis(1) && timeout <= Duration::from_secs(86_400) => {
             Ok(timeout)
         }
-        _ => Err("it must be more than 0 seconds and at most a day".to_owned()),
+        _ => Err("expected 0.001 to 86400 seconds".to_owned()),
     }
 }

@@ -125,13 +125,13 @@ pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, path: &Path) -> Res
         terminal.json(&whole.form(path))?;
         return Ok(Exit::Done);
     }
-    terminal.line(&format!("{} is whole: {}", path.display(), whole.describe()))?;
+    terminal.line(&format!("{} is intact: {}", path.display(), whole.describe()))?;
     let created = UNIX_EPOCH + Duration::from_millis(whole.header.origin.created_ms);
     let age = match SystemTime::now().duration_since(created) {
         Ok(age) => format!("{} ago", HumanDuration(age)),
-        Err(_) => "in the future, by this clock".to_owned(),
+        Err(_) => "at a time that is in the future on this machine's clock".to_owned(),
     };
-    terminal.line(&format!("made by node {}, {age}", whole.header.origin.node_id))?;
+    terminal.line(&format!("created by node {}, {age}", whole.header.origin.node_id))?;
     Ok(Exit::Done)
 }
 
@@ -332,7 +332,7 @@ mod tests {
         let mut first = Partial::create(&path).unwrap();
         first.write(b"one").unwrap();
         let refused = Partial::create(&path).err().expect("it is refused");
-        assert_eq!(refused.to_string(), format!("another backup to {} is under way", path.display()));
+        assert_eq!(refused.to_string(), format!("another backup to {} is in progress", path.display()));
         first.write(b" and two").unwrap();
         assert_eq!(fs::read(&partial).unwrap(), b"one and two");
         first.keep(&path).unwrap();

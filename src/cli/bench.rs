@@ -180,14 +180,15 @@ fn print(terminal: &mut Terminal<'_>, report: &Report) -> Result<(), CliError> {
     if report.not_sent > 0 {
         let count = report.not_sent;
         terminal.line(&format!(
-            "{count} operations were due and not sent before the end; the latencies have their waits"
+            "{count} scheduled operations were not sent before the end; the latencies include their waiting time"
         ))?;
     }
     if let Some(cpu_us) = report.server_cpu_us_per_op {
-        terminal.line(&format!("{cpu_us:.1} µs of processor time an operation, of the nodes at --addr"))?;
+        terminal
+            .line(&format!("{cpu_us:.1} µs of CPU time per operation, summed over the nodes at --addr"))?;
     }
     if let Some(error) = &report.first_error {
-        terminal.line(&format!("the first error: {error}"))?;
+        terminal.line(&format!("first error: {error}"))?;
     }
     Ok(())
 }

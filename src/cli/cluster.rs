@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use aspen_client::{Address, ClientError, KnownClusters, KvClient};
 use aspen_model::{
-    ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState, RangeRequest,
+    ClusterOverview, ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
+    RangeRequest, Role,
 };
 
 use super::args::MemberCommand;
 use super::error::{CliError, Exit};
+use super::hints::Reach;
 use super::nodes;
 use super::output::Terminal;
 use crate::nodes::{disk_line, listed_role};
@@ -17,13 +19,17 @@ pub(super) async fn status(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
+    reach: &Reach,
 ) -> Result<Exit, CliError> {
     let overview = client.overview().await?;
     let status = &overview.status;
     if json {
         terminal.json(&overview)?;
     } else {
-        print_summary(terminal, status)?;
+        print_summary(terminal, &ClusterStatus { detail: reach.complete(&status.detail), ..status.clone() })?;
+        if let Some(line) = quorum_warning(&overview) {
+            terminal.line(&line)?;
+        }
         if overview.nodes.is_empty() {
             // An older node tells of the members what it knows itself.
             print_members_below(terminal, status)?;
@@ -33,6 +39,21 @@ pub(super) async fn status(
         }
     }
     Ok(served(status))
+}
+
+/// A node reports `serving` until its quorum times out, which is later than it finds the other voters unreachable.
+fn quorum_warning(overview: &ClusterOverview) -> Option<String> {
+    let ClusterOverview { status, nodes } = overview;
+    let voters: Vec<_> = status.members.iter().filter(|member| member.role != Role::Learner).collect();
+    let is_unreachable = |node_id| nodes.iter().any(|view| view.node_id == node_id && !view.reachable);
+    let reachable = voters.iter().filter(|voter| !is_unreachable(voter.node_id)).count();
+    (status.state == NodeState::Serving && reachable <= voters.len() / 2).then(|| {
+        format!(
+            "warning: node {} reaches only {reachable} of {} voters, so the cluster may have just lost its quorum",
+            status.node_id,
+            voters.len()
+        )
+    })
 }
 
 fn served(status: &ClusterStatus) -> Exit {
@@ -55,7 +76,9 @@ fn print_members_below(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> R
 fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<(), CliError> {
     let ClusterStatus { node_id, term, revision, compacted_revision, .. } = status;
     let cluster = status.cluster_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
+    // A node remembers its last leader until another one is elected.
+    let leader = status.leader.filter(|_| status.state != NodeState::NoLeader);
+    let leader = leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let state = terminal.colours.state(status.state.as_str());
     terminal.line(&format!("node {node_id}: {state} ({})", status.detail))?;
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
@@ -63,7 +86,7 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     if let Some(line) = upgrade_line(status) {
         terminal.line(&line)?;
     }
-    terminal.line(&format!("revision {revision}, readable from {compacted_revision} on"))?;
+    terminal.line(&format!("revision {revision}, oldest readable revision {compacted_revision}"))?;
     if let Some(disk) = &status.disk {
         terminal.line(&disk_line(disk))?;
     }
@@ -78,10 +101,13 @@ fn upgrade_line(status: &ClusterStatus) -> Option<String> {
     let outdated: Vec<String> = outdated.map(|member| member.node_id.to_string()).collect();
     Some(if outdated.is_empty() {
         format!(
-            "the cluster gets version {next} once no member was started for a while, and then there is no way back"
+            "the cluster moves to version {next} once no member has restarted for a while; a downgrade is then impossible"
         )
     } else {
-        format!("the cluster gets version {next} once these members are upgraded: {}", outdated.join(", "))
+        format!(
+            "the cluster moves to version {next} once these members are upgraded: {}",
+            outdated.join(", ")
+        )
     })
 }
 
@@ -103,7 +129,7 @@ pub(super) async fn member(
                 MembershipChange { remove: ids.into_iter().collect(), ..MembershipChange::default() };
             match client.change_membership(change.clone()).await {
                 Err(ClientError::Refused { error, .. }) if force && error.code == "quorum_at_stake" => {
-                    terminal.note(&format!("at stake: {}", error.message));
+                    terminal.note(&format!("forcing the removal despite this risk: {}", error.message));
                     client.change_membership(MembershipChange { force, ..change }).await?
                 }
                 changed => changed?,
@@ -126,7 +152,7 @@ async fn transfer_leader(
     if json {
         terminal.json(&serde_json::json!({ "leader": leader }))?;
     } else {
-        terminal.line(&format!("node {leader} leads"))?;
+        terminal.line(&format!("node {leader} is the leader"))?;
     }
     Ok(Exit::Done)
 }
@@ -139,7 +165,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
         if client.read(read).await.is_ok() {
             status = client.status().await?;
         } else {
-            terminal.note(&format!("{}. The list is as old as that", status.detail));
+            terminal.note(&format!("{}. This member list may be out of date", status.detail));
         }
     }
     if json {
@@ -152,7 +178,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
         print_members(terminal, &status)?;
         if !status.members.is_empty() && status.members.iter().all(|member| member.matched_index.is_none()) {
             terminal.note(&format!(
-                "only a leader knows LOG and HEARD FROM, and none has told node {} lately",
+                "LOG and HEARD FROM are empty, because node {} has no recent report from a leader",
                 status.node_id
             ));
         }

@@ -53,14 +53,14 @@ pub(super) async fn run(
             let printed = if json {
                 terminal.json(&serde_json::json!({ "url": url, "node_id": node_id }))
             } else {
-                terminal.line(&format!("{url} leads to the cluster, through node {node_id}"))
+                terminal.line(&format!("{url} is connected to the cluster through node {node_id}"))
             };
             // The tunnel goes on without a reader of its output.
             printed.and_then(|()| terminal.flush()).ok();
             sd_notify::notify(&[sd_notify::NotifyState::Ready]).ok();
         }
         TunnelEvent::Lost(node_id, reason) => {
-            terminal.note(&format!("node {node_id}: {reason}; looking for another member"));
+            terminal.note(&format!("node {node_id}: {reason}; trying another member"));
         }
         TunnelEvent::Unreachable(reasons) => {
             terminal.note(&format!("no member can be reached ({reasons}); still trying"));
@@ -70,7 +70,7 @@ pub(super) async fn run(
         }
         TunnelEvent::Members(members) => {
             if let Err(error) = save_members(&dir, &members) {
-                terminal.note(&format!("the members cannot be saved in {}: {error}", dir.display()));
+                terminal.note(&format!("cannot save the member list in {}: {error}", dir.display()));
             }
         }
     };

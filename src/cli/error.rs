@@ -15,13 +15,14 @@ use aspen_store::backup::BackupError;
 use bytesize::ByteSize;
 
 use self::connect::ConnectError;
+use crate::hints::quoted;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =
-    "name the file that holds the node's token with --token-file FILE, or in the variable ASPEN_TOKEN_FILE";
+    "pass the file that contains the token with --token-file FILE, or set ASPEN_TOKEN_FILE";
 
 /// The advice while authentication is on. This program does not log in with a password.
-const USER_ACTION: &str = "name a file with a token with --token-file FILE: the node's token, one of `aspen client add NAME --token`, or a user's from POST /v3/auth/authenticate";
+const USER_ACTION: &str = "pass a token with --token-file FILE: the node's token, a client token from `aspen client add NAME --token`, or a user token from POST /v3/auth/authenticate";
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,75 +73,71 @@ pub(super) enum CliError {
     Limit(#[from] KvError),
     #[error(transparent)]
     Form(#[from] FormError),
-    #[error("every key starts with an empty prefix, and nothing was deleted")]
+    #[error("an empty prefix matches every key; nothing was deleted")]
     EmptyPrefix,
     #[error("there is no key {key}{}", at(*.revision))]
     NoSuchKey { key: String, revision: Option<u64> },
-    #[error("{} cannot be read: {source}", input(.path))]
+    #[error("cannot read {}: {source}", input(.path))]
     Input { path: PathBuf, source: io::Error },
-    #[error("{} cannot be read: {source}", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     BackupInput { path: PathBuf, source: io::Error },
-    #[error("{} has more than the {} that can be sent", input(.path), ByteSize(*max_bytes as u64))]
+    #[error("{} is larger than the limit of {}", input(.path), ByteSize(*max_bytes as u64))]
     InputTooLarge { path: PathBuf, max_bytes: usize },
-    #[error("the transaction is not understood: {0}")]
+    #[error("invalid transaction: {0}")]
     Txn(serde_json::Error),
-    #[error("{} cannot be written: {source}", path.display())]
+    #[error("cannot write {}: {source}", path.display())]
     OutputFile { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
     BadBackup { path: PathBuf, source: BackupError },
-    #[error("what came from {address} was not kept: {source}")]
+    #[error("the backup received from {address} is invalid and was discarded: {source}")]
     BadTransfer { address: Address, source: BackupError },
-    #[error("{} is there already", path.display())]
+    #[error("{} already exists", path.display())]
     FileExists { path: PathBuf },
-    #[error("another backup to {} is under way", path.display())]
+    #[error("another backup to {} is in progress", path.display())]
     BackupUnderWay { path: PathBuf },
     #[error(
-        "init makes a cluster of one node, and {count} addresses are given: where the first did not answer, the next one would make a second cluster"
+        "init takes one address, but {count} were given: a retry at another address could bootstrap a second cluster"
     )]
     OneToInit { count: usize },
-    #[error(
-        "init makes a cluster with an id of its own, and another one is asked for by its id: nothing was sent"
-    )]
+    #[error("init generates a new cluster ID, so it cannot be used with --cluster-id; nothing was changed")]
     NewIdToInit,
     #[error(
-        "node {node_id} at {address} belongs to no cluster, and cluster {known} answered there before: init would make a second cluster, and nothing was sent"
+        "node {node_id} at {address} belongs to no cluster, but cluster {known} was seen there before: init would bootstrap a second cluster, so nothing was changed"
     )]
     SecondCluster { address: Address, node_id: NodeId, known: ClusterId },
     #[error(
-        "the cluster holds {} at revision {revision}, which the backup of {} would replace: nothing was changed", key_count(*keys), key_count(*backup_keys)
+        "the cluster holds {} at revision {revision}, which the backup of {} would replace; nothing was changed", key_count(*keys), key_count(*backup_keys)
     )]
     WouldReplace { keys: u64, revision: u64, backup_keys: u64 },
-    #[error("{} was changed while it was read: nothing was restored", path.display())]
+    #[error("{} changed while it was being read; nothing was restored", path.display())]
     FileChanged { path: PathBuf },
-    #[error("the restore was interrupted: nothing was changed")]
+    #[error("the restore was interrupted; nothing was changed")]
     Interrupted,
-    #[error("{} cannot be run: {source}", program.display())]
+    #[error("cannot run {}: {source}", program.display())]
     Program { program: PathBuf, source: io::Error },
-    #[error("'{name}' can be held no longer: {source}")]
+    #[error("lost the lock or leadership '{name}': {source}")]
     Lost { name: String, source: Box<ClientError> },
-    #[error("{url} cannot be copied: {reason}")]
+    #[error("cannot import from {url}: {reason}")]
     OldStore { url: String, reason: String },
-    #[error(
-        "all changes up to revision {revision} of {url} are here, and later ones may be missing: {source}"
-    )]
+    #[error("imported {url} up to its revision {revision}, but later changes may be missing: {source}")]
     Behind { url: String, revision: u64, source: Box<CliError> },
-    #[error("the key that begins with {start} cannot be copied: {source}")]
+    #[error("cannot import the key that begins with {start}: {source}")]
     Uncopyable { start: String, source: KvError },
     #[error(
-        "a key was changed both in the old store and in this cluster, so the import stopped and overwrote nothing"
+        "a key was changed both in the source and in this cluster, so the import stopped without overwriting it"
     )]
     ChangedInBoth,
-    #[error("the cluster holds keys already, and nothing was copied")]
+    #[error("the destination cluster is not empty; nothing was imported")]
     NotEmpty,
-    #[error("{url} is a member of the cluster that the keys are to be copied to, and nothing was copied")]
+    #[error("the source {url} is a member of the destination cluster; nothing was imported")]
     SameCluster { url: String },
-    #[error("the load could not be made: {0}")]
+    #[error("the benchmark failed: {0}")]
     Bench(OperationError),
-    #[error("{mistake}, and nothing was run")]
+    #[error("{mistake}; nothing was run")]
     Quoting { mistake: &'static str },
-    #[error("the terminal cannot be used: {0}")]
+    #[error("cannot use the terminal: {0}")]
     Editor(#[from] rustyline::error::ReadlineError),
-    #[error("the output cannot be written: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
@@ -184,91 +181,101 @@ impl CliError {
             Self::Client(error) => (error.code(), error.action()),
             Self::Limit(error) => (error.code(), error.action()),
             Self::Form(error) => (error.code(), error.action()),
-            Self::Build(BuildError::NoAddress) => ("no_address", "name a member with --addr"),
+            Self::Build(BuildError::NoAddress) => ("no_address", "pass the address of a member with --addr"),
             Self::Build(BuildError::SeveralClusters { .. }) => (
                 "several_clusters",
-                "name the nodes of one cluster alone, or say which of the clusters all of them belong to now: `aspen --cluster-id ID status`",
+                "pass addresses of only one cluster. If all of them now belong to one cluster, confirm its ID once: `aspen --cluster-id ID status`",
             ),
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
-            Self::EmptyPrefix => ("empty_prefix", "if every key is to be deleted, say so: `aspen del --all`"),
-            Self::NoSuchKey { .. } => ("no_such_key", "list the keys that there are with `aspen range`"),
-            Self::Input { .. } => ("bad_input", "name a file that can be read, or - for the standard input"),
-            Self::BackupInput { .. } => ("bad_input", "name a file that `aspen backup` has written"),
+            Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
+            Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
+            Self::Input { .. } => ("bad_input", "pass a readable file, or - for standard input"),
+            Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
             Self::InputTooLarge { .. } => ("input_too_large", "split it over several keys or writes"),
-            Self::Txn(_) => ("bad_json", "see `aspen txn --help` for an example"),
-            Self::OutputFile { .. } => ("bad_output", "name a file that can be written"),
-            Self::BadBackup { .. } => (
-                "bad_backup",
-                "use another backup, and check each with `aspen backup --check` when it is made",
+            Self::Txn(_) => (
+                "bad_json",
+                "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
             ),
-            Self::BadTransfer { .. } => {
-                ("broken_off", "run it again; the node's log says what happened there")
+            Self::OutputFile { .. } => ("bad_output", "pass a writable file"),
+            Self::BadBackup { .. } => {
+                ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
             }
-            Self::BackupUnderWay { .. } => ("busy_file", "wait until it has ended, or name another file"),
-            Self::OneToInit { .. } => ("too_many_addresses", "name that one node with --addr"),
+            Self::BadTransfer { .. } => ("broken_off", "try again, and check the node's log for the cause"),
+            Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
+            Self::OneToInit { .. } => {
+                ("too_many_addresses", "pass only the address of the first member with --addr")
+            }
             Self::NewIdToInit => (
                 "cluster_id_to_init",
-                "if there is to be another cluster, leave --cluster-id out, and ASPEN_CLUSTER_ID unset",
+                "to bootstrap a new cluster, omit --cluster-id and unset ASPEN_CLUSTER_ID",
             ),
             Self::SecondCluster { .. } => (
                 "second_cluster",
-                "the node has most likely lost its data directory: bring the directory back, or remove the node (`aspen member remove`) and let it join on an empty directory (`aspen ticket new`, `aspen-node --join`). If there is to be a new cluster, run it again with --force",
+                "the node has probably lost its data directory. Put the directory back, or run `aspen member remove ID` and `aspen ticket new` on another member, and start this node on an empty directory with `aspen-node --join TICKET`. To bootstrap a new cluster anyway, run `aspen init --force`",
             ),
-            Self::FileExists { .. } => ("file_exists", "name another file, or replace it with --force"),
+            Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
             Self::WouldReplace { .. } => {
-                ("not_empty", "back the cluster up first, then run it again with --replace")
+                ("not_empty", "back up the cluster first, then repeat the command with --replace")
             }
-            Self::FileChanged { .. } => ("bad_backup", "run it again when nobody writes to the file"),
-            Self::Program { .. } => ("no_program", "name a program that is installed, behind --"),
+            Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
+            Self::Program { .. } => {
+                ("no_program", "check that the command after -- is installed and executable")
+            }
             Self::Lost { .. } => (
                 "lost",
-                "see with `aspen status` whether the cluster serves, and whether this machine reaches it, then run it again",
+                "check with `aspen status` that the cluster is reachable and serving, then try again",
             ),
             Self::OldStore { .. } => (
                 "old_store",
-                "check that it runs and listens there for clients, without users; then empty this cluster and run it again",
+                "check that the source serves clients at that URL and has authentication disabled, then empty this cluster and try again",
             ),
-            Self::Uncopyable { source, .. } => (
-                source.code(),
-                "change or delete that key in the old store, empty this cluster, and run it again",
-            ),
+            Self::Uncopyable { source, .. } => {
+                (source.code(), "change or delete that key in the source, empty this cluster, and try again")
+            }
             Self::ChangedInBoth => (
                 "changed_in_both",
-                "see what was not copied with `etcdctl watch --prefix '' --rev REVISION` on the old store; keys that expired there can be ignored",
+                "stop the applications that write to this cluster, empty it, and try again",
             ),
-            Self::Behind { source, .. } if matches!(**source, Self::ChangedInBoth) => {
-                return ErrorBody { message: self.to_string(), ..source.body() };
+            Self::Behind { url, revision, source } if matches!(**source, Self::ChangedInBoth) => {
+                let (url, from) = (quoted(url), revision + 1);
+                let action = format!(
+                    "list the missing changes with `etcdctl --endpoints {url} watch --prefix '' --rev {from}`; ignore keys whose leases expired in the source"
+                );
+                return ErrorBody { message: self.to_string(), action, ..source.body() };
             }
             Self::Behind { .. } => (
                 "behind",
-                "if the old store is at a higher revision, stop the programs that write there, empty this cluster, and run it again",
+                "if the source is at a higher revision, stop the applications that write to it, empty this cluster, and try again",
             ),
-            Self::NotEmpty => {
-                ("not_empty", "name an empty cluster with --addr, or delete its keys: `aspen del --all`")
-            }
+            Self::NotEmpty => (
+                "not_empty",
+                "pass an empty cluster with --addr, or delete all keys of this one with `aspen del --all`",
+            ),
             Self::SameCluster { .. } => {
-                ("same_cluster", "name the new cluster with --addr, and the old store behind `import`")
+                ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
             }
-            Self::Interrupted => ("interrupted", "run it again when the keys are to be replaced"),
+            Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
             Self::Bench(_) => {
-                ("no_load", "check that the nodes run, serve, and let this client in: `aspen status`")
+                ("no_load", "check with `aspen status` that the nodes are serving and accept this client")
             }
             Self::Quoting { .. } => (
                 "bad_quoting",
                 r"put a backslash before a special character, as in \' or \$, and write other bytes as \x01 to \xff",
             ),
-            Self::Editor(_) => ("bad_terminal", "name a command, such as `aspen status`"),
-            Self::Output(_) => ("bad_output", "check where the output goes to"),
+            Self::Editor(_) => {
+                ("bad_terminal", "run a single command instead of the shell, such as `aspen status`")
+            }
+            Self::Output(_) => ("bad_output", "check the file or pipe that receives the output"),
         };
         let mut body = ErrorBody::new(code, self.to_string(), action);
         if let Self::Client(ClientError::OtherCluster { address, asked, found, is_remembered, .. }) = self {
             body.details.insert("asked".to_owned(), asked.to_string().into());
             body.details.insert("own".to_owned(), found.to_string().into());
             if *is_remembered {
-                body.action +=
-                    &format!(": `aspen --addr {} --cluster-id {found} status`", address.authority());
+                let address = quoted(address.to_string());
+                body.action += &format!(": `aspen --addr {address} --cluster-id {found} status`");
             }
         }
         body
@@ -276,7 +283,7 @@ impl CliError {
 }
 
 fn input(path: &Path) -> String {
-    if path == Path::new("-") { "the standard input".to_owned() } else { path.display().to_string() }
+    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
 fn at(revision: Option<u64>) -> String {

@@ -1,62 +1,141 @@
-//! Commands in the advice of errors, completed with the flags that the user needed to reach the cluster.
+//! Suggested commands that work when they are pasted: quoted for the shell, and with the flags that the user needed to
+//! reach the cluster.
 
 use std::borrow::Cow;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::{fmt, iter};
 
-use super::args::Globals;
+use clap::Parser;
+use clap::error::ErrorKind;
 
-/// Ends of the commands that are completed: they ask the cluster that the failed command has asked. Others are meant for
-/// another node, or for none.
-const COMPLETED: [&str; 7] =
-    ["client list", "status", "range", "del --all", "lease list", "member list", "ticket list"];
+use super::args::{Cli, Globals};
+
+/// Commands that messages suggest for another node, another user or no node, so that the user's flags do not apply.
+const FOR_ELSEWHERE: [&str; 7] = [
+    "backup --check",
+    "client add",
+    "connect",
+    "member add-learner",
+    "member remove",
+    "member replace",
+    "ticket new",
+];
+
+/// The arguments of a command. They are displayed as a shell takes them.
+#[derive(Clone, Default)]
+pub(super) struct Words(Vec<OsString>);
+
+impl Words {
+    pub(super) fn of(words: &[impl AsRef<OsStr>]) -> Self {
+        Self::default().then(words)
+    }
+
+    /// Appends words as they are.
+    pub(super) fn then(mut self, words: &[impl AsRef<OsStr>]) -> Self {
+        self.0.extend(words.iter().map(|word| word.as_ref().to_owned()));
+        self
+    }
+
+    /// Appends a flag without a value, if it is set.
+    pub(super) fn switch(self, name: &str, is_set: bool) -> Self {
+        if is_set { self.then(&[name]) } else { self }
+    }
+
+    /// Appends a flag, if it has a value.
+    pub(super) fn flag(self, name: &str, value: Option<impl AsRef<OsStr>>) -> Self {
+        let Some(value) = value else { return self };
+        let flag = [OsStr::new(name), value.as_ref()];
+        if looks_like_flag(flag[1]) { self.then(&[flag.join(OsStr::new("="))]) } else { self.then(&flag) }
+    }
+
+    /// Appends positional arguments. No flag may follow them.
+    pub(super) fn operands(self, operands: &[impl AsRef<OsStr>]) -> Self {
+        self.switch("--", operands.iter().any(|operand| looks_like_flag(operand.as_ref()))).then(operands)
+    }
+
+    pub(super) fn as_slice(&self) -> &[OsString] {
+        &self.0
+    }
+
+    /// Parses them as the arguments of `aspen`.
+    pub(super) fn parse<P: Parser>(&self) -> Result<P, clap::Error> {
+        P::try_parse_from(iter::once(OsString::from("aspen")).chain(self.0.iter().cloned()))
+    }
+}
+
+impl fmt::Display for Words {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(quoted).collect::<Vec<_>>().join(" "))
+    }
+}
+
+pub(super) fn looks_like_flag(word: &OsStr) -> bool {
+    word.len() > 1 && word.as_bytes().starts_with(b"-")
+}
 
 /// The flags with which the user reaches the cluster.
-pub(super) struct Reach(Vec<(&'static str, String)>);
+pub(super) struct Reach(Vec<(&'static str, OsString)>);
 
 impl Reach {
     pub(super) fn of(globals: &Globals) -> Self {
         let addresses: Vec<_> = globals.addr.iter().map(ToString::to_string).collect();
-        let addresses = (!addresses.is_empty()).then(|| addresses.join(","));
-        let cluster_id = globals.cluster_id.map(|id| id.to_string());
-        let file =
-            |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
         let flags = [
-            ("--addr", addresses),
-            ("--cluster-id", cluster_id),
-            ("--token-file", file(&globals.token_file)),
-            ("--ca-cert", file(&globals.ca_cert)),
-            ("--cert", file(&globals.cert)),
-            ("--cert-key", file(&globals.cert_key)),
+            ("--addr", (!addresses.is_empty()).then(|| OsString::from(addresses.join(",")))),
+            ("--cluster-id", globals.cluster_id.map(|id| id.to_string().into())),
+            ("--token-file", globals.token_file.clone().map(Into::into)),
+            ("--ca-cert", globals.ca_cert.clone().map(Into::into)),
+            ("--cert", globals.cert.clone().map(Into::into)),
+            ("--cert-key", globals.cert_key.clone().map(Into::into)),
         ];
         Self(flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect())
     }
 
-    /// Completes the commands in a sentence, which stand between backquotes.
-    pub(super) fn complete(&self, advice: &str) -> String {
-        let parts = advice.split('`').enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
-            Some(rest) if number % 2 == 1 && COMPLETED.iter().any(|end| rest.ends_with(end)) => {
-                format!("aspen {}{rest}", self.flags_beside(rest)).into()
+    /// The command line that runs a command of `aspen` against the same cluster.
+    pub(super) fn aspen(&self, command: &Words) -> String {
+        self.program_except(&[]).then(command.as_slice()).to_string()
+    }
+
+    /// Adds the flags to the commands that a message has between backquotes.
+    pub(super) fn complete(&self, message: &str) -> String {
+        let parts = message.split('`').enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
+            Some(command) if number % 2 == 1 && is_for_same_cluster(command) => {
+                format!("{} {command}", self.program_except(&command.split(' ').collect::<Vec<_>>())).into()
             }
             _ => Cow::from(part),
         });
         parts.collect::<Vec<_>>().join("`")
     }
 
-    /// The flags that a command does not have itself.
-    fn flags_beside(&self, command: &str) -> String {
-        let missing = self.0.iter().filter(|(flag, _)| !command.contains(flag));
-        missing.map(|(flag, value)| format!("{flag} {} ", quoted(value).unwrap_or_default())).collect()
+    /// The name of the program, and the flags that are not among `present`.
+    fn program_except(&self, present: &[&str]) -> Words {
+        let missing = self.0.iter().filter(|(flag, _)| !present.contains(flag));
+        missing.fold(Words::of(&["aspen"]), |words, (flag, value)| words.flag(flag, Some(value)))
     }
 }
 
-/// A word as a shell takes it. None can hold a zero byte.
-pub(super) fn quoted(word: &str) -> Option<Cow<'_, str>> {
-    shlex::try_quote(word).ok()
+/// False also for the mere name of a command, and for `aspen ticket`, which is run on the node that is to be added.
+fn is_for_same_cluster(command: &str) -> bool {
+    if command == "ticket" || FOR_ELSEWHERE.iter().any(|start| command.starts_with(start)) {
+        return false;
+    }
+    // A placeholder such as ID is not a valid value.
+    let parsed = Words::of(&shlex::split(command).unwrap_or_default()).parse::<Cli>();
+    parsed.err().is_none_or(|error| error.kind() == ErrorKind::ValueValidation)
+}
+
+/// A word as a shell takes it. Control characters and invalid UTF-8 are escaped, so that a terminal can show them.
+pub(super) fn quoted(word: impl AsRef<OsStr>) -> String {
+    let word = word.as_ref();
+    let printable = word.to_str().filter(|text| !text.contains(char::is_control));
+    match printable.and_then(|text| shlex::try_quote(text).ok()) {
+        Some(text) => text.into_owned(),
+        None => format!("$'{}'", word.as_bytes().escape_ascii()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
 
     #[test]
@@ -66,13 +145,15 @@ mod tests {
         let flags = "--addr 'http://10.0.0.1:1,http://10.0.0.2:2' --token-file '/my files/token'";
         for (advice, completed) in [
             ("see `aspen status`, or not", format!("see `aspen {flags} status`, or not")),
+            ("`aspen compact REVISION`", format!("`aspen {flags} compact REVISION`")),
             (
                 "`aspen --addr http://a:1 --cluster-id 7 status`",
                 "`aspen --token-file '/my files/token' --addr http://a:1 --cluster-id 7 status`".to_owned(),
             ),
-            ("`aspen ticket new` there, aspen status", "`aspen ticket new` there, aspen status".to_owned()),
         ] {
             assert_eq!(reach.complete(advice), completed);
         }
+        let unchanged = "`aspen ticket new` there, aspen status, `aspen backup`, `aspen txn --help`";
+        assert_eq!(reach.complete(unchanged), unchanged);
     }
 }

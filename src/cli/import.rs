@@ -89,7 +89,7 @@ pub(super) async fn import(
         written: HashMap::new(),
     };
     let mut revision = leases.kept_during(client, copy.all()).await?;
-    terminal.note(&format!("all keys are here as of revision {revision} of {}", old.url));
+    terminal.note(&format!("copied all keys at revision {revision} of {}", old.url));
     if args.once {
         return Ok(Exit::Done);
     }
@@ -222,7 +222,7 @@ impl Import<'_> {
             }
             self.write().await?;
         }
-        Err(self.old.failed("leases end here faster than their keys are copied"))
+        Err(self.old.failed("the copied leases expire faster than their keys can be imported"))
     }
 
     /// Copies changes behind a revision as they come, and moves the revision on. When it is interrupted, it goes on to
@@ -231,7 +231,7 @@ impl Import<'_> {
         let mut watch = self.old.watch(*revision + 1).await?;
         let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         terminal
-            .note("changes follow. Stop the programs, interrupt this, and then start them on this cluster");
+            .note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
         loop {
             tokio::select! {
                 events = watch.next(self.old) => *revision = self.take(events?).await?,
@@ -248,7 +248,7 @@ impl Import<'_> {
             self.leases.renew_all(self.new).await?;
             self.mend().await
         };
-        let late = || format!("it is at revision {last}, which was not reached within {CATCH_UP_TIMEOUT:?}");
+        let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
         tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| self.old.failed(late()))?
     }
 

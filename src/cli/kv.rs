@@ -1,7 +1,8 @@
 //! Keys and values.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use aspen_client::{ClientError, Deleted, KvClient};
@@ -17,7 +18,7 @@ use serde::Serialize;
 use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
 use super::error::{CliError, Exit};
 use super::output::{Encoded, Terminal, cell, encoded_kv, read_up_to, readable};
-use crate::hints::quoted;
+use crate::hints::{Reach, Words};
 
 /// Keys of one request for a page.
 const PAGE_KEYS: u64 = 1_000;
@@ -106,6 +107,7 @@ pub(super) async fn range(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
+    reach: &Reach,
     args: RangeArgs,
 ) -> Result<Exit, CliError> {
     let mut listing = Listing { json, keys_only: args.keys_only, printed: 0 };
@@ -113,7 +115,7 @@ pub(super) async fn range(
     let mut request = RangeRequest {
         serializable: args.stale,
         keys_only: args.keys_only,
-        ..key_range(args.prefix, args.from, args.to).into()
+        ..key_range(args.prefix.clone(), args.from.clone(), args.to.clone()).into()
     };
     loop {
         request.limit = signed(left.unwrap_or(PAGE_KEYS).min(PAGE_KEYS));
@@ -129,7 +131,17 @@ pub(super) async fn range(
                 let revision = revision.into();
                 let next = RangeRequest { key: start, limit: 1, keys_only: true, revision, ..request };
                 listing.end(terminal)?;
-                return tell_of_more(client, terminal, next).await;
+                let first = client.read(next).await?.range.kvs.into_iter().next();
+                // No argument can contain a zero byte.
+                let first = first.filter(|kv| !kv.key.contains(&0));
+                let page = first.map(|kv| next_page(&args, &kv.key, revision).switch("--json", json));
+                terminal.note(&match page {
+                    Some(page) => {
+                        format!("there are more keys; list the next ones with `{}`", reach.aspen(&page))
+                    }
+                    None => "there are more keys; raise --limit to list them".to_owned(),
+                });
+                return Ok(Exit::Done);
             }
             _ => break,
         }
@@ -138,23 +150,16 @@ pub(super) async fn range(
     Ok(Exit::Done)
 }
 
-/// Says that a listing stops at its limit, and how to list the next keys.
-async fn tell_of_more(
-    client: &KvClient,
-    terminal: &mut Terminal<'_>,
-    next: RangeRequest,
-) -> Result<Exit, CliError> {
-    let revision = next.revision;
-    let next = client.read(next).await?.range.kvs.into_iter().next();
-    let next = next.as_ref().and_then(|kv| quoted(std::str::from_utf8(&kv.key).ok()?));
-    terminal.note(&match next {
-        Some(key) => format!(
-            "there are more keys than --limit lets through: for the next ones, run it again with --from {key} --rev {revision}"
-        ),
-        // A shell cannot pass on every key.
-        None => "there are more keys than --limit lets through: run it again with a higher limit".to_owned(),
-    });
-    Ok(Exit::Done)
+/// The command that continues a listing at `from`, after it stopped at its limit.
+fn next_page(args: &RangeArgs, from: &[u8], revision: i64) -> Words {
+    Words::of(&["range"])
+        .flag("--prefix", args.prefix.as_ref())
+        .flag("--from", Some(OsStr::from_bytes(from)))
+        .flag("--to", args.to.as_ref())
+        .flag("--limit", args.limit.map(|limit| limit.to_string()))
+        .flag("--rev", Some(revision.to_string()))
+        .switch("--keys-only", args.keys_only)
+        .switch("--stale", args.stale)
 }
 
 /// Prints keys as they come: a table for each page, or one JSON array.
@@ -263,7 +268,7 @@ pub(super) async fn compact(
         let reply = WriteReplyForm::new(&reply, Encoding::Utf8)?;
         terminal.json(&Compacted { reply, compacted_revision: revision })?;
     } else {
-        terminal.line(&format!("history before revision {revision} is forgotten"))?;
+        terminal.line(&format!("compacted the history before revision {revision}"))?;
     }
     Ok(Exit::Done)
 }

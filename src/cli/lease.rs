@@ -47,8 +47,10 @@ pub(super) async fn lease(
             if json {
                 terminal.json(&revoked)?;
             } else {
-                terminal
-                    .line(&format!("lease {id:x} and its keys are gone at revision {}", revoked.revision))?;
+                terminal.line(&format!(
+                    "revoked lease {id:x} and deleted its keys at revision {}",
+                    revoked.revision
+                ))?;
             }
         }
     }
@@ -67,7 +69,7 @@ async fn keep_alive(
         if json {
             terminal.json(&renewed)?;
         } else {
-            terminal.line(&format!("lease {id:x} lives for {} s from now on", renewed.ttl_s))?;
+            terminal.line(&format!("lease {id:x} renewed for {} s", renewed.ttl_s))?;
         }
         terminal.flush()?;
         tokio::time::sleep(Duration::from_secs(renewed.ttl_s) / 3).await;

@@ -12,6 +12,7 @@ mod cluster;
 mod colour;
 mod connect;
 mod error;
+mod etcdctl;
 mod hints;
 mod import;
 mod kv;
@@ -26,13 +27,15 @@ mod shell;
 mod tests;
 mod tickets;
 mod ui;
+mod usage;
 mod watch;
 
-pub use args::{Cli, Command, Globals, parse};
+pub use args::{Cli, Command, Globals};
 pub use colour::Colours;
 pub use error::Exit;
 pub use output::Terminal;
 pub use shell::Shell;
+pub use usage::{parse, parse_with_hints};
 
 use std::io::{self, IsTerminal};
 use std::pin::Pin;
@@ -103,16 +106,16 @@ async fn dispatch(
 ) -> Result<Exit, CliError> {
     let Cli { globals, command } = cli;
     let (json, outage) = (globals.json, Outage::new(globals.timeout));
-    let addresses = globals.addresses();
+    let (addresses, reach) = (globals.addresses(), Reach::of(&globals));
     let tls_files = globals.tls_files();
     let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
     match command {
-        Command::Status => cluster::status(client, terminal, json).await,
+        Command::Status => cluster::status(client, terminal, json, &reach).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => kv::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,
         Command::Del(args) => kv::del(client, terminal, json, args).await,
-        Command::Range(args) => kv::range(client, terminal, json, args).await,
+        Command::Range(args) => kv::range(client, terminal, json, &reach, args).await,
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
         Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
@@ -120,7 +123,7 @@ async fn dispatch(
         Command::Elect(args) => lock::elect(client, terminal, json, args).await,
         Command::Lease(command) => lease::lease(client, terminal, json, outage, command).await,
         Command::Connect(args) => Box::pin(connect::run(terminal, json, globals.timeout, args)).await,
-        Command::Client(command) => access::client(client, terminal, json, command).await,
+        Command::Client(command) => access::client(client, terminal, json, &reach, command).await,
         Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
         Command::Member(command) => cluster::member(client, terminal, json, command).await,
         Command::Node(command) => nodes::node(client, terminal, json, command).await,

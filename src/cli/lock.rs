@@ -62,16 +62,17 @@ pub(super) async fn lock(
     };
     let reason = tokio::select! {
         released = held.release() => released.err().map(|error| error.to_string()),
-        () = interrupted(&mut interrupt) => Some("the cluster does not answer".to_owned()),
+        () = interrupted(&mut interrupt) => Some("the cluster is not responding".to_owned()),
     };
     if let Some(reason) = reason {
-        terminal.note(&format!("the lock ends by itself within {} s: {reason}", args.ttl));
+        terminal.note(&format!("could not release the lock, which expires within {} s: {reason}", args.ttl));
     }
     Ok(exit_of(status))
 }
 
 fn stop_waiting(terminal: &mut Terminal<'_>, signal: Signal, ttl_s: u64) -> Exit {
-    terminal.note(&format!("the command was not run; its place in the queue ends within {ttl_s} s"));
+    terminal
+        .note(&format!("the command was not run; its place in the lock's queue expires within {ttl_s} s"));
     exit_of(ExitStatus::from_raw(signal.as_raw()))
 }
 
@@ -113,7 +114,7 @@ pub(super) async fn elect(
     tokio::select! {
         released = held.release() => released?,
         () = interrupted(&mut interrupt) => {
-            terminal.note(&format!("the leadership ends by itself within {} s", args.ttl));
+            terminal.note(&format!("could not resign; the leadership expires within {} s", args.ttl));
             return Ok(Exit::Unavailable);
         }
     }

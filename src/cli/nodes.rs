@@ -2,7 +2,7 @@
 
 use aspen_client::KvClient;
 use aspen_model::{
-    ClusterOverview, DiskStatus, Election, NodeId, NodeReport, NodeView, PathType, PeerPath, Role,
+    ClusterOverview, DiskState, DiskStatus, Election, NodeId, NodeReport, NodeView, PathType, PeerPath, Role,
 };
 use bytesize::ByteSize;
 use serde::Serialize;
@@ -95,14 +95,16 @@ pub(super) async fn node(
         }
         NodeCommand::Snapshot { id } => {
             let made = client.snapshot_node(id).await?;
-            let index =
-                made.snapshot_index.map_or("nothing yet".to_owned(), |index| format!("entry {index}"));
-            say(terminal, json, &made, &format!("node {id} has a snapshot up to {index}"))?;
+            let sentence = match made.snapshot_index {
+                Some(index) => format!("node {id} has a snapshot up to entry {index}"),
+                None => format!("node {id} has no snapshot yet"),
+            };
+            say(terminal, json, &made, &sentence)?;
         }
         NodeCommand::CompactFiles { id } => {
             let done = client.compact_files_of(id).await?;
             let (before, after) = (ByteSize(done.before_bytes), ByteSize(done.after_bytes));
-            let sentence = format!("the state of node {id} takes up {after}, and took up {before} before");
+            let sentence = format!("defragmented the state of node {id} from {before} to {after}");
             say(terminal, json, &done, &sentence)?;
         }
         NodeCommand::Elect { id } => {
@@ -111,7 +113,7 @@ pub(super) async fn node(
         }
         NodeCommand::LogFilter { id, filter } => {
             let set = client.set_log_filter_of(id, filter).await?;
-            let sentence = format!("node {id} logs {}, and logged {} before", set.filter, set.before);
+            let sentence = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
             say(terminal, json, &set, &sentence)?;
         }
         NodeCommand::SupportBundle { id } => {
@@ -125,9 +127,13 @@ pub(super) async fn node(
 fn elected(election: &Election) -> String {
     let Election { node_id, leader, term } = election;
     match leader {
-        Some(leader) if leader == node_id => format!("node {node_id} leads in term {term}"),
-        Some(leader) => format!("node {leader} leads in term {term}, as before: a majority hears it"),
-        None => format!("nobody leads in term {term}: no majority would vote for node {node_id}"),
+        Some(leader) if leader == node_id => format!("node {node_id} is the leader in term {term}"),
+        Some(leader) => {
+            format!("node {leader} remains the leader in term {term}, because it still has a quorum")
+        }
+        None => {
+            format!("there is no leader in term {term}: node {node_id} did not get a majority of the votes")
+        }
     }
 }
 
@@ -147,7 +153,7 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
     terminal.line(&format!("node {id}: {state} ({})", report.detail))?;
     terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime_s} s"))?;
     terminal.line(&format!(
-        "log to entry {}, committed to {}, applied to {} ({lag_entries} behind), snapshot to {}",
+        "last log index {}, committed {}, applied {} ({lag_entries} behind), snapshot {}",
         number(report.last_log_index),
         number(report.committed_index),
         number(report.applied_index),
@@ -157,9 +163,9 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
         terminal.line(&disk_line(disk))?;
     }
     if let Some(bytes) = report.state_bytes {
-        terminal.line(&format!("the state takes up {}", ByteSize(bytes)))?;
+        terminal.line(&format!("state size {}", ByteSize(bytes)))?;
     }
-    terminal.line(&format!("logs {log_filter}"))?;
+    terminal.line(&format!("log filter {log_filter}"))?;
     for path in &report.peers {
         let error = path.last_error.as_ref().map_or(String::new(), |error| format!(" ({error})"));
         terminal.line(&format!("to node {}: {}{error}", path.node_id, path_cell(path)))?;
@@ -167,13 +173,15 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
     Ok(())
 }
 
+/// Says "storage", because a node that keeps its data in memory reports that memory as its disk.
 pub(super) fn disk_line(disk: &DiskStatus) -> String {
-    let mut line = format!("disk {}", disk.state.as_str());
+    let state = if disk.state == DiskState::Well { "healthy" } else { disk.state.as_str() };
+    let mut line = format!("storage {state}");
     if let (Some(free), Some(reserve)) = (disk.free_bytes, disk.reserve_bytes) {
-        line.push_str(&format!(", {} free, {} kept in reserve", ByteSize(free), ByteSize(reserve)));
+        line.push_str(&format!(", {} free, {} reserved", ByteSize(free), ByteSize(reserve)));
     }
     if disk.sync_ms > 0 {
-        line.push_str(&format!(", a sync has taken {} ms so far", disk.sync_ms));
+        line.push_str(&format!(", fsync in progress for {} ms", disk.sync_ms));
     }
     line
 }

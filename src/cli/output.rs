@@ -81,12 +81,13 @@ impl Terminal<'_> {
     /// Says what went wrong. There is nobody left to tell if that fails.
     pub(super) fn complain(&mut self, error: &CliError, reach: &Reach, json: bool) {
         let mut body = error.body();
+        body.message = reach.complete(&body.message);
         body.action = reach.complete(&body.action);
         if json {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
             writeln!(self.stderr, "{text}").ok();
         } else {
-            let message = self.colours.err(BAD, &format!("aspen: {error}"));
+            let message = self.colours.err(BAD, &format!("aspen: {}", reach.complete(&error.to_string())));
             writeln!(self.stderr, "{message}\n  {}", body.action).ok();
         }
     }

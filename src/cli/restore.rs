@@ -124,9 +124,9 @@ async fn abort(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Re
     if json {
         terminal.json(&serde_json::json!({ "aborted": was_under_way, "revision": reply.revision }))?;
     } else if was_under_way {
-        terminal.line("what the restore had sent is thrown away; the keys were not touched")?;
+        terminal.line("aborted the restore and discarded its upload; the cluster's keys are unchanged")?;
     } else {
-        terminal.line("no restore is under way")?;
+        terminal.line("no restore is in progress")?;
     }
     Ok(Exit::Done)
 }
@@ -147,7 +147,7 @@ fn print(
     }
     let now = reply.revision;
     terminal.line(&format!(
-        "restored {} of revision {revision}; the cluster is at revision {now} now",
+        "restored {} of revision {revision}; the cluster is now at revision {now}",
         key_count(keys)
     ))
 }

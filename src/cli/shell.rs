@@ -27,12 +27,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::completion::Completion;
 use self::history::HistoryFile;
-use super::args::{Cli, Command, Globals, print_parse_error};
+use super::args::{Cli, Command, Globals};
 use super::client_of;
 use super::colour::{Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
+use crate::usage;
 
 const PROMPT: &str = "aspen> ";
 
@@ -44,10 +45,10 @@ const HELP: &str = "\
 
 {subcommands}
 
-Tab completes commands, flags and keys. Ctrl-C ends a command, Ctrl-R searches
-the history, Ctrl-L clears the screen, and Ctrl-D leaves.
-A line that begins with a blank is not saved in the history.
-Write blanks as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes.";
+Tab completes commands, flags and keys. Ctrl-C stops a command, Ctrl-R searches
+the history, Ctrl-L clears the screen, and Ctrl-D exits.
+A line that begins with a space is not saved in the history.
+Write spaces as 'a b' or a\\ b, and other bytes as \\n or \\x1b outside quotes.";
 
 /// The shell, with the flags that it was started with.
 pub struct Shell {
@@ -85,7 +86,7 @@ impl Shell {
         let timeout = self.globals.timeout.or(Some(GREETING_TIMEOUT));
         let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
         let name = terminal.colours.out(STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
-        terminal.line(&format!("{name}: `help` lists the commands, Tab completes, Ctrl-D leaves"))?;
+        terminal.line(&format!("{name}: `help` lists the commands, Tab completes, Ctrl-D exits"))?;
         terminal.flush()?;
         match client.health().await {
             Ok(health) => {
@@ -176,7 +177,7 @@ impl Shell {
                     }
                 }
                 Err(error) => {
-                    print_parse_error(&error, env::args_os().chain(words));
+                    usage::print_with_hint(&error, &env::args_os().skip(1).chain(words).collect::<Vec<_>>());
                     if !error.use_stderr() {
                         continue;
                     }
@@ -233,7 +234,7 @@ fn definition() -> clap::Command {
 /// An explanation for commands that wait without printing anything.
 fn hint(command: &Command) -> Option<&'static str> {
     match command {
-        Command::Watch(_) => Some("watching; Ctrl-C ends it"),
+        Command::Watch(_) => Some("watching; press Ctrl-C to stop"),
         Command::Put(args) if args.value == "-" => Some("type the value, then Ctrl-D"),
         Command::Txn(args) if args.file == Path::new("-") => {
             Some("type the transaction as JSON, then Ctrl-D")

@@ -112,10 +112,10 @@ async fn cluster_that_is_asked_for_by_its_id_is_the_one_that_serves() {
 
     let run = run_on(|_, _| panic!("nothing must be sent"), &["init", "--cluster-id", asked], b"").await;
     assert_eq!(run.exit, Exit::Usage);
-    assert!(run.stderr.contains("an id of its own"), "{}", run.stderr);
+    assert!(run.stderr.contains("generates a new cluster ID"), "{}", run.stderr);
 
     let error = Cli::try_parse_from(["aspen", "--cluster-id", "mine", "status"]).unwrap_err().to_string();
-    assert!(error.contains("'mine' is no cluster id"), "{error}");
+    assert!(error.contains("'mine'") && error.contains("--cluster-id"), "{error}");
 }
 
 #[tokio::test]
@@ -154,7 +154,7 @@ async fn put_takes_its_value_from_the_argument_or_from_standard_input() {
     let huge = vec![b'v'; aspen_model::limits::REQUEST_CEILING_BYTES + 1];
     let run = run_on(|_, _| panic!("nothing must be sent"), &["put", "a", "-"], &huge).await;
     assert_eq!(run.exit, Exit::Usage);
-    assert!(run.stderr.contains("more than the"), "{}", run.stderr);
+    assert!(run.stderr.contains("larger than the limit"), "{}", run.stderr);
 }
 
 #[tokio::test]
@@ -174,7 +174,11 @@ async fn range_goes_through_all_pages_at_one_revision() {
     assert_eq!(printed.iter().map(|kv| &kv["key"]).collect::<Vec<_>>(), ["k1", "k2", "k3"]);
     let run = run_on(answer, &["range", "--prefix", "k", "--limit", "2", "--keys-only"], b"").await;
     assert_eq!(run.stdout, "k1\nk2\n");
-    assert!(run.stderr.contains("run it again with --from k3 --rev 7"), "{}", run.stderr);
+    assert!(
+        run.stderr.contains(" range --prefix k --from k3 --limit 2 --rev 7 --keys-only`"),
+        "{}",
+        run.stderr
+    );
     let run = run_on(answer, &["range", "--prefix", "k", "--limit", "3"], b"").await;
     assert_eq!(run.stderr, "", "there are no more");
     let rest = |_: &str, body: &Json| {
@@ -255,7 +259,7 @@ async fn compaction_that_was_made_before_is_done() {
         (410, json!({ "error": ErrorBody::from(&KvError::Compacted { requested, compacted }) }))
     };
     let run = run_on(answer, &["compact", "3"], b"").await;
-    assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, "history before revision 3 is forgotten\n"));
+    assert_eq!((run.exit, run.stdout.as_str()), (Exit::Done, "compacted the history before revision 3\n"));
     let older = run_on(answer, &["--json", "compact", "2"], b"").await;
     assert_eq!(
         serde_json::from_str::<Json>(&older.stdout).unwrap(),
@@ -291,7 +295,7 @@ async fn member_list_is_an_array_with_three_roles() {
     let run = run_on(answer, &["member", "list"], b"").await;
     assert!(run.stdout.contains("ADDRESSES") && run.stdout.contains("127.0.0.1:4702"), "{}", run.stdout);
     assert!(
-        run.stderr.contains("none has told node 1 lately"),
+        run.stderr.contains("node 1 has no recent report"),
         "what is missing is explained: {}",
         run.stderr
     );
@@ -341,7 +345,7 @@ async fn cluster_is_made_of_one_node_that_was_named() {
     assert_eq!(run_on(late, &["init"], b"").await.exit, Exit::Unavailable);
     let run = run_at("127.0.0.1:1,127.0.0.1:2", &["init"], b"").await;
     assert_eq!(run.exit, Exit::Usage);
-    assert!(run.stderr.contains("would make a second cluster"), "{}", run.stderr);
+    assert!(run.stderr.contains("could bootstrap a second cluster"), "{}", run.stderr);
 }
 
 #[tokio::test]
@@ -375,7 +379,7 @@ async fn a_missing_token_and_a_missing_backup_are_answered_with_what_to_type() {
     assert!(run.stderr.contains("--token-file FILE") && !run.stderr.contains("header"), "{}", run.stderr);
     let run = run_on(|_, _| panic!("nothing must be sent"), &["restore", "no-such-file"], b"").await;
     assert_eq!(run.exit, Exit::Usage);
-    assert!(run.stderr.contains("name a file that `aspen backup` has written"), "{}", run.stderr);
+    assert!(run.stderr.contains("pass a file written by `aspen backup`"), "{}", run.stderr);
 }
 
 #[tokio::test]
@@ -385,7 +389,7 @@ async fn sizes_are_for_people_unless_json_is_asked_for() {
         json!({"state": "well", "free_bytes": 212_235_935_744_u64, "reserve_bytes": 1 << 30, "sync_ms": 0});
     let shown = reply.clone();
     let run = run_on(move |_, _| (200, shown.clone()), &["status"], b"").await;
-    assert!(run.stdout.contains("\ndisk well, 197.7 GiB free, 1.0 GiB kept in reserve\n"), "{}", run.stdout);
+    assert!(run.stdout.contains("\nstorage healthy, 197.7 GiB free, 1.0 GiB reserved\n"), "{}", run.stdout);
     let run = run_on(move |_, _| (200, reply.clone()), &["--json", "status"], b"").await;
     assert!(run.stdout.contains("212235935744"), "{}", run.stdout);
 }
@@ -413,6 +417,7 @@ async fn status_of_a_node_that_cannot_serve_is_printed_and_told_by_the_exit_code
     let run = run_on(answer, &["status"], b"").await;
     assert_eq!(run.exit, Exit::Unavailable);
     assert!(run.stdout.starts_with("node 1: no_leader (a sentence)\n"), "{}", run.stdout);
+    assert!(run.stdout.contains(", leader none, term 1\n"), "the last leader is not named: {}", run.stdout);
 }
 
 #[tokio::test]
@@ -443,6 +448,7 @@ async fn status_shows_each_node_by_its_own_word_or_since_when_there_is_none() {
     assert!(run.stdout.contains("relay, 1.2 ms"), "{}", run.stdout);
     assert!(line(&["node", "2:", "it", "is", "cut", "off"]), "{}", run.stdout);
     assert!(line(&["3", "learner", "silent"]), "{}", run.stdout);
+    assert!(run.stdout.contains("warning: node 1 reaches only 1 of 2 voters"), "{}", run.stdout);
 
     let run = run_on(move |_, _| (200, reply.clone()), &["--json", "status"], b"").await;
     let printed: Json = serde_json::from_str(&run.stdout).unwrap();
@@ -461,9 +467,9 @@ async fn operations_on_a_node_say_what_became_of_them() {
     };
     let said = [
         (&["node", "snapshot", "2"][..], "node 2 has a snapshot up to entry 9\n"),
-        (&["node", "compact-files", "2"], "the state of node 2 takes up 4 B, and took up 9 B before\n"),
-        (&["node", "elect", "2"], "node 1 leads in term 3, as before: a majority hears it\n"),
-        (&["node", "log-filter", "2", "debug"], "node 2 logs debug, and logged info before\n"),
+        (&["node", "compact-files", "2"], "defragmented the state of node 2 from 9 B to 4 B\n"),
+        (&["node", "elect", "2"], "node 1 remains the leader in term 3, because it still has a quorum\n"),
+        (&["node", "log-filter", "2", "debug"], "the log filter of node 2 is now debug (was info)\n"),
         (&["--json", "node", "snapshot", "2"], "{\"node_id\":2,\"snapshot_index\":9}\n"),
         (&["node", "support-bundle", "2"], "{\n  \"node_id\": 2\n}\n"),
     ];

@@ -50,7 +50,7 @@ async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Res
         return terminal.json(&tickets);
     }
     if tickets.is_empty() {
-        terminal.note("no ticket is outstanding");
+        terminal.note("there are no valid join tickets");
         return Ok(());
     }
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -71,7 +71,7 @@ async fn revoke(
     if json {
         terminal.json(&serde_json::json!({ "revoked": id }))
     } else {
-        terminal.line(&format!("ticket {id} is taken no more"))
+        terminal.line(&format!("ticket {id} is revoked"))
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn run(
     if !args.no_open
         && let Err(reason) = open(&url).await
     {
-        terminal.note(&format!("{reason}; open the address in a browser yourself"));
+        terminal.note(&format!("{reason}; open the URL in a browser"));
     }
     Ok(Exit::Done)
 }

@@ -90,7 +90,7 @@ async fn run(
         } else {
             command.env_remove(name);
             terminal.note(&format!(
-                "{name} is not set for revision {revision}: it is too long or has a zero byte"
+                "{name} is not set for revision {revision}: it is too long or contains a zero byte"
             ));
         }
     }

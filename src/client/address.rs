@@ -17,7 +17,7 @@ pub struct Address {
 
 /// A string that is no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{given}' is no address of a node: {problem}")]
+#[error("invalid node address '{given}': {problem}")]
 pub struct ParseAddressError {
     given: String,
     problem: &'static str,
@@ -35,7 +35,7 @@ impl FromStr for Address {
         let authority =
             rest.parse::<Authority>().map_err(|_| error("it must be like http://127.0.0.1:4600"))?;
         if authority.as_str().contains('@') {
-            return Err(error("it must hold no credentials; a token comes from a file"));
+            return Err(error("it must contain no credentials; pass a token in a file instead"));
         }
         match authority.port_u16() {
             None | Some(0) => Err(error("it needs a port, as in http://127.0.0.1:4600")),

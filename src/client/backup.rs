@@ -73,7 +73,7 @@ impl BackupBody {
         let bound_ms = PIECE_TIMEOUT_MS;
         loop {
             let frame = tokio::time::timeout(Duration::from_millis(bound_ms), self.body.frame()).await;
-            match frame.map_err(|_| broken_off(format!("nothing more came within {bound_ms} ms")))? {
+            match frame.map_err(|_| broken_off(format!("no data arrived for {bound_ms} ms")))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(broken_off(with_causes(&error))),
                 Some(Ok(frame)) => {

@@ -105,8 +105,8 @@ impl HeldCluster {
         let bound = Duration::from_millis(REMEMBER_TIMEOUT_MS);
         match tokio::time::timeout(bound, noted).await {
             Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(error))) => tracing::debug!("the cluster is not remembered: {error}"),
-            Ok(Err(_)) | Err(_) => tracing::debug!("the cluster is not remembered: the disk does not answer"),
+            Ok(Ok(Err(error))) => tracing::debug!("cannot save the cluster ID: {error}"),
+            Ok(Err(_)) | Err(_) => tracing::debug!("cannot save the cluster ID: the write timed out"),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::codes::NO_QUORUM;
 const SAY_SO: [&str; 2] = ["outcome_unknown", "timeout"];
 
 /// Advice for when another cluster answers than the remembered one.
-const CHANGED_CLUSTER_ACTION: &str = "most likely the node lost its data directory and founded a new, empty cluster: stop it, then bring the directory back, or remove the node and let it join again. If the new cluster is meant, as after `aspen-node recover`, ask for its id once";
+const CHANGED_CLUSTER_ACTION: &str = "the node has probably lost its data directory and bootstrapped a new, empty cluster. Stop it, then put the directory back, or remove the node and let it join again. If you expect the new cluster, as after `aspen-node recover`, confirm its ID once";
 
 /// Why a client could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,10 +20,10 @@ pub enum BuildError {
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsFileError),
     /// There is nowhere to send a request to.
-    #[error("no address of a node was given")]
+    #[error("no node address was given")]
     NoAddress,
     /// The addresses are not all remembered as those of one cluster.
-    #[error("different clusters answered at the given addresses before: {}", each(known))]
+    #[error("the given addresses were last seen in different clusters: {}", each(known))]
     SeveralClusters {
         /// The addresses at which a cluster is known.
         known: Vec<(Address, ClusterId)>,
@@ -68,7 +68,7 @@ pub enum ClientError {
         outcome_unknown: Option<Effect>,
     },
     /// Something answered that is no Aspen node, or a newer one.
-    #[error("the answer of {address} is not understood (status {status}): {reason}{}", unknown(*.outcome_unknown))]
+    #[error("invalid response from {address} (status {status}): {reason}{}", unknown(*.outcome_unknown))]
     NotUnderstood {
         /// The address that answered.
         address: Address,
@@ -81,8 +81,8 @@ pub enum ClientError {
     },
     /// All nodes that answered belong to another cluster than this client.
     #[error(
-        "{address} belongs to cluster {found}, and {}{asked}{}{}",
-        if *.is_remembered { "before it was cluster " } else { "this client asks for cluster " },
+        "{address} belongs to cluster {found}, but {}{asked}{}{}",
+        if *.is_remembered { "previously belonged to cluster " } else { "this client expects cluster " },
         and(.elsewhere.as_deref()),
         unknown_in_either(*.outcome_unknown)
     )]
@@ -102,7 +102,7 @@ pub enum ClientError {
     },
     /// All of this client's writes in work took until time was up.
     #[error(
-        "{in_work} writes of this client are in work, the most it takes, and none ended within {waited_ms} ms"
+        "this client is at its limit of {in_work} writes in flight, and none completed within {waited_ms} ms"
     )]
     Busy {
         /// How many are in work.
@@ -111,7 +111,7 @@ pub enum ClientError {
         waited_ms: u64,
     },
     /// An answer that came in pieces did not come to its end.
-    #[error("what {address} sent broke off: {reason}")]
+    #[error("the response from {address} was interrupted: {reason}")]
     BrokenOff {
         /// The node.
         address: Address,
@@ -119,7 +119,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The key with which this client held or waited for a lock or a leadership is gone.
-    #[error("the key {} was deleted, by another client or because its lease ended", .key.escape_ascii())]
+    #[error("the key {} was deleted, by another client or because its lease expired", .key.escape_ascii())]
     OutOfQueue {
         /// The key.
         key: Bytes,
@@ -172,17 +172,17 @@ impl ClientError {
     pub fn action(&self) -> &str {
         match self.outcome_unknown() {
             Some(_) if matches!(self, Self::OtherCluster { .. }) => {
-                return "see in both clusters whether it took effect, and name the nodes of one alone";
+                return "check in both clusters whether the request took effect, and use addresses of only one cluster";
             }
             Some(Effect::Write) if self.code() == NO_QUORUM => {
-                return "bring members back until a majority of the voters runs, then read the keys to see whether the write took effect. Only if a majority is lost for good, make a new cluster of a survivor: `aspen-node recover`";
+                return "restart members until a majority of the voters is running, then read the keys to see whether the write took effect. Only if the majority is permanently lost, create a new cluster from a surviving node with `aspen-node recover`";
             }
             Some(Effect::Write) => return "read the keys to see whether the write took effect",
             Some(Effect::Change) => {
-                return "see with `aspen status` whether a majority of the voters runs, and with `aspen member list`, or `aspen ticket list`, whether it took effect";
+                return "check the quorum with `aspen status`, then check with `aspen member list` or `aspen ticket list` whether the change took effect";
             }
             Some(Effect::Staging) => {
-                return "the keys were not touched: run it again, unless somebody else has begun a restore meanwhile";
+                return "the cluster's keys are unchanged; try again, unless another restore has started in the meantime";
             }
             None => {}
         }
@@ -191,15 +191,15 @@ impl ClientError {
             Self::OtherCluster { is_remembered: true, .. } => CHANGED_CLUSTER_ACTION,
             Self::OtherCluster { .. } => OTHER_CLUSTER_ACTION,
             Self::Unreachable { tried, .. } if tried.iter().any(Address::has_tls) => {
-                "check that the nodes run with TLS at these addresses, that their authority is trusted (--ca-cert), and that they accept this client's certificate if they ask for one (--cert)"
+                "check that the nodes serve TLS at these addresses, that their CA is trusted (--ca-cert), and that they accept this client's certificate if they require one (--cert)"
             }
             Self::Unreachable { .. } => {
-                "check that the nodes run and that their addresses are right; `aspen status` shows whether they have a quorum"
+                "check that the nodes are running and that the addresses are correct; `aspen status` shows whether they have a quorum"
             }
-            Self::NotUnderstood { .. } => "check that the address is that of an Aspen node's HTTP API",
-            Self::Busy { .. } => "send fewer writes at a time, or wait longer",
-            Self::BrokenOff { .. } => "run it again; the node's log says what happened there",
-            Self::OutOfQueue { .. } => "run it again, with a longer time to live if the cluster is slow",
+            Self::NotUnderstood { .. } => "check that the address is the client port of an Aspen node",
+            Self::Busy { .. } => "send fewer concurrent writes, or raise the timeout",
+            Self::BrokenOff { .. } => "try again, and check the node's log for the cause",
+            Self::OutOfQueue { .. } => "try again, with a longer TTL if the cluster is slow",
             Self::Form(error) => error.action(),
             Self::Invalid(error) => error.action(),
         }
@@ -252,7 +252,11 @@ fn each(known: &[(Address, ClusterId)]) -> String {
 }
 
 fn unknown_in_either(outcome_unknown: Option<Effect>) -> &'static str {
-    if outcome_unknown.is_some() { "; the request may or may not have taken effect, in either" } else { "" }
+    if outcome_unknown.is_some() {
+        "; the request may or may not have taken effect in either cluster"
+    } else {
+        ""
+    }
 }
 
 fn and(elsewhere: Option<&str>) -> String {

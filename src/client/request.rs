@@ -370,7 +370,7 @@ impl Http {
             tracing::debug!(%address, path = %call.path, reason = again.reason, "the request was not served");
             self.targets.avoid(&address);
             if again.is_stray() && again.unsure && call.repeat != Repeat::Freely {
-                tracing::warn!(%address, path = %call.path, "the request may have been carried out: {}", again.reason);
+                tracing::warn!(%address, path = %call.path, "the request may have taken effect: {}", again.reason);
             }
             let give_up = again.unsure && call.repeat == Repeat::Never;
             if let Some(leader) = progress.note(&address, again) {
@@ -391,7 +391,7 @@ impl Http {
         let until = call.deadline.at.min(Instant::now() + call.attempt_timeout);
         match tokio::time::timeout_at(until, exchange).await {
             Ok(Ok(attempt) | Err(attempt)) => attempt,
-            Err(_) => Attempt::NoAnswer { reason: "it did not answer in time".to_owned() },
+            Err(_) => Attempt::NoAnswer { reason: "the request timed out".to_owned() },
         }
     }
 
@@ -414,9 +414,9 @@ impl Http {
                 })
             }
             Err(_) if connection.connection_metadata().is_none() => {
-                Err(Attempt::NotSent { reason: "it did not accept a connection in time".to_owned() })
+                Err(Attempt::NotSent { reason: "the connection attempt timed out".to_owned() })
             }
-            Err(_) => Err(Attempt::NoAnswer { reason: "it did not answer in time".to_owned() }),
+            Err(_) => Err(Attempt::NoAnswer { reason: "the request timed out".to_owned() }),
         }
     }
 

@@ -113,7 +113,7 @@ pub(super) fn judge<R: DeserializeOwned>(
         Ok(form) => judge_refusal(address, form.error),
         // A proxy in between, whose node may have got the request.
         Err(_) if status.is_server_error() => {
-            let reason = "it is no error of a node".to_owned();
+            let reason = "the body is not an Aspen error".to_owned();
             let error = Some(not_understood(address, status, reason.clone()));
             Verdict::Again(Again { error, reason, leader: None, unsure: true })
         }

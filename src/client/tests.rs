@@ -339,7 +339,7 @@ async fn restore_is_not_begun_a_second_time_over_one_that_may_have_begun_meanwhi
     let begin = RestoreStep::begin(RestoreId::random(), Revision(7), true);
     let error = client(&[node.address]).restore_step(&begin).await.unwrap_err();
     assert_eq!(error.outcome_unknown(), Some(Effect::Staging));
-    assert!(error.action().contains("the keys were not touched: run it again"), "{}", error.action());
+    assert!(error.action().contains("keys are unchanged; try again"), "{}", error.action());
     assert_eq!(node.requests().len(), 1);
 }
 

@@ -46,10 +46,7 @@ impl TlsFileError {
     /// The error of a key that TLS refuses together with its certificate.
     pub fn of_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> Self {
         if matches!(error, rustls::Error::InvalidCertificate(_)) {
-            return Self::new(
-                certificate,
-                format!("it is not a valid certificate of X.509 version 3 ({error})"),
-            );
+            return Self::new(certificate, format!("it is not a valid X.509 v3 certificate ({error})"));
         }
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
@@ -58,7 +55,7 @@ impl TlsFileError {
     fn of_pem(path: &Path, expected: &str, error: pem::Error) -> Self {
         match error {
             pem::Error::Io(error) => Self::new(path, error),
-            _ => Self::new(path, format!("it holds no {expected} in PEM format")),
+            _ => Self::new(path, format!("it contains no {expected} in PEM format")),
         }
     }
 }

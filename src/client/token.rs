@@ -23,7 +23,7 @@ pub struct HttpToken(String);
 #[derive(Debug, thiserror::Error)]
 pub enum HttpTokenError {
     /// The file could not be read.
-    #[error("the token file {path} cannot be read: {source}")]
+    #[error("cannot read the token file {path}: {source}")]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -39,7 +39,9 @@ pub enum HttpTokenError {
         bytes: usize,
     },
     /// It would not fit into a header.
-    #[error("the token has a character other than printable ASCII without blanks at byte {at}")]
+    #[error(
+        "the token has an invalid character at byte {at}; only printable ASCII without spaces is allowed"
+    )]
     Character {
         /// Where, from 0.
         at: usize,

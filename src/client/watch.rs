@@ -66,7 +66,7 @@ impl KvClient {
             prefix = Some(encoding.encode(&range.key, &"prefix")?);
         } else if *range != KeyRange::all() {
             return Err(KvError::BadRequest {
-                reason: "a watch is of a key, of a prefix, or of all keys".to_owned(),
+                reason: "a watch must cover one key, a prefix, or all keys".to_owned(),
             }
             .into());
         }

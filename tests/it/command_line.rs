@@ -1,5 +1,8 @@
 //! What an operator types at one node, and what is answered: in words, and in JSON for programs.
 
+mod etcd_habits;
+mod suggestions;
+
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
@@ -56,9 +59,9 @@ fn tickets_are_made_listed_and_revoked() {
     let listed = json(&node, &["ticket", "list"]);
     assert_eq!((&listed[0]["id"], &listed[0]["uses_left"]), (&Json::from(&*id), &Json::from(3)));
 
-    assert_eq!(says(&node, &["ticket", "revoke", &id]), format!("ticket {id} is taken no more"));
+    assert_eq!(says(&node, &["ticket", "revoke", &id]), format!("ticket {id} is revoked"));
     let empty = aspen(&node, &["ticket", "list"]);
-    assert_parts(&String::from_utf8_lossy(&empty.stderr), &["no ticket is outstanding"]);
+    assert_parts(&String::from_utf8_lossy(&empty.stderr), &["there are no valid join tickets"]);
     let again = aspen(&node, &["ticket", "revoke", &id]);
     assert_eq!(again.status.code(), Some(REFUSED), "{again:?}");
 
@@ -99,13 +102,13 @@ fn a_node_is_shown_and_operated() {
     let shown = says(&node, &["node", "show", "1"]);
     assert_parts(
         &shown,
-        &["node 1: serving", "leader in term 1", "log to entry", "disk well", "iB", "logs "],
+        &["node 1: serving", "leader in term 1", "last log index", "storage healthy", "iB", "log filter "],
     );
     assert_parts(&says(&node, &["node", "snapshot", "1"]), &["node 1 has a snapshot up to entry"]);
-    assert_parts(&says(&node, &["node", "compact-files", "1"]), &["the state of node 1 takes up", "before"]);
-    assert_parts(&says(&node, &["node", "elect", "1"]), &["node 1 leads in term"]);
+    assert_parts(&says(&node, &["node", "compact-files", "1"]), &["defragmented the state of node 1 from"]);
+    assert_parts(&says(&node, &["node", "elect", "1"]), &["node 1 is the leader in term"]);
     let set = says(&node, &["node", "log-filter", "1", "aspen=debug"]);
-    assert_parts(&set, &["node 1 logs aspen=debug, and logged "]);
+    assert_parts(&set, &["the log filter of node 1 is now aspen=debug (was "]);
     let bundle: Json = serde_json::from_str(&says(&node, &["node", "support-bundle", "1"])).unwrap();
     assert!(bundle.is_object(), "{bundle}");
     let stranger = aspen(&node, &["node", "show", "7"]);
@@ -135,11 +138,11 @@ fn transactions_and_compactions_say_what_they_did() {
     assert!(!again.status.success(), "{again:?}");
     assert_parts(&String::from_utf8_lossy(&again.stdout), &["a comparison failed", "1. found 1", "b  3"]);
 
-    assert_eq!(says(&node, &["compact", "3"]), "history before revision 3 is forgotten");
-    assert_eq!(says(&node, &["compact", "3"]), "history before revision 3 is forgotten");
+    assert_eq!(says(&node, &["compact", "3"]), "compacted the history before revision 3");
+    assert_eq!(says(&node, &["compact", "3"]), "compacted the history before revision 3");
     let gone = aspen(&node, &["get", "a", "--rev", "1"]);
     assert_eq!(gone.status.code(), Some(REFUSED), "{gone:?}");
-    assert_parts(&says(&node, &["member", "transfer-leader", "1"]), &["node 1 leads"]);
+    assert_parts(&says(&node, &["member", "transfer-leader", "1"]), &["node 1 is the leader"]);
 }
 
 #[test]
@@ -165,8 +168,8 @@ async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
         cluster.nodes[1..].iter_mut().for_each(Node::kill);
         let (survivor, dead) = (&cluster.nodes[0], &cluster.nodes[1]);
         for (node, words, within_s, advice) in [
-            (survivor, &["member", "remove", &dead.id.to_string()][..], 12, "`aspen-node recover`"),
-            (survivor, &["get", "key"], 12, "`aspen-node recover`"),
+            (survivor, &["member", "remove", &dead.id.to_string()][..], 12, "`aspen-node recover"),
+            (survivor, &["get", "key"], 12, "`aspen-node recover"),
             (dead, &["get", "key"], 12, "refused"),
         ] {
             let began = Instant::now();
@@ -174,5 +177,7 @@ async fn a_missing_quorum_and_a_dead_node_are_reported_soon() {
             assert!(began.elapsed() < Duration::from_secs(within_s), "{words:?} took {:?}", began.elapsed());
             assert_parts(&String::from_utf8_lossy(&failed.stderr), &[advice]);
         }
+        let status = aspen(survivor, &["status"]);
+        assert_parts(&String::from_utf8_lossy(&status.stdout), &["no_leader", ", leader none, "]);
     }
 }

@@ -98,7 +98,7 @@ fn a_watch_and_a_keep_alive_go_on_after_an_outage() {
     let watch = Running::start(&node, &["watch", "key", "--from", "1"]);
     let keeper = Running::start(&node, &["lease", "keep-alive", &node.aspen("lease grant 9")]);
     watch.await_text("before");
-    keeper.await_text("lives for");
+    keeper.await_text("renewed for");
     node.kill();
     watch.await_text("still trying");
     keeper.await_text("still trying");

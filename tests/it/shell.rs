@@ -127,6 +127,18 @@ fn shell_greets_keeps_its_flags_and_survives_errors() {
 }
 
 #[test]
+fn shell_gives_hints_for_etcdctl_syntax_and_runs_them() {
+    let machine = Machine::start();
+    machine.says(&["put", "it's\x1b/a", "found"]);
+    let mut screen = machine.shell();
+    let hint = screen.answers(r"get --prefix it\'s\x1b/", "Try:");
+    let command = hint.split("Try:").nth(1).unwrap().trim_start().lines().next().unwrap();
+    assert!(command.starts_with(&format!("aspen --addr http://{} range", machine.node.http())), "{command}");
+    screen.answers(command, "found");
+    screen.answers(r"put a $'\e'", "nothing was run");
+}
+
+#[test]
 fn tab_completes_commands_flags_and_keys_level_by_level() {
     let machine = Machine::start();
     let puts = (0..120).map(|number| json!({"put": {"key": format!("app/many/{number:03}"), "value": "v"}}));
@@ -175,7 +187,7 @@ fn history_outlives_the_shell_and_holds_no_secrets() {
 fn ctrl_c_ends_the_command_and_not_the_shell() {
     let machine = Machine::start();
     let mut screen = machine.shell();
-    screen.press("watch a --from 2\r").shows("Ctrl-C ends it");
+    screen.press("watch a --from 2\r").shows("press Ctrl-C to stop");
     machine.says(&["put", "a", "1"]);
     screen.shows("2  \x1b[32mput\x1b[0m     a  1");
     machine.says(&["del", "a"]);
@@ -188,7 +200,7 @@ fn ctrl_c_ends_the_command_and_not_the_shell() {
     screen.answers("get a", "there is no key a");
 
     machine.node.signal("STOP");
-    screen.press("watch --timeout 600\r").shows("Ctrl-C ends it");
+    screen.press("watch --timeout 600\r").shows("press Ctrl-C to stop");
     screen.press(CTRL_C).shows(NEW_PROMPT);
     screen.leave_with("quit\r");
 }

@@ -11,12 +11,12 @@ use super::cluster::ttl_s;
 /// A command about clients.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
-    /// Admit a client, and print its ticket for `aspen connect`, or its token
+    /// Add a client, and print its ticket for `aspen connect` or its token
     #[command(after_help = ADD_HELP)]
     Add(AddClientArgs),
-    /// List the clients and their rights
+    /// List the clients and their permissions
     List,
-    /// Revoke a client's key, token or ticket, and end its connections and watches
+    /// Revoke a client's key, token or ticket, and close its connections and watches
     Revoke {
         /// The client's name
         name: String,
@@ -26,24 +26,24 @@ pub enum ClientCommand {
 /// Arguments of `aspen client add`.
 #[derive(Debug, Args)]
 pub struct AddClientArgs {
-    /// Its name in lists and in the audit log
+    /// The client's name, as shown in lists and in the audit log
     pub name: String,
-    /// Allow the keys that begin with this; repeatable
+    /// Grant access to the keys with this prefix; repeatable
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub prefix: Vec<String>,
-    /// Allow the keys from FROM up to, and without, TO; repeatable
+    /// Grant access to the keys from FROM (inclusive) to TO (exclusive); repeatable
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
     pub range: Vec<String>,
-    /// Allow what this role allows (`etcdctl role list`); the role root administers the cluster; repeatable
+    /// Grant the permissions of this role (`etcdctl role list`); root may administer the cluster; repeatable
     #[arg(long)]
     pub role: Vec<String>,
-    /// Allow reading and watching only
+    /// Allow only reads and watches
     #[arg(long)]
     pub read_only: bool,
-    /// Print a bearer token instead of a ticket, for a program that reaches a node directly
+    /// Print a bearer token instead of a ticket, for an application that connects to a node directly
     #[arg(long, group = "credential")]
     pub token: bool,
-    /// Admit this key, as `aspen-node keygen` printed it; the ticket is then no secret
+    /// Admit this public key, as printed by `aspen-node keygen`; the ticket then contains no secret
     #[arg(long, value_name = "KEY", group = "credential")]
     pub public_key: Option<PublicKey>,
     /// Time within which the ticket must be used, such as 30m or 7d [default: 1h]
@@ -55,16 +55,16 @@ pub struct AddClientArgs {
 #[derive(Debug, Args)]
 #[command(after_help = CONNECT_HELP)]
 pub struct ConnectArgs {
-    /// The ticket that `aspen client add` printed; with an admitted --key-file, also the ticket of any node
+    /// The ticket printed by `aspen client add`; if the key in --key-file is admitted, any node ticket works too
     #[arg(required_unless_present = "ticket_file")]
     pub ticket: Option<String>,
-    /// Read the ticket from a file, which keeps it out of the list of processes
+    /// Read the ticket from a file, which keeps it out of the process list
     #[arg(long, value_name = "FILE", conflicts_with = "ticket")]
     pub ticket_file: Option<PathBuf>,
-    /// Loopback address to open; programs for etcd expect 127.0.0.1:2379
+    /// Loopback address to listen on; etcd clients default to 127.0.0.1:2379
     #[arg(long, value_name = "IP:PORT", default_value_t = super::DEFAULT_ADDR, value_parser = loopback)]
     pub listen: SocketAddr,
-    /// File of mode 0600 with this client's secret key [default: one is made in --state-dir]
+    /// File of mode 0600 with this client's secret key [default: generated in --state-dir]
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     /// Directory for the key and the members' addresses [default: ~/.local/state/aspen/connect]
@@ -73,7 +73,7 @@ pub struct ConnectArgs {
 }
 
 const ADD_HELP: &str = "\
-Without --prefix, --range and --role, the client may use all keys. It administers nothing without --role root.
+Without --prefix, --range and --role, the client may use all keys. Administration requires --role root.
 A ticket admits the first machine that uses it. Tickets and tokens are shown only once.
 
 Examples:
@@ -82,9 +82,9 @@ Examples:
   aspen client add dashboard --read-only --token > dashboard.token";
 
 const CONNECT_HELP: &str = "\
-It needs no route to a node, and moves to another member when its member fails. The first run binds the ticket
-to a key on this machine, and the same command works from then on. Every program on this machine can use the
-port with the client's rights.
+The tunnel needs no direct route to a node, and fails over to another member. The first run binds the ticket
+to a key on this machine, and the same command works from then on. Every process on this machine can use the
+port with the client's permissions.
 
 Examples:
   aspen connect aspenclient… &
@@ -92,9 +92,9 @@ Examples:
   etcdctl --endpoints 127.0.0.1:4600 get greeting";
 
 fn loopback(text: &str) -> Result<SocketAddr, String> {
-    let addr: SocketAddr = text.parse().map_err(|_| "it must be like 127.0.0.1:2379")?;
+    let addr: SocketAddr = text.parse().map_err(|_| "expected IP:PORT, such as 127.0.0.1:2379")?;
     if !addr.ip().to_canonical().is_loopback() {
-        return Err("it must be a loopback address, because the port asks for no token".to_owned());
+        return Err("expected a loopback address, because this port requires no token".to_owned());
     }
     Ok(addr)
 }

@@ -15,25 +15,25 @@ use super::parse_seconds;
 /// Arguments of `aspen bench`.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// Clients, each with one request under way
+    /// Number of clients, each with one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clients)]
     pub clients: usize,
-    /// Connections that the clients share [default: one each; with --iroh always one to each node]
+    /// Number of connections that the clients share [default: one per client; with --iroh, always one per node]
     #[arg(long, value_name = "COUNT", value_parser = clients)]
     pub connections: Option<usize>,
-    /// Comma-separated tickets of the nodes to put under load over iroh instead of HTTP
+    /// Comma-separated tickets of the nodes to benchmark over iroh instead of HTTP
     #[arg(long, value_name = "TICKET,...", value_delimiter = ',', requires = "key_file")]
     pub iroh: Vec<NodeTicket>,
     /// File of mode 0600 with a secret key that the nodes admit (--client-key)
     #[arg(long, value_name = "FILE", requires = "iroh")]
     pub key_file: Option<PathBuf>,
-    /// Shares of put, get, stale-get, range and txn
+    /// Relative shares of the operations put, get, stale-get, range and txn
     #[arg(long, value_name = "KIND=SHARE,...", default_value = "put=100")]
     pub mix: Mix,
-    /// Bytes of a value
+    /// Size of each value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = value_bytes)]
     pub value_size: usize,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub keys: u64,
     /// Prefix of the keys
@@ -45,41 +45,44 @@ pub struct BenchArgs {
     /// Seconds of load before measuring begins; 0 for none
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds_or_none)]
     pub warmup: Duration,
-    /// Operations a second of all clients together; latency then counts from when each was due
+    /// Total operations per second; latency then counts from each operation's scheduled start [default: unlimited]
     #[arg(long, value_name = "OPS", value_parser = rate)]
     pub rate: Option<f64>,
-    /// Set every key once before the load; so it is by default if the mix reads
+    /// Write every key once before the benchmark; this is the default if the mix has reads
     #[arg(long)]
     pub preload: bool,
-    /// Read what is there already
+    /// Skip the preload, and read the keys that already exist
     #[arg(long, conflicts_with = "preload")]
     pub no_preload: bool,
-    /// File for all latencies, as an HDR histogram log
+    /// Write the latencies to this file as an HDR histogram log
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Where chance begins [default: the time]
+    /// Seed of the random number generator [default: the current time]
     #[arg(long, value_name = "NUMBER")]
     pub seed: Option<u64>,
 }
 
 fn clients(text: &str) -> Result<usize, String> {
     let max = CLIENTS_MAX_COUNT;
-    text.parse().ok().filter(|count| (1..=max).contains(count)).ok_or(format!("it must be from 1 to {max}"))
+    text.parse()
+        .ok()
+        .filter(|count| (1..=max).contains(count))
+        .ok_or(format!("expected a number from 1 to {max}"))
 }
 
 fn value_bytes(text: &str) -> Result<usize, String> {
     let max = limits::VALUE_MAX_BYTES;
-    text.parse().ok().filter(|bytes| *bytes <= max).ok_or(format!("it must be from 0 to {max}"))
+    text.parse().ok().filter(|bytes| *bytes <= max).ok_or(format!("expected a number from 0 to {max}"))
 }
 
 fn key_prefix(text: &str) -> Result<String, String> {
     let max = limits::KEY_MAX_BYTES - KEY_NUMBER_BYTES;
-    if text.len() > max { Err(format!("it must have at most {max} bytes")) } else { Ok(text.to_owned()) }
+    if text.len() > max { Err(format!("expected at most {max} bytes")) } else { Ok(text.to_owned()) }
 }
 
 fn rate(text: &str) -> Result<f64, String> {
     let rate = text.parse().ok().filter(|rate| (0.001..=10_000_000.0).contains(rate));
-    rate.ok_or_else(|| "it must be a number of operations a second, such as 1000".to_owned())
+    rate.ok_or_else(|| "expected a number of operations per second, such as 1000".to_owned())
 }
 
 fn seconds_or_none(text: &str) -> Result<Duration, String> {

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 /// Arguments of `aspen ui`.
 #[derive(Debug, Args)]
 pub struct UiArgs {
-    /// Only print the address, as --json does too
+    /// Print the URL without opening a browser; implied by --json
     #[arg(long)]
     pub no_open: bool,
 }
@@ -18,13 +18,13 @@ pub struct UiArgs {
 /// Arguments of `aspen backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// The file
+    /// The backup file
     #[arg(value_parser = backup_file())]
     pub file: PathBuf,
-    /// Replace the file if it is there
+    /// Overwrite the file if it exists
     #[arg(long, conflicts_with = "check")]
     pub force: bool,
-    /// Read the file and say whether it is whole; no node is asked
+    /// Verify an existing backup file, without contacting a node
     #[arg(long)]
     pub check: bool,
 }
@@ -32,13 +32,13 @@ pub struct BackupArgs {
 /// Arguments of `aspen restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup
+    /// The backup file
     #[arg(required_unless_present = "abort", value_parser = backup_file())]
     pub file: Option<PathBuf>,
-    /// Replace the keys that the cluster holds; without it only an empty cluster is restored to
+    /// Replace the cluster's existing keys; without this flag, the cluster must be empty
     #[arg(long)]
     pub replace: bool,
-    /// Throw away what a restore that was cut short has sent to the cluster
+    /// Discard the data that an interrupted restore has uploaded
     #[arg(long, conflicts_with_all = ["file", "replace"])]
     pub abort: bool,
 }
@@ -46,10 +46,10 @@ pub struct RestoreArgs {
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// Where the etcd listens for clients; https:// uses --ca-cert, --cert and --cert-key
+    /// Client URL of the source etcd; https:// uses --ca-cert, --cert and --cert-key
     #[arg(value_name = "http://HOST:PORT")]
     pub old: Address,
-    /// End when all keys are copied, and do not follow: leases end unless programs renew them from then on
+    /// Exit after the initial copy; the copied leases then expire unless applications renew them
     #[arg(long)]
     pub once: bool,
 }
@@ -57,20 +57,20 @@ pub struct ImportArgs {
 /// A command about tickets.
 #[derive(Debug, Subcommand)]
 pub enum TicketCommand {
-    /// Make a ticket with which a new node joins: `aspen-node --join TICKET`. It is a secret
+    /// Create a secret join ticket; a new node joins with `aspen-node --join TICKET`
     New {
-        /// How long it can be used
+        /// How long the ticket is valid, such as 30m or 7d
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = ttl_s)]
         ttl: u64,
         /// How many nodes may join with it
         #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::JOIN_TICKET_USES_MAX_COUNT)))]
         uses: u32,
     },
-    /// List the tickets that nodes can still join with, without their secrets
+    /// List the join tickets that are still valid, without their secrets
     List,
-    /// Have a ticket taken no more; who has joined with it stays
+    /// Revoke a join ticket; nodes that have already joined with it remain members
     Revoke {
-        /// Its id, as listed
+        /// The ticket ID, as shown by `aspen ticket list`
         #[arg(value_name = "ID")]
         id: TicketId,
     },
@@ -81,39 +81,38 @@ pub enum TicketCommand {
 pub enum MemberCommand {
     /// List the members with their roles and addresses
     List,
-    /// Add a node without a vote, and wait until it has caught up
+    /// Add a node as a learner (a non-voting member), and wait until it has caught up
     AddLearner {
-        /// The new node's ticket: `aspen ticket` there, or the file 'endpoint' in its data directory
+        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data directory
         ticket: String,
     },
-    /// Give learners a vote
+    /// Promote learners to voters
     Promote {
-        /// Their ids
+        /// The node IDs
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
     },
-    /// Remove members from the cluster for good; a leader hands over first
+    /// Permanently remove members; a leader transfers leadership first
     Remove {
-        /// Their ids
+        /// The node IDs
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
-        /// Do it although too few of the voters that are left would answer; says what is at stake
+        /// Remove them even if too few of the remaining voters are reachable to form a quorum
         #[arg(long)]
         force: bool,
     },
-    /// Put a new node in a member's place: add it, wait until it has caught up, give it the vote, remove
-    /// the other
+    /// Replace a member: add the new node, wait until it has caught up, promote it, and remove the old one
     Replace {
-        /// The member that goes
+        /// The node ID of the member to remove
         #[arg(value_name = "OLD")]
         old: NodeId,
-        /// The new node's ticket: `aspen ticket` there, or the file 'endpoint' in its data directory
+        /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data directory
         #[arg(long = "with", value_name = "TICKET")]
         ticket: String,
     },
-    /// Hand the leadership over to a voter, or to the one whose log is longest
+    /// Transfer leadership to another voter
     TransferLeader {
-        /// The voter that shall lead
+        /// The node ID of the new leader [default: the voter with the longest log]
         #[arg(value_name = "ID")]
         id: Option<NodeId>,
     },
@@ -122,42 +121,42 @@ pub enum MemberCommand {
 /// A command about one node.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Show how a node is
+    /// Show a node's state, log position, storage and peer connections
     Show {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
     },
-    /// Make a snapshot of a node's state, which lets it shorten its log
+    /// Take a Raft snapshot on a node, so that it can purge its log; use backup to save the keys to a file
     Snapshot {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
     },
-    /// Copy a node's state into a file without free pages
+    /// Defragment a node's state file to free disk space
     CompactFiles {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
     },
-    /// Have a node stand for election; a leader that a majority hears stays
+    /// Make a node start a Raft election; a leader that still has a quorum keeps leadership
     Elect {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
     },
-    /// Have a node log by another filter until it is started again
+    /// Change a node's log filter until its next restart
     LogFilter {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
-        /// The filter, such as info,aspen_node::transport=debug [default: what it was started with]
+        /// The filter, such as info,aspen_node::transport=debug [default: the node's configured filter]
         #[arg(value_name = "FILTER")]
         filter: Option<String>,
     },
-    /// Print all that is needed to find out what is wrong with a node, as JSON and without secrets
+    /// Print a node's diagnostic data as JSON, without secrets
     SupportBundle {
-        /// Its id
+        /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
     },
@@ -166,7 +165,7 @@ pub enum NodeCommand {
 /// A file by its name. A backup is renamed once it is whole, and read twice for a restore: no pipe can be either.
 fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
-        if path.as_os_str() == "-" { Err("it must be a file: a backup is in no pipe") } else { Ok(path) }
+        if path.as_os_str() == "-" { Err("expected a file name: a backup cannot be piped") } else { Ok(path) }
     })
 }
 
@@ -182,6 +181,6 @@ pub(super) fn ttl_s(text: &str) -> Result<u64, String> {
     let ttl_s = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_s));
     let ttl_s = ttl_s.filter(|ttl_s| (1..=max).contains(ttl_s));
     ttl_s.ok_or_else(|| {
-        format!("it must be a time such as 90s, 30m, 1h or 7d, of at most {} days", max / 86_400)
+        format!("expected a duration such as 90s, 30m, 1h or 7d, of at most {} days", max / 86_400)
     })
 }

@@ -10,10 +10,10 @@ use clap::{Args, Subcommand};
 pub struct GetArgs {
     /// The key
     pub key: OsString,
-    /// Read as of this revision
+    /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
-    /// Take what the asked node has, without waiting for a quorum: it may be out of date
+    /// Serializable read: use the node's local data, which needs no quorum but may be out of date
     #[arg(long)]
     pub stale: bool,
 }
@@ -23,10 +23,10 @@ pub struct GetArgs {
 pub struct PutArgs {
     /// The key
     pub key: OsString,
-    /// The value, or - to read it from the standard input
+    /// The value, or - to read it from standard input
     #[arg(allow_hyphen_values = true)]
     pub value: OsString,
-    /// The lease with which the key ends
+    /// Attach the key to this lease (hexadecimal ID); the key is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = hexadecimal)]
     pub lease: Option<u64>,
 }
@@ -37,7 +37,7 @@ pub struct DelArgs {
     /// The key, or the prefix
     #[arg(required_unless_present = "all")]
     pub key: Option<OsString>,
-    /// Delete all keys that start so
+    /// Delete all keys with the prefix KEY
     #[arg(long)]
     pub prefix: bool,
     /// Delete every key
@@ -48,25 +48,25 @@ pub struct DelArgs {
 /// Arguments of `aspen range`.
 #[derive(Debug, Args)]
 pub struct RangeArgs {
-    /// Only keys that start so
+    /// List only keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with = "to")]
     pub prefix: Option<OsString>,
-    /// From this key on
+    /// Start at this key (inclusive)
     #[arg(long, value_name = "KEY")]
     pub from: Option<OsString>,
-    /// Up to this key, which is left out
+    /// Stop at this key (exclusive)
     #[arg(long, value_name = "KEY")]
     pub to: Option<OsString>,
-    /// At most so many keys
+    /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
-    /// Leave the values out
+    /// Print only the keys
     #[arg(long)]
     pub keys_only: bool,
-    /// Read as of this revision
+    /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
-    /// Take what the asked node has, without waiting for a quorum: it may be out of date
+    /// Serializable read: use the node's local data, which needs no quorum but may be out of date
     #[arg(long)]
     pub stale: bool,
 }
@@ -74,15 +74,15 @@ pub struct RangeArgs {
 /// Arguments of `aspen watch`.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// The key, or the prefix; every key if absent
+    /// The key, or the prefix [default: all keys]
     pub key: Option<OsString>,
-    /// Watch all keys that start so
+    /// Watch all keys with the prefix KEY
     #[arg(long, requires = "key")]
     pub prefix: bool,
-    /// Begin with the changes of this revision
+    /// Start at this revision (inclusive)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
-    /// Runs for each change
+    /// Command to run for each change
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -92,10 +92,10 @@ pub struct WatchArgs {
 pub struct LockArgs {
     /// The name of the lock
     pub name: OsString,
-    /// Seconds after which others get the lock if this machine is gone
+    /// TTL of the lock's lease: the lock expires after this time if this machine fails
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(2..))]
     pub ttl: u64,
-    /// Runs while the lock is held
+    /// Command to run while the lock is held
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -105,9 +105,9 @@ pub struct LockArgs {
 pub struct ElectArgs {
     /// The name of the election
     pub name: OsString,
-    /// The value that others read of the leader, such as its address
+    /// The value to publish as leader, such as this machine's address
     pub value: OsString,
-    /// Seconds after which another one is elected if this machine is gone
+    /// TTL of the campaign's lease: leadership expires after this time if this machine fails
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(2..))]
     pub ttl: u64,
 }
@@ -115,7 +115,7 @@ pub struct ElectArgs {
 /// A command about leases. Their ids are hexadecimal, as `etcdctl` has them.
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Make a lease, and print its id: keys that are put with it end when it does
+    /// Create a lease, and print its ID
     Grant {
         /// Time to live
         #[arg(value_name = "SECONDS")]
@@ -123,21 +123,21 @@ pub enum LeaseCommand {
     },
     /// Renew a lease until interrupted
     KeepAlive {
-        /// Its id
+        /// The lease ID, in hexadecimal
         #[arg(value_parser = hexadecimal)]
         id: u64,
     },
-    /// Show what is left of a lease, and its keys
+    /// Show a lease's remaining time to live and its keys
     Show {
-        /// Its id
+        /// The lease ID, in hexadecimal
         #[arg(value_parser = hexadecimal)]
         id: u64,
     },
     /// List all leases
     List,
-    /// End a lease now, and delete its keys
+    /// Revoke a lease, and delete its keys
     Revoke {
-        /// Its id
+        /// The lease ID, in hexadecimal
         #[arg(value_parser = hexadecimal)]
         id: u64,
     },
@@ -145,16 +145,16 @@ pub enum LeaseCommand {
 
 fn hexadecimal(id: &str) -> Result<u64, String> {
     u64::from_str_radix(id, 16)
-        .map_err(|_| "it is no id of a lease: `aspen lease list` shows them".to_owned())
+        .map_err(|_| "expected a hexadecimal lease ID, as shown by `aspen lease list`".to_owned())
 }
 
 /// Arguments of `aspen txn`.
 #[derive(Debug, Args)]
 pub struct TxnArgs {
-    /// File that holds it as JSON, or - for the standard input
+    /// File with the transaction as JSON, or - for standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// Its keys and values are base64
+    /// Decode the transaction's keys and values from base64
     #[arg(long)]
     pub base64: bool,
 }

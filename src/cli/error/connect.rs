@@ -14,19 +14,19 @@ use super::Exit;
 pub(crate) enum ConnectError {
     #[error(transparent)]
     Ticket(#[from] ParseClientTicketError),
-    #[error("{} cannot be read: {source}", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     TicketFile { path: PathBuf, source: io::Error },
-    #[error("the ticket admits no new key, and no key is given")]
+    #[error("this ticket works only with a key that the cluster already admits, but no key was given")]
     NoKey,
     #[error(transparent)]
     Key(#[from] IdentityError),
-    #[error("there is no home directory in which the client's key could be kept")]
+    #[error("there is no home directory in which to store the client's key")]
     NoHome,
-    #[error("{} cannot be used: {source}", path.display())]
+    #[error("cannot use {}: {source}", path.display())]
     State { path: PathBuf, source: io::Error },
-    #[error("another `aspen connect` runs with the key in {}", path.display())]
+    #[error("another `aspen connect` is already running with the key in {}", path.display())]
     Running { path: PathBuf },
-    #[error("{addr} cannot be opened: {source}")]
+    #[error("cannot listen on {addr}: {source}")]
     Listen { addr: SocketAddr, source: io::Error },
     #[error("{source}; this client's key is {key}")]
     Tunnel { source: TunnelError, key: PublicKey },
@@ -48,12 +48,14 @@ impl ConnectError {
             }
             Self::NoKey | Self::Key(_) => (
                 "bad_key",
-                "name an admitted key with --key-file, or get a ticket from `aspen client add NAME`",
+                "pass an admitted key with --key-file, or get a ticket from `aspen client add NAME`",
             ),
             Self::NoHome | Self::State { .. } => {
-                ("bad_state_dir", "name a directory that can be written with --state-dir")
+                ("bad_state_dir", "pass a writable directory with --state-dir")
             }
-            Self::Running { .. } => ("already_running", "use the port of that one, or stop it first"),
+            Self::Running { .. } => {
+                ("already_running", "use the port of the running tunnel, or stop it first")
+            }
             Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
             Self::Tunnel { source: TunnelError::Refused(_), .. } => (
                 "not_admitted",
@@ -61,7 +63,7 @@ impl ConnectError {
             ),
             Self::Tunnel { .. } => (
                 "unreachable",
-                "check that the nodes run, and that they have a relay (--iroh-relay) or a UDP port that this machine reaches. A cluster's own relay does not answer a revoked key or an expired ticket",
+                "check that the nodes are running, and that this machine can reach their relay (--iroh-relay) or their UDP port. A cluster's own relay also ignores clients with a revoked key or an expired ticket",
             ),
         }
     }

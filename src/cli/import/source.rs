@@ -162,7 +162,7 @@ impl Old {
         let request = Request::post(format!("{}/v3/{path}", self.url));
         let request = request.body(Full::from(body.to_string())).map_err(|error| self.failed(error))?;
         let response = tokio::time::timeout(ANSWER_TIMEOUT, self.client.request(request)).await;
-        let response = response.map_err(|_| self.failed("it does not answer"))?;
+        let response = response.map_err(|_| self.failed("the request timed out"))?;
         let response = response.map_err(|error| self.failed(error))?;
         if response.status().is_success() {
             return Ok(response);
@@ -176,7 +176,7 @@ impl Old {
         let body = self.open(path, &body).await?.into_body().collect();
         let body = tokio::time::timeout(ANSWER_TIMEOUT, body)
             .await
-            .map_err(|_| self.failed("it stopped talking"))?;
+            .map_err(|_| self.failed("the response timed out"))?;
         let body = body.map_err(|error| self.failed(error))?.to_bytes();
         serde_json::from_slice(&body).map_err(|error| self.failed(error))
     }
@@ -192,20 +192,20 @@ impl OldWatch {
     /// The next changes: all those of one revision, or of several. It waits for them as long as it takes, and can be
     /// dropped at any time.
     pub(super) async fn next(&mut self, old: &Old) -> Result<Vec<OldEvent>, CliError> {
-        let ended = || old.failed("it has ended the watch");
+        let ended = || old.failed("the source closed the watch");
         loop {
             while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
                 let line = self.input.split_to(end + 1);
                 let told: Told = serde_json::from_slice(&line).map_err(|error| old.failed(error))?;
                 if let Some(error) = told.error {
-                    return Err(old.failed(format!("it has ended the watch: {error}")));
+                    return Err(old.failed(format!("the source closed the watch: {error}")));
                 }
                 if told.result.canceled {
                     let OldChanges { cancel_reason, compact_revision, .. } = told.result;
                     return Err(old.failed(match compact_revision {
-                        0 => format!("it has ended the watch: {cancel_reason}"),
+                        0 => format!("the source closed the watch: {cancel_reason}"),
                         oldest => format!(
-                            "it has compacted changes before revision {oldest} that were not copied yet"
+                            "the source compacted changes before revision {oldest} that were not imported yet"
                         ),
                     }));
                 }

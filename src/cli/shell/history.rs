@@ -38,10 +38,7 @@ impl HistoryFile {
         if let Some(path) = &self.0
             && let Err(error) = access(path)
         {
-            terminal.note(&format!(
-                "the history is not saved, because {} cannot be used: {error}",
-                path.display()
-            ));
+            terminal.note(&format!("cannot save the history in {}: {error}", path.display()));
             self.0 = None;
         }
     }

@@ -1,6 +1,7 @@
 //! Splits typed text into words, and writes keys so that they can be typed.
 //!
 //! Quotes and backslashes work as in a POSIX shell. Outside quotes, `\n`, `\r`, `\t` and `\xNN` also stand for bytes.
+//! They do so in `$'…'` too, which is how suggested commands write such bytes.
 //! Pipes, redirections and variables are refused, because a pasted `put k "$X"` must not store the name of a variable.
 //! `shlex` has neither these escapes nor the position of an unfinished word.
 
@@ -32,11 +33,19 @@ impl Typed {
                 (None, b'\n') => typed.end_command(),
                 (None, b' ' | b'\t' | b'\r') => typed.end_word(),
                 (None, b'\\') if rest.starts_with(b"\n") => rest = &rest[1..],
-                (None, b'\\') => {
+                (None, b'$') if rest.starts_with(b"'") => {
+                    (quote, rest) = (Some(b'$'), &rest[1..]);
+                    typed.push(offset, None);
+                }
+                (Some(b'$'), b'\'') => quote = None,
+                (Some(b'$'), b'\\') if rest.first().is_some_and(|next| !br#"nrtx\'""#.contains(next)) => {
+                    typed.mistake = Some("this shell does not support that escape sequence");
+                }
+                (None | Some(b'$'), b'\\') => {
                     let byte = unescape(&mut rest);
                     match byte {
-                        None => typed.mistake = Some("an escape is not complete"),
-                        Some(0) => typed.mistake = Some("an argument cannot hold a zero byte"),
+                        None => typed.mistake = Some("an escape sequence is incomplete"),
+                        Some(0) => typed.mistake = Some("an argument cannot contain a zero byte"),
                         Some(_) => {}
                     }
                     typed.push(offset, byte);
@@ -45,7 +54,7 @@ impl Typed {
                     quote = Some(byte);
                     typed.push(offset, None);
                 }
-                (Some(open), _) if byte == open => quote = None,
+                (Some(open @ (b'\'' | b'"')), _) if byte == open => quote = None,
                 (Some(b'"'), b'\\') if matches!(rest, [b'"' | b'\\' | b'$' | b'`', ..]) => {
                     typed.push(offset, rest.split_off_first().copied());
                 }

@@ -28,7 +28,7 @@ async fn command_is_told_to_end_before_its_lease_can_end_and_is_killed_then() {
     let run = run_on(answer, &words, b"").await;
     let lived = start.elapsed();
     assert_eq!(run.exit, Exit::Unavailable, "{}", run.stderr);
-    assert!(run.stderr.contains("'job' can be held no longer"), "{}", run.stderr);
+    assert!(run.stderr.contains("lost the lock or leadership 'job'"), "{}", run.stderr);
     assert!(told.exists(), "it was killed without a word");
     assert!(lived < Duration::from_secs(4), "it ran for {lived:?}, and its lease for 2 s");
 }

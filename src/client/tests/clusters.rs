@@ -127,7 +127,7 @@ async fn change_that_another_cluster_may_have_made_is_not_sent_again_and_its_out
     let error = failed.unwrap_err();
     assert!(matches!(error, ClientError::OtherCluster { .. }), "{error}");
     assert_eq!(error.outcome_unknown(), Some(Effect::Change));
-    assert!(error.to_string().contains("may or may not have taken effect, in either"), "{error}");
+    assert!(error.to_string().contains("may or may not have taken effect in either cluster"), "{error}");
     assert!(error.action().contains("both clusters"), "{}", error.action());
 }
 
@@ -167,10 +167,10 @@ async fn the_next_client_asks_for_the_remembered_cluster_from_its_first_request_
     assert_eq!((error.code(), error.is_outcome_unknown()), ("other_cluster", false));
     let sentence = error.to_string();
     assert!(
-        sentence.contains(&format!("belongs to cluster {other}, and before it was cluster {own}")),
+        sentence.contains(&format!("belongs to cluster {other}, but previously belonged to cluster {own}")),
         "{error}"
     );
-    assert!(error.action().contains("ask for its id once"), "{}", error.action());
+    assert!(error.action().contains("confirm its ID once"), "{}", error.action());
     assert_eq!(founder.meant_for(), [Some(own)]);
 
     let accepting = client_that_remembers(&dir, &[&founder]).cluster_id(other).build().unwrap();

@@ -1,0 +1,50 @@
+//! Hints for users who type the commands and flags of `etcdctl`.
+//!
+//! A command line that `aspen` rejects is read again as one of `etcdctl`. The hint explains the difference, and gives
+//! the `aspen` command with the user's own arguments. If `aspen` has none, it gives the `etcdctl` command for the same
+//! cluster.
+//!
+//! # Invariants
+//! - A hint runs nothing, and never repeats a password.
+//! - A suggested `aspen` command parses, and covers the same keys as the command that was typed.
+
+mod call;
+mod connection;
+mod translate;
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+
+use self::call::Call;
+use self::connection::Connection;
+use self::translate::{Equivalent, caution, translate};
+use super::args::Cli;
+use super::hints::Words;
+
+/// The hint for a rejected command line, if it has the syntax of `etcdctl`.
+pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
+    let (connection, rest) = Connection::split_off(arguments);
+    let typed = if rest.is_empty() { Words::of(&["status"]) } else { Words::of(&rest) };
+    let call = Call::parse(&rest);
+    let (note, equivalent) = match &call {
+        Some(call) if has_other_syntax(&typed) => translate(call).unzip(),
+        _ => (None, None),
+    };
+    let mut lines: Vec<_> = note.into_iter().chain(connection.notes()).collect();
+    if lines.is_empty() {
+        return None;
+    }
+    lines.extend(call.as_ref().and_then(caution).map(str::to_owned));
+    let command = match equivalent.unwrap_or(Equivalent::Aspen(typed)) {
+        Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
+        _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
+    };
+    lines.extend(command.map(|command| format!("Try:\n  {command}")));
+    Some(lines.join("\n"))
+}
+
+/// Whether `aspen` rejects a command for more than an invalid value, which its own error explains best.
+fn has_other_syntax(command: &Words) -> bool {
+    command.parse::<Cli>().is_err_and(|error| error.kind() != ErrorKind::ValueValidation)
+}

@@ -1,0 +1,211 @@
+//! Reads a command in the syntax of `etcdctl`, without its global flags.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+use crate::hints::{Words, looks_like_flag};
+
+/// Each command, its flags that `aspen` can express or does not need, and its flags that only `etcdctl` has. A flag that
+/// takes a value ends in `=`.
+const COMMANDS: &[(&str, &str, &str)] = &[
+    (
+        "get",
+        "--prefix --from-key --keys-only --print-value-only --limit= --rev= --consistency= --stale",
+        "--count-only --order= --sort-by= --min-mod-rev= --max-mod-rev= --min-create-rev= --max-create-rev=",
+    ),
+    ("put", "--lease=", "--prev-kv --ignore-value --ignore-lease"),
+    ("del", "--prefix", "--from-key --prev-kv --range"),
+    ("txn", "", "--interactive -i"),
+    ("watch", "--prefix --rev=", "--prev-kv --progress-notify --interactive -i"),
+    ("compaction", "", "--physical"),
+    ("lock", "--ttl=", ""),
+    ("elect", "", "--listen -l"),
+    ("lease grant", "", ""),
+    ("lease revoke", "", ""),
+    ("lease list", "", ""),
+    ("lease timetolive", "--keys", ""),
+    ("lease keep-alive", "", "--once"),
+    ("member list", "--consistency=", ""),
+    ("member add", "--peer-urls= --learner", ""),
+    ("member update", "--peer-urls=", ""),
+    ("member remove", "", ""),
+    ("member promote", "", ""),
+    ("move-leader", "", ""),
+    ("endpoint status", "--cluster", ""),
+    ("endpoint health", "--cluster", ""),
+    ("endpoint hashkv", "--cluster --rev=", ""),
+    ("alarm list", "", ""),
+    ("alarm disarm", "", ""),
+    ("defrag", "--cluster", ""),
+    ("snapshot save", "", ""),
+    ("snapshot status", "", ""),
+    (
+        "snapshot restore",
+        "--data-dir= --wal-dir= --name= --initial-cluster= --initial-cluster-token= \
+         --initial-advertise-peer-urls= --skip-hash-check --bump-revision= --mark-compacted",
+        "",
+    ),
+    ("auth status", "", ""),
+    ("auth enable", "", ""),
+    ("auth disable", "", ""),
+    ("user list", "", ""),
+    ("user add", "--no-password --interactive --new-user-password=", ""),
+    ("user get", "--detail", ""),
+    ("user delete", "", ""),
+    ("user passwd", "--interactive", ""),
+    ("user grant-role", "", ""),
+    ("user revoke-role", "", ""),
+    ("role list", "", ""),
+    ("role add", "", ""),
+    ("role get", "", ""),
+    ("role delete", "", ""),
+    ("role grant-permission", "--prefix --from-key", ""),
+    ("role revoke-permission", "--prefix --from-key", ""),
+    (
+        "make-mirror",
+        "--prefix= --rev= --dest-prefix= --no-dest-prefix --dest-cacert= --dest-cert= --dest-key=",
+        "",
+    ),
+    ("check perf", "--load= --prefix= --auto-compact --auto-defrag", ""),
+    ("check datascale", "--load= --prefix= --auto-compact --auto-defrag", ""),
+    ("version", "", ""),
+];
+
+/// Commands that `etcdctl` had for the API v2, and likely guesses. Today's `etcdctl` does not have them either.
+const OTHER_COMMANDS: &[(&str, &str, &str)] = &[
+    ("ls", "--prefix --recursive -r", ""),
+    ("list", "--prefix", ""),
+    ("keys", "--prefix", ""),
+    ("range", "--keys-only --limit= --rev= --stale", ""),
+    ("set", "", ""),
+    ("rm", "--prefix", ""),
+    ("delete", "--prefix", ""),
+    ("health", "", ""),
+    ("cluster-health", "", ""),
+];
+
+/// Groups of commands that `aspen` lacks. Without a known subcommand, the group's first command is meant.
+const GROUPS: [&str; 7] = ["alarm", "auth", "check", "endpoint", "role", "snapshot", "user"];
+
+/// A command of `etcdctl` with its arguments.
+pub(super) struct Call {
+    /// The command, with its subcommand.
+    pub(super) name: &'static str,
+    pub(super) operands: Vec<OsString>,
+    /// The program after `--` that `watch` and `lock` run.
+    pub(super) program: Vec<OsString>,
+    /// The first flag that only `etcdctl` has.
+    pub(super) unsupported: Option<&'static str>,
+    flags: Vec<(&'static str, Option<OsString>)>,
+}
+
+impl Call {
+    /// Returns `None` for an unknown command or flag, such as a typing error.
+    pub(super) fn parse(words: &[OsString]) -> Option<Self> {
+        let words = if words.first()? == "help" { &words[1..] } else { words };
+        let is_typed = |name: &str| {
+            name.split(' ').enumerate().all(|(at, part)| words.get(at).is_some_and(|word| word == part))
+        };
+        let Some(&(name, supported, unsupported)) =
+            COMMANDS.iter().chain(OTHER_COMMANDS).find(|(name, ..)| is_typed(name))
+        else {
+            let group = GROUPS.into_iter().find(|group| is_typed(group))?;
+            return COMMANDS
+                .iter()
+                .find(|(name, ..)| name.starts_with(group))
+                .map(|(name, ..)| Self::new(name));
+        };
+        let mut call = Self::new(name);
+        let mut words = words[name.split(' ').count()..].iter();
+        while let Some(word) = words.next() {
+            let (flag, inline) = split_flag(word);
+            if word == "--" {
+                let runs_program = matches!(name, "watch" | "lock");
+                let rest = if runs_program { &mut call.program } else { &mut call.operands };
+                rest.extend(words.by_ref().cloned());
+            } else if let Some((flag, takes_value)) =
+                find_flag(supported, flag).or(find_flag(unsupported, flag))
+            {
+                let value =
+                    if takes_value && inline.is_none() { Some(words.next()?.as_os_str()) } else { inline };
+                call.unsupported = call.unsupported.or(find_flag(unsupported, flag).map(|_| flag));
+                call.add_flag(flag, value);
+            } else if !looks_like_flag(word) {
+                call.operands.push(word.clone());
+            } else if !matches!(flag, "--help" | "-h") {
+                return None;
+            }
+        }
+        if name == "user add" {
+            call.operands.iter_mut().for_each(|user| *user = without_password(user));
+        }
+        Some(call)
+    }
+
+    fn new(name: &'static str) -> Self {
+        Self { name, operands: Vec::new(), program: Vec::new(), unsupported: None, flags: Vec::new() }
+    }
+
+    fn add_flag(&mut self, flag: &'static str, value: Option<&OsStr>) {
+        match (flag, value) {
+            ("--new-user-password", _) => {}
+            ("--stale", _) => self.flags.push(("--consistency", Some("s".into()))),
+            // `--prefix=app/` is a mixture of both syntaxes.
+            ("--prefix", Some(key)) if self.takes_key() && key != "true" && key != "false" => {
+                self.operands.push(key.to_owned());
+                self.flags.push((flag, None));
+            }
+            _ => self.flags.push((flag, value.map(OsStr::to_owned))),
+        }
+    }
+
+    fn takes_key(&self) -> bool {
+        matches!(self.name, "get" | "del" | "watch" | "ls" | "list" | "keys" | "rm" | "delete")
+    }
+
+    /// Whether a flag without a value is set.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.flags
+            .iter()
+            .any(|(flag, value)| *flag == name && value.as_ref().is_none_or(|value| value != "false"))
+    }
+
+    pub(super) fn value(&self, name: &str) -> Option<&OsStr> {
+        self.flags.iter().rfind(|(flag, _)| *flag == name)?.1.as_deref()
+    }
+
+    /// The arguments for `etcdctl`, if it has this command.
+    pub(super) fn words(&self) -> Option<Words> {
+        COMMANDS.iter().find(|(name, ..)| *name == self.name)?;
+        let mut words = Words::of(&self.name.split(' ').collect::<Vec<_>>());
+        for (flag, value) in &self.flags {
+            words = match value {
+                // A Boolean flag takes its value only in this form.
+                Some(value) if value == "true" || value == "false" => {
+                    words.then(&[format!("{flag}={}", value.display())])
+                }
+                Some(value) => words.flag(flag, Some(value)),
+                None => words.then(&[flag]),
+            };
+        }
+        Some(words.operands(&self.operands).switch("--", !self.program.is_empty()).then(&self.program))
+    }
+}
+
+/// Finds a flag in a list of [`COMMANDS`], and returns its name and whether it takes a value.
+fn find_flag(list: &'static str, name: &str) -> Option<(&'static str, bool)> {
+    let mut flags = list.split_whitespace().map(|flag| (flag.trim_end_matches('='), flag.ends_with('=')));
+    flags.find(|(flag, _)| *flag == name)
+}
+
+/// Splits `--name=value`. The name is empty if the word is not UTF-8.
+pub(super) fn split_flag(word: &OsStr) -> (&str, Option<&OsStr>) {
+    let mut parts = word.as_bytes().splitn(2, |byte| *byte == b'=');
+    let name = str::from_utf8(parts.next().unwrap_or_default()).unwrap_or_default();
+    (name, parts.next().map(OsStr::from_bytes))
+}
+
+/// The name of `NAME:PASSWORD`. Given the name alone, `etcdctl` prompts for the password.
+pub(super) fn without_password(user: &OsStr) -> OsString {
+    OsStr::from_bytes(user.as_bytes().split(|byte| *byte == b':').next().unwrap_or_default()).to_owned()
+}

@@ -1,0 +1,171 @@
+//! The global flags of both programs: reads either spelling, and writes the one that a suggested command needs.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+
+use super::call::{split_flag, without_password};
+use crate::args::{Cli, Globals};
+use crate::hints::{Reach, Words, quoted};
+
+/// The global flags of `aspen` that take a value.
+const OWN: [&str; 7] =
+    ["--addr", "--cluster-id", "--token-file", "--ca-cert", "--cert", "--cert-key", "--timeout"];
+
+/// The global flags of a command line.
+#[derive(Default)]
+pub(super) struct Connection {
+    /// The values by the names that `aspen` has for them.
+    values: BTreeMap<&'static str, OsString>,
+    json: bool,
+    /// Whether the addresses were given as `--endpoints`.
+    has_endpoints: bool,
+    /// The flags that only `etcdctl` has.
+    foreign: Words,
+    notes: Vec<String>,
+}
+
+impl Connection {
+    /// Separates the global flags from the other arguments.
+    pub(super) fn split_off(arguments: &[OsString]) -> (Self, Vec<OsString>) {
+        let (mut connection, mut rest) = (Self::default(), Vec::new());
+        let mut words = arguments.iter().map(OsString::as_os_str);
+        while let Some(word) = words.next() {
+            if word == "--" {
+                rest.extend([word].into_iter().chain(words.by_ref()).map(OsStr::to_owned));
+                break;
+            }
+            let (flag, inline) = split_flag(word);
+            let mut value = || inline.or_else(|| words.next()).unwrap_or_default();
+            match flag {
+                "--json" => connection.json = true,
+                "--cacert" => connection.set("--ca-cert", value()),
+                "--endpoints" | "--endpoint" | "--address" => {
+                    connection.has_endpoints = flag == "--endpoints";
+                    connection.rename(flag, "--addr", value());
+                }
+                "--key" => connection.rename(flag, "--cert-key", value()),
+                "--command-timeout" => connection.rename(flag, "--timeout", &seconds(value())),
+                "--write-out" | "-w" => connection.set_format(value()),
+                "--dial-timeout" | "--keepalive-time" | "--keepalive-timeout" | "--password" => {
+                    value();
+                    connection.ignore(flag);
+                }
+                "--debug" | "--insecure-transport" => connection.ignore(flag),
+                "--user" => connection.log_in(value()),
+                "--hex" | "--insecure-skip-tls-verify" => connection.require_etcdctl(flag, &[word]),
+                _ => match OWN.into_iter().find(|own| *own == flag) {
+                    Some(own) => connection.set(own, value()),
+                    None => rest.push(word.to_owned()),
+                },
+            }
+        }
+        (connection, rest)
+    }
+
+    fn set(&mut self, own: &'static str, value: &OsStr) {
+        self.values.insert(own, value.to_owned());
+    }
+
+    fn rename(&mut self, flag: &str, own: &'static str, value: &OsStr) {
+        self.notes.push(format!("Use {own} instead of {flag}."));
+        self.set(own, value);
+    }
+
+    fn ignore(&mut self, flag: &str) {
+        self.notes.push(format!("Leave out {flag}, which aspen does not have."));
+    }
+
+    fn set_format(&mut self, format: &OsStr) {
+        if format == "fields" || format == "protobuf" {
+            self.require_etcdctl("that output format", &[OsStr::new("--write-out"), format]);
+        } else {
+            self.json |= format == "json";
+            self.notes.push(
+                "There is no --write-out: the output is text or a table, or JSON with --json.".to_owned(),
+            );
+        }
+    }
+
+    fn log_in(&mut self, user: &OsStr) {
+        self.notes.push(
+            "Only etcdctl logs in with a password. With aspen, pass a token with --token-file.".to_owned(),
+        );
+        self.foreign = self.foreign.clone().flag("--user", Some(without_password(user)));
+    }
+
+    fn require_etcdctl(&mut self, what: &str, words: &[&OsStr]) {
+        self.notes.push(only_etcdctl(what));
+        self.foreign = self.foreign.clone().then(words);
+    }
+
+    /// One sentence for each flag that `aspen` does not have.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().cloned()
+    }
+
+    pub(super) fn needs_etcdctl(&self) -> bool {
+        !self.foreign.as_slice().is_empty()
+    }
+
+    /// The command line for `aspen`, unless that would be rejected too.
+    pub(super) fn aspen(&self, command: &Words) -> Option<String> {
+        let globals = self.globals()?;
+        let flags =
+            Words::default().flag("--timeout", self.values.get("--timeout")).switch("--json", self.json);
+        let words = flags.then(command.as_slice());
+        // To clap, the version and the help are errors.
+        let is_valid = words.parse::<Cli>().err().is_none_or(|error| !error.use_stderr());
+        is_valid.then(|| Reach::of(&globals).aspen(&words))
+    }
+
+    /// The command line for `etcdctl`. It always names the endpoints, because the default ports differ.
+    pub(super) fn etcdctl(&self, command: &Words) -> Option<String> {
+        let globals = self.globals()?;
+        let endpoints: Vec<_> = globals.addresses().iter().map(ToString::to_string).collect();
+        let words = Words::of(&["etcdctl", "--endpoints", &endpoints.join(",")])
+            .flag("--cacert", globals.ca_cert.as_ref())
+            .flag("--cert", globals.cert.as_ref())
+            .flag("--key", globals.cert_key.as_ref().or(globals.cert.as_ref()))
+            .flag("--command-timeout", globals.timeout.map(|timeout| format!("{}ms", timeout.as_millis())))
+            .flag("--write-out", self.json.then_some("json"))
+            .then(self.foreign.as_slice())
+            .then(command.as_slice());
+        // The node's token is the password of root. As an argument it would be visible in the process list.
+        let token_file = globals.token_file.filter(|_| !self.foreign.as_slice().contains(&"--user".into()));
+        let user = token_file.map(|file| format!("ETCDCTL_USER=\"root:$(head -n1 {})\" ", quoted(file)));
+        Some(format!("{}{words}", user.unwrap_or_default()))
+    }
+
+    /// The flags, completed from the environment.
+    fn globals(&self) -> Option<Globals> {
+        let mut values = self.values.clone();
+        // With a certificate, etcdctl uses TLS also for an endpoint that has no scheme.
+        let is_etcdctl_tls =
+            self.has_endpoints && ["--ca-cert", "--cert"].iter().any(|flag| values.contains_key(flag));
+        if let Some(addresses) = values.get_mut("--addr").filter(|_| is_etcdctl_tls) {
+            let with_scheme =
+                |one: &str| if one.contains("://") { one.to_owned() } else { format!("https://{one}") };
+            *addresses = addresses.to_str()?.split(',').map(with_scheme).collect::<Vec<_>>().join(",").into();
+        }
+        values
+            .iter()
+            .fold(Words::default(), |words, (flag, value)| words.flag(flag, Some(value)))
+            .parse()
+            .ok()
+    }
+}
+
+/// Says that `aspen` lacks a flag or a command.
+pub(super) fn only_etcdctl(what: &str) -> String {
+    format!("Only etcdctl has {what}, and it works with an Aspen cluster.")
+}
+
+/// Converts a duration such as `500ms` or `2m` to seconds. Anything else stays as it is, and is rejected later.
+fn seconds(duration: &OsStr) -> OsString {
+    let convert = |(unit, unit_ms): (&str, f64)| {
+        let count: f64 = duration.to_str()?.strip_suffix(unit)?.parse().ok()?;
+        Some(OsString::from((count * unit_ms / 1_000.0).to_string()))
+    };
+    let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0)];
+    units.into_iter().find_map(convert).unwrap_or_else(|| duration.to_owned())
+}

@@ -1,0 +1,184 @@
+//! The equivalent of each command of `etcdctl`, with a sentence about the difference.
+
+use std::ffi::OsString;
+
+use super::call::Call;
+use super::connection::only_etcdctl;
+use crate::hints::Words;
+
+/// The file that a hint suggests if the user named none.
+const BACKUP_FILE: &str = "backup.aspen";
+
+const BACKUPS: &str = "Snapshots are called backups: `aspen backup` saves or verifies one, and `aspen restore` loads one into a running cluster.";
+
+/// The program that does what was typed.
+pub(super) enum Equivalent {
+    Aspen(Words),
+    /// The command as it was typed.
+    Etcdctl,
+}
+
+type Translation = Option<(String, Equivalent)>;
+
+/// Returns `None` if the command is the same in both programs, or is wrong in both.
+pub(super) fn translate(call: &Call) -> Translation {
+    if let Some(flag) = call.unsupported {
+        return etcdctl(&only_etcdctl(flag));
+    }
+    keys(call).or_else(|| administration(call))
+}
+
+/// A warning about arguments that the two programs read differently.
+pub(super) fn caution(call: &Call) -> Option<&'static str> {
+    matches!(call.name, "member remove" | "member promote" | "move-leader")
+        .then_some("Check the member ID: it is decimal in aspen, and hexadecimal in etcdctl.")
+}
+
+fn aspen(note: &str, words: Words) -> Translation {
+    Some((note.to_owned(), Equivalent::Aspen(words)))
+}
+
+fn etcdctl(note: &str) -> Translation {
+    Some((note.to_owned(), Equivalent::Etcdctl))
+}
+
+fn keys(call: &Call) -> Translation {
+    let (operands, has_prefix) = (&call.operands[..], call.has("--prefix"));
+    match (call.name, operands) {
+        ("get", _) => get(call),
+        ("ls" | "list" | "keys", [] | [_]) => aspen(
+            "Keys are listed with `aspen range`.",
+            range("--prefix", operands.first()).then(&["--keys-only"]),
+        ),
+        ("range", [prefix]) => list("Pass a prefix with --prefix.", range("--prefix", Some(prefix)), call),
+        ("range", [from, to]) => list(
+            "Pass the bounds with --from and --to.",
+            range("--from", Some(from)).flag("--to", Some(to)),
+            call,
+        ),
+        ("put", [key]) => aspen(
+            "Pass the value after the key, or - to read it from standard input.",
+            Words::of(&["put"]).flag("--lease", call.value("--lease")).operands(&[key.clone(), "-".into()]),
+        ),
+        ("set", [_, _]) => aspen("Keys are set with `aspen put`.", Words::of(&["put"]).operands(operands)),
+        ("del", [_, _]) if !has_prefix => etcdctl(
+            "`aspen del` takes one key or prefix. Given two keys, etcdctl deletes every key from the first up to the second.",
+        ),
+        ("del" | "rm" | "delete", [_]) => aspen(
+            "`aspen del` deletes one key, or with --prefix all keys that begin with it.",
+            Words::of(&["del"]).switch("--prefix", has_prefix).operands(operands),
+        ),
+        ("watch", [_, _]) => etcdctl(&only_etcdctl("watches on a range of keys")),
+        ("watch", [] | [_]) => {
+            let watch = Words::of(&["watch"]).switch("--prefix", has_prefix && !operands.is_empty());
+            let watch = watch.flag("--from", nonzero(call, "--rev")).then(operands);
+            aspen(
+                "`aspen watch` takes a key or a prefix, and its start revision with --from.",
+                watch.switch("--", !call.program.is_empty()).then(&call.program),
+            )
+        }
+        ("lock", [name, program @ ..]) if !program.is_empty() && call.program.is_empty() => aspen(
+            "Put -- between the name of the lock and the command.",
+            Words::of(&["lock"]).flag("--ttl", call.value("--ttl")).then(&[name]).then(&["--"]).then(program),
+        ),
+        ("compaction", _) => aspen(
+            "The history is compacted with `aspen compact`.",
+            Words::of(&["compact"]).operands(operands),
+        ),
+        ("lease timetolive", _) => aspen(
+            "`aspen lease show` prints a lease's remaining time and its keys.",
+            Words::of(&["lease", "show"]).operands(operands),
+        ),
+        _ => None,
+    }
+}
+
+fn get(call: &Call) -> Translation {
+    let bounds = match (&call.operands[..], call.has("--prefix"), call.has("--from-key")) {
+        ([] | [_], true, false) => range("--prefix", call.operands.first()),
+        ([] | [_], false, true) => range("--from", call.operands.first()),
+        ([from, to], false, false) => range("--from", Some(from)).flag("--to", Some(to)),
+        ([_], false, false) if call.has("--keys-only") => {
+            return etcdctl(&only_etcdctl("--keys-only for one key"));
+        }
+        ([_], false, false) => {
+            let get = with_read_flags(Words::of(&["get"]), call).operands(&call.operands);
+            return aspen("`aspen get` prints only the value, and --stale makes the read serializable.", get);
+        }
+        _ => return None,
+    };
+    if call.has("--print-value-only") {
+        return etcdctl(&only_etcdctl("--print-value-only for several keys"));
+    }
+    list("`aspen get` reads one key, and `aspen range` lists several.", bounds, call)
+}
+
+/// The command `range` with one bound. An empty key is no bound.
+fn range(flag: &str, key: Option<&OsString>) -> Words {
+    Words::of(&["range"]).flag(flag, key.filter(|key| !key.is_empty()))
+}
+
+fn list(note: &str, range: Words, call: &Call) -> Translation {
+    let range =
+        range.flag("--limit", nonzero(call, "--limit")).switch("--keys-only", call.has("--keys-only"));
+    aspen(note, with_read_flags(range, call))
+}
+
+fn with_read_flags(words: Words, call: &Call) -> Words {
+    let is_stale = call.value("--consistency").is_some_and(|level| level == "s");
+    words.flag("--rev", nonzero(call, "--rev")).switch("--stale", is_stale)
+}
+
+/// The value of a flag for which 0 means "not set" to `etcdctl`.
+fn nonzero(call: &Call, flag: &str) -> Option<OsString> {
+    call.value(flag).filter(|value| *value != "0").map(ToOwned::to_owned)
+}
+
+fn administration(call: &Call) -> Translation {
+    let operands = &call.operands[..];
+    let file = [operands.first().cloned().unwrap_or_else(|| BACKUP_FILE.into())];
+    let status = Words::of(&["status"]);
+    match call.name {
+        "snapshot save" => aspen(BACKUPS, Words::of(&["backup"]).operands(&file)),
+        "snapshot status" => aspen(BACKUPS, Words::of(&["backup", "--check"]).operands(&file)),
+        "snapshot restore" => aspen(
+            &format!(
+                "{BACKUPS}\nA snapshot that was taken from etcd cannot be restored; `aspen import` copies a running etcd."
+            ),
+            Words::of(&["restore"]).operands(&file),
+        ),
+        "endpoint status" | "endpoint health" | "health" | "cluster-health" => {
+            aspen("`aspen status` shows the health of every member.", status)
+        }
+        "alarm list" | "alarm disarm" => aspen(
+            "The only alarm is a full disk, which `aspen status` shows. It clears by itself when space is freed.",
+            status,
+        ),
+        "member list" => aspen("`aspen member list` takes no arguments.", Words::of(&["member", "list"])),
+        "member add" => aspen(
+            "A node joins with a ticket. Create one, then start the new node with `aspen-node --join TICKET`.",
+            Words::of(&["ticket", "new"]),
+        ),
+        "member update" => aspen(
+            "Members announce their own addresses: restart the node at its new address, then check the member list.",
+            Words::of(&["member", "list"]),
+        ),
+        "move-leader" => aspen(
+            "Leadership is transferred with `aspen member transfer-leader`.",
+            Words::of(&["member", "transfer-leader"]).operands(operands),
+        ),
+        "defrag" => etcdctl(
+            "Nodes defragment by themselves. To do it now, use `aspen node compact-files ID` for one node, or etcdctl.",
+        ),
+        "make-mirror" => {
+            etcdctl("`aspen import` copies from etcd into Aspen. To mirror from this cluster, use etcdctl.")
+        }
+        "check perf" => aspen("`aspen bench` measures throughput and latency.", Words::of(&["bench"])),
+        "endpoint hashkv" | "check datascale" => etcdctl(&only_etcdctl(call.name)),
+        "version" => aspen("The version is printed by --version.", Words::of(&["--version"])),
+        name if ["user ", "role ", "auth "].iter().any(|group| name.starts_with(group)) => etcdctl(
+            "Users and roles are managed with etcdctl. For a token or a key with its own permissions, see `aspen client add --help`.",
+        ),
+        _ => None,
+    }
+}

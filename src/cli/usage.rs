@@ -1,0 +1,51 @@
+//! Parses the command line of this process, and reports what is wrong with it.
+//!
+//! A join ticket in the wrong place is not printed again: it is a secret.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::{env, process};
+
+use aspen_transport::ticket::join::JoinTicket;
+use clap::Parser;
+
+use super::args::Cli;
+use super::etcdctl;
+
+/// Parses the command line of this process, or exits with the error or the help.
+pub fn parse<P: Parser>() -> P {
+    parse_or_exit(print)
+}
+
+/// Like [`parse`] for `aspen`, which answers the syntax of `etcdctl` with the command to use instead.
+pub fn parse_with_hints() -> Cli {
+    parse_or_exit(print_with_hint)
+}
+
+fn parse_or_exit<P: Parser>(report: fn(&clap::Error, &[OsString])) -> P {
+    P::try_parse().unwrap_or_else(|error| {
+        report(&error, &env::args_os().skip(1).collect::<Vec<_>>());
+        process::exit(error.exit_code());
+    })
+}
+
+/// Prints the help or the error. A hint takes the place of clap's tips, which would point in another direction.
+pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
+    let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
+        return print(error, arguments);
+    };
+    let text = error.to_string();
+    let problem = text.split("\n\n").next().unwrap_or_default().trim_end();
+    writeln!(io::stderr(), "{}", JoinTicket::hide_in(&format!("{problem}\n\n{hint}"))).ok();
+}
+
+/// Prints the help or the error, the latter without colours if the arguments ask for JSON.
+fn print(error: &clap::Error, arguments: &[OsString]) {
+    let text = error.to_string();
+    let shown = JoinTicket::hide_in(&text);
+    if error.use_stderr() && (shown != text || arguments.iter().any(|word| word == "--json")) {
+        write!(io::stderr(), "{shown}").ok();
+    } else {
+        error.print().ok();
+    }
+}

@@ -1,0 +1,241 @@
+//! Types the commands of `etcdctl` at `aspen`, and pastes the hints into a real shell.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+
+use super::{USAGE, assert_parts};
+use crate::support::node::{Node, coverage_file};
+use crate::support::{skipped, wait_until};
+
+/// A node that requires a token, and a user with a shell.
+struct User {
+    node: Node,
+    dir: TempDir,
+}
+
+impl User {
+    fn new(node_flags: &[&str]) -> Self {
+        let dir = TempDir::new().unwrap();
+        let token = dir.path().join("the token");
+        fs::write(&token, "0123456789abcdef0123456789abcdef\n").unwrap();
+        fs::set_permissions(&token, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+        let mut node =
+            Node::new(1, dir.path(), node_flags).with_flags(["--http-token-file", token.to_str().unwrap()]);
+        node.start();
+        Self { node, dir }
+    }
+
+    fn of_serving_node() -> Self {
+        let user = Self::new(&[]);
+        wait_until("the node serves", || user.types("status").status.success());
+        user
+    }
+
+    fn shell(&self, line: &str) -> Output {
+        let programs = Path::new(env!("CARGO_BIN_EXE_aspen")).parent().unwrap();
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let mut bash = Command::new("bash");
+        bash.args(["-c", line]).current_dir(self.dir.path()).env_clear().envs(coverage_file());
+        bash.env("PATH", path).output().unwrap()
+    }
+
+    /// Runs `aspen` with the flags that reach the node.
+    fn types(&self, arguments: &str) -> Output {
+        self.shell(&format!("aspen --addr {} --token-file 'the token' {arguments}", self.node.http()))
+    }
+
+    /// Runs a suggested command, which must succeed, and returns its output.
+    #[track_caller]
+    fn pastes(&self, command: &str) -> String {
+        assert!(command.contains(&self.node.http().to_string()), "it lacks the address: {command}");
+        let output = self.shell(command);
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn follows_hint(&self, arguments: &str) -> String {
+        self.pastes(&hint_in(&self.types(arguments)))
+    }
+}
+
+#[track_caller]
+fn hint_in(output: &Output) -> String {
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(USAGE), "{error}");
+    error.split_once("\nTry:\n").unwrap_or_else(|| panic!("no hint in: {error}")).1.trim().to_owned()
+}
+
+/// The first command between backquotes that ends with `end`.
+#[track_caller]
+fn suggested(text: &[u8], end: &str) -> String {
+    let text = String::from_utf8_lossy(text);
+    let command = text.split('`').skip(1).step_by(2).find(|command| command.ends_with(end));
+    command.unwrap_or_else(|| panic!("no `… {end}` in: {text}")).to_owned()
+}
+
+/// Runs a command line that is rejected before anything is sent. Spaces separate the arguments.
+fn rejected(arguments: &str) -> Output {
+    let mut aspen = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    aspen.args(arguments.split(' ')).env_clear().envs(coverage_file()).output().unwrap()
+}
+
+#[test]
+fn hints_for_keys_work_when_pasted() {
+    let user = User::of_serving_node();
+    for key in ["app/a", "app/b", r#""it's \$HOME/a""#, r"$'\xff\n/a'", "-dash/a", "z"] {
+        assert!(user.types(&format!("put -- {key} value")).status.success(), "{key}");
+    }
+    for (typed, printed) in [
+        ("get --prefix app/ --keys-only", "app/a\napp/b\n"),
+        ("get app/ --prefix --keys-only --limit=1 --consistency=s", "app/a\n"),
+        ("get app/ --prefix --keys-only --rev 2", "app/a\n"),
+        ("get app/a app/b --keys-only", "app/a\n"),
+        ("get --from-key y --keys-only --limit 1", "z\n"),
+        ("get --print-value-only z", "value"),
+        (r#"get --prefix "it's \$HOME" --keys-only"#, "it's $HOME/a\n"),
+        (r"get --prefix $'\xff\n' --keys-only", "\\xff\\n/a\n"),
+        ("get --prefix --keys-only -- -dash", "-dash/a\n"),
+        ("ls app/", "app/a\napp/b\n"),
+        ("range app/ --keys-only", "app/a\napp/b\n"),
+        ("lock job echo held", "held\n"),
+        ("compaction 2", "compacted the history before revision 2\n"),
+    ] {
+        assert_eq!(user.follows_hint(typed), printed, "{typed}");
+    }
+    assert_eq!(user.follows_hint("ls").lines().count(), 6);
+    assert_parts(&user.follows_hint("get z -w json"), &[r#""value":"value""#]);
+    assert_parts(&user.follows_hint("rm z"), &["deleted 1 key"]);
+    let lease = String::from_utf8(user.types("lease grant 600").stdout).unwrap();
+    assert_parts(
+        &user.follows_hint(&format!("lease timetolive --keys {}", lease.trim())),
+        &["of 600 s left"],
+    );
+
+    let address = user.node.http();
+    let endpoints =
+        format!("aspen --endpoints={address} --token-file 'the token' --command-timeout=30s get app/a");
+    assert_eq!(user.pastes(&hint_in(&user.shell(&endpoints))), "value");
+}
+
+#[test]
+fn hints_for_administration_work_when_pasted() {
+    let user = User::of_serving_node();
+    for (typed, part) in [
+        ("snapshot", "backup.aspen: 0 keys"),
+        ("snapshot save 'my backup'", "my backup: 0 keys"),
+        ("snapshot status 'my backup' -w table", "my backup is intact"),
+        ("snapshot restore 'my backup' --data-dir elsewhere", "restored 0 keys"),
+        ("endpoint health --cluster", "node 1: serving"),
+        ("alarm list", "storage healthy"),
+        ("member list -w table", "ADDRESSES"),
+        ("member add second --peer-urls=http://127.0.0.1:2380", "aspenjoin"),
+        ("move-leader 1", "node 1 is the leader"),
+        ("version", env!("CARGO_PKG_VERSION")),
+    ] {
+        assert_parts(&user.follows_hint(typed), &[part]);
+    }
+}
+
+#[test]
+fn hints_that_name_etcdctl_work_when_pasted() {
+    if Command::new("etcdctl").arg("version").output().is_err() {
+        return skipped("hints_that_name_etcdctl_work_when_pasted", "it needs Debian's package etcd-client");
+    }
+    let user = User::of_serving_node();
+    for (typed, part) in [
+        ("role add readers", "readers"),
+        ("role grant-permission readers read 'my app/' --prefix", "readers"),
+        ("role get readers", "my app/"),
+        ("user add ann --no-password", "ann"),
+        ("user", "ann"),
+        ("put a 1 --prev-kv", "OK"),
+        ("get a --prefix --sort-by=MODIFY", "a\n1\n"),
+        ("del a b", "1\n"),
+        ("defrag", "defragment"),
+    ] {
+        let hint = hint_in(&user.types(typed));
+        assert!(hint.contains("etcdctl --endpoints"), "{typed}: {hint}");
+        assert_parts(&user.pastes(&hint), &[part]);
+    }
+}
+
+#[test]
+fn commands_in_errors_and_notes_work_when_pasted() {
+    let user = User::new(&["--bootstrap", "manual"]);
+    user.pastes(&suggested(&user.types("status").stdout, " init"));
+    for key in ["'k 1'", r#""k it's""#, r"$'k\xff'"] {
+        assert!(user.types(&format!("put {key} value")).status.success(), "{key}");
+    }
+    assert_parts(&user.pastes(&suggested(&user.types("get missing").stderr, " range")), &["k 1"]);
+
+    let second = suggested(&user.types("range --prefix k --limit 1 --keys-only").stderr, "--keys-only");
+    assert_eq!(user.pastes(&second), "k it's\n");
+    let third = suggested(&user.shell(&second).stderr, "--keys-only");
+    assert_eq!(user.pastes(&third), "k\\xff\n");
+
+    assert_parts(&user.pastes(&suggested(&user.types("client list").stderr, " NAME")), &["aspenclient"]);
+    assert_parts(
+        &user.pastes(&suggested(&user.types("del --prefix ''").stderr, " --all")),
+        &["deleted 3 keys"],
+    );
+}
+
+#[test]
+fn flags_are_translated_in_both_directions() {
+    let etcdctl = "etcdctl --endpoints http://127.0.0.1:4600";
+    for (typed, hint) in [
+        ("--endpoints a:1", "aspen --addr http://a:1 status".to_owned()),
+        (
+            "--endpoints a:1 --cacert ca --cert c --key k --dial-timeout 2s --command-timeout 500ms get x",
+            "aspen --addr https://a:1 --ca-cert ca --cert c --cert-key k --timeout 0.5 get x".to_owned(),
+        ),
+        (
+            "--addr https://a:1 --ca-cert ca --cert c --json auth enable",
+            "etcdctl --endpoints https://a:1 --cacert ca --cert c --key c --write-out json auth enable"
+                .to_owned(),
+        ),
+        (
+            "watch app/ --prefix --rev 7 -- echo -n",
+            "aspen watch --prefix --from 7 app/ -- echo -n".to_owned(),
+        ),
+        ("put key --lease 1f", "aspen put --lease 1f key -".to_owned()),
+        ("check perf", "aspen bench".to_owned()),
+        ("help snapshot", "aspen backup backup.aspen".to_owned()),
+        ("del a --from-key", format!("{etcdctl} del --from-key a")),
+        ("txn -i", format!("{etcdctl} txn -i")),
+        ("get a --hex", format!("{etcdctl} --hex get a")),
+        ("user passwd ann --interactive=false", format!("{etcdctl} user passwd '--interactive=false' ann")),
+    ] {
+        assert_eq!(hint_in(&rejected(typed)), hint, "{typed}");
+    }
+}
+
+#[test]
+fn hints_repeat_no_secret() {
+    for typed in [
+        "--user ann:hunter2 get a",
+        "--user=ann --password=hunter2 get a",
+        "user add ann:hunter2",
+        "user add ann --new-user-password hunter2",
+        "set ann aspenjoinhunter2",
+    ] {
+        let output = rejected(typed);
+        assert!(hint_in(&output).contains(" ann"), "{output:?}");
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("hunter2"), "{output:?}");
+    }
+}
+
+#[test]
+fn other_mistakes_get_no_command() {
+    for typed in
+        ["get", "gte a", "get a --prefx", "get a --rev soon", "put a b c", "--endpoints nowhere get a"]
+    {
+        let output = rejected(typed);
+        assert_eq!(output.status.code(), Some(USAGE), "{output:?}");
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("Try:"), "{output:?}");
+    }
+}
