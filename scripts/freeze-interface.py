@@ -130,7 +130,9 @@ def metrics(pages: dict[str, str], source: str) -> Iterator[str]:
         for name, labels in re.findall(r"^(\w+)(?:\{(.*)\})? ", text, re.M):
             shown.add(name.removesuffix("_count"))
             yield " ".join(["series", page, name, *sorted(re.findall(r'(\w+)="', labels))])
-    for name in re.findall(r'"(aspen_\w+)",\s*Kind::', source):
+    # Releases up to 7a7473f describe their metrics in tuples, and later ones by calls.
+    described = re.findall(r'"(aspen_\w+)",\s*Kind::', source)
+    for name in described + re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(aspen_\w+)"', source):
         if name not in shown:
             yield f"metric {name}"
 
@@ -156,13 +158,16 @@ def main() -> None:
     checkout, programs, fixture = (Path(word).resolve() for word in sys.argv[1:])
     files, node = sources(checkout), programs / "aspen-node"
     source, manual = "\n".join(files.values()), (checkout / "docs/http-api.md").read_text()
+    # Releases up to 7a7473f list the error codes in the manual of the HTTP API.
+    reference = checkout / "docs/reference/errors.md"
+    codes = reference.read_text() if reference.exists() else manual
     printed = output(node, "--print-config")
     lines = {
         *command_line(programs / "aspen", [], set()),
         *command_line(node, [], set()),
         *settings(printed),
         *routes(source),
-        *errors(files, manual),
+        *errors(files, codes),
         *metrics(scrape(node), source),
         *log_targets(checkout, files),
         *nixos_options(checkout),

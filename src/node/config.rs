@@ -9,7 +9,7 @@
 //!
 //! A file is at most `CONFIG_FILE_MAX_BYTES` long. In a loaded [`Config`] heartbeats fit twice into the
 //! shortest election timeout, HTTP beyond loopback has a token, and every number is within the bounds of
-//! `check.rs`.
+//! `validate.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -31,6 +31,7 @@ pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod hiqlite;
+mod keys;
 mod layers;
 mod peer;
 mod print;
@@ -42,7 +43,7 @@ mod text_or;
 mod validate;
 
 pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
-use self::schema::{KEYS, Key};
+pub use self::keys::{KEYS, Key};
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use client::ClientSetting;
 pub use error::{ConfigError, Origin};
@@ -144,7 +145,7 @@ pub enum Relay {
 
 /// Text that names no relay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is neither 'disabled', 'n0' nor the http(s) URL of a relay")]
+#[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]
 pub struct ParseRelayError(String);
 
 impl FromStr for Relay {
@@ -386,8 +387,7 @@ impl Loaded {
             None => name.clone(),
         });
         let names = each.collect::<Vec<_>>().join(", ");
-        (!names.is_empty())
-            .then(|| format!("environment variables that are no settings of Aspen have no effect: {names}"))
+        (!names.is_empty()).then(|| format!("ignoring unknown environment variables: {names}"))
     }
 
     /// The names of the settings whose values are not those of `other`.
@@ -427,12 +427,12 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     }
 }
 
-/// What is wrong, in words for who does not know the program's types.
+/// Says what is wrong with a value, without naming Rust types.
 fn reason(kind: &figment::error::Kind) -> String {
     use figment::error::Kind;
     match kind {
-        Kind::InvalidType(found, _) => format!("its type is wrong, as it is {found}"),
-        Kind::UnknownVariant(..) => "there is no such choice".to_owned(),
+        Kind::InvalidType(found, _) => format!("it has the wrong type ({found})"),
+        Kind::UnknownVariant(..) => "it is not one of the choices".to_owned(),
         other => other.to_string(),
     }
 }

@@ -40,6 +40,7 @@ mod load;
 mod long_commands;
 mod memory;
 mod recover;
+mod reference;
 mod relay;
 mod releases;
 mod revocation;

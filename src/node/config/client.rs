@@ -42,7 +42,7 @@ impl<'de> Deserialize<'de> for ClientSetting {
         Ok(
             match TextOr::deserialize(
                 deserializer,
-                "a public key, or a table of name, public_key and rights",
+                "a public key, or a table of name, public_key and permissions",
             )? {
                 TextOr::Text(key) => {
                     let public_key: PublicKey = key.parse().map_err(D::Error::custom)?;

@@ -54,7 +54,7 @@ pub enum ConfigError {
     },
     /// The file is longer than any configuration.
     #[error(
-        "the configuration file {} is longer than {}: is it the right file?",
+        "the configuration file {} is larger than {}. Check that the path names the right file",
         path.display(),
         ByteSize(*max_bytes)
     )]
@@ -73,7 +73,7 @@ pub enum ConfigError {
         source: toml::de::Error,
     },
     /// No such key.
-    #[error("unknown key '{key}', set by {origin}.{} Allowed are: {allowed}", did_you_mean(nearest))]
+    #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
     UnknownKey {
         /// The key as it was written.
         key: String,
@@ -85,7 +85,7 @@ pub enum ConfigError {
         allowed: String,
     },
     /// A value that is not of its key's type.
-    #[error("{key} = {value}, set by {origin}, is refused: {reason}. Allowed: {allowed}")]
+    #[error("{key} = {value}, set by {origin}, is invalid: {reason}. Allowed: {allowed}")]
     BadValue {
         /// The key.
         key: &'static str,
@@ -99,7 +99,9 @@ pub enum ConfigError {
         allowed: &'static str,
     },
     /// A value in the place of a table of keys.
-    #[error("'{table}', set by {origin}, must be a table of keys: write [{table}] and the keys below it")]
+    #[error(
+        "'{table}', set by {origin}, must be a table. Write [{table}] on its own line, and its keys below it"
+    )]
     NotATable {
         /// The table.
         table: String,
@@ -115,8 +117,9 @@ pub enum ConfigError {
     /// Anyone on the network could read and write.
     #[error(
         "http_addr = {http_addr}, set by {origin}, can be reached from other machines, and \
-         http_token_file is not set: everyone there could read and write. Set http_token_file to a file \
-         with a bearer token, or http_addr to a loopback address such as 127.0.0.1:4600"
+         http_token_file is not set, so anyone on the network could read and write. Set http_token_file to a \
+         file with a bearer token, require client certificates with client_ca, or set http_addr to a loopback \
+         address such as 127.0.0.1:4600"
     )]
     TokenMissing {
         /// The address.
@@ -125,7 +128,7 @@ pub enum ConfigError {
         origin: Origin,
     },
     /// A secret file that cannot be used.
-    #[error("{key}, set by {origin}, is refused: {source}")]
+    #[error("{key}, set by {origin}, cannot be used: {source}")]
     SecretFile {
         /// The key that names the file.
         key: &'static str,
@@ -136,8 +139,8 @@ pub enum ConfigError {
     },
     /// A token that no HTTP header can carry.
     #[error(
-        "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. Write one \
-         line of visible ASCII characters without spaces into it, or two while the token is replaced",
+        "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. The file must \
+         have one line of visible ASCII characters without spaces, or two such lines during a rotation",
         path.display()
     )]
     TokenNotVisible {
@@ -157,7 +160,8 @@ pub enum ConfigError {
     },
     /// A secret of Hiqlite that nobody gave.
     #[error(
-        "{key} is not set, and there is no credential {credential}: nodes and clients of a Hiqlite cluster prove that they know it. Set it to a file of mode 0600, the same on all of them"
+        "{key} is not set, and there is no systemd credential {credential}. Set it to a file with mode 0600 that holds \
+         the shared secret of the Hiqlite cluster"
     )]
     HiqliteSecretMissing {
         /// The key.
@@ -166,7 +170,7 @@ pub enum ConfigError {
         credential: &'static str,
     },
     /// A file of a secret of Hiqlite that cannot be used.
-    #[error("{key} is refused: {source}")]
+    #[error("{key} cannot be used: {source}")]
     HiqliteSecret {
         /// The key.
         key: &'static str,
@@ -175,7 +179,7 @@ pub enum ConfigError {
     },
     /// A secret that Hiqlite does not take.
     #[error(
-        "{key} = {}, is refused: a secret of Hiqlite is one line of {} or more visible ASCII characters without spaces",
+        "{key} = {} holds an invalid secret. It must be one line of {} or more visible ASCII characters without spaces",
         path.display(), HIQLITE_SECRET_MIN_BYTES
     )]
     HiqliteSecretUnfit {

@@ -9,49 +9,58 @@ use clap::{Parser, Subcommand};
 
 const EXAMPLES: &str = "\
 Examples:
-  A cluster of one, at once:
+  Start a single-node cluster:
     aspen-node
-  A second node, which waits until the first adds it:
-    aspen-node --node-id 2 --data-dir ./node-2 --http-addr 127.0.0.1:4610 --iroh-addr 0.0.0.0:4611 \\
-      --peer \"$(cat ./aspen-data/endpoint)\"
-  One of three that found a cluster together, each with the tickets of the others:
-    aspen-node --node-id 2 --bootstrap static --peer \"$TICKET_1\" --peer \"$TICKET_3\"
-  What would be in force, and which layer set it:
-    aspen-node --config aspen.toml --print-config
-  Whether the disk still holds what was written, while the node is stopped:
+  Add a second node on the same machine:
+    aspen-node --data-dir ./node-2 --http-addr 127.0.0.1:4610 --iroh-addr 0.0.0.0:4611 \\
+      --join \"$(aspen ticket new)\"
+  Print all settings and where each one comes from:
+    aspen-node --print-config
+  Check the data directory of a stopped node for corruption:
     aspen-node verify --data-dir ./aspen-data
 
-Every setting can also be given in a TOML file under the flag's name with underscores (http_addr), and
-in the environment with ASPEN_ in front (ASPEN_HTTP_ADDR). A later layer wins: defaults < environment <
-file < flags. Settings in tables of the file have two underscores in the environment
-(ASPEN_RAFT__HEARTBEAT_INTERVAL_MS).
+Settings can also be given in a TOML file (http_addr) or in the environment (ASPEN_HTTP_ADDR). Flags
+override the file, and the file overrides the environment. Raft timings, storage options, history
+retention and Hiqlite's settings have no flags: set them in a table of the file, or in a variable such as
+ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes every setting.
 
-SIGHUP has a running node read its settings again: the log filter and further peers take effect at once,
-and the log says what waits for the next start. SIGTERM stops it in order.
+SIGHUP reloads the log filter, peers, client keys, token and TLS files, and logs which other changes need
+a restart. SIGTERM and SIGINT stop the node gracefully.
 
-Exit codes: 0 stopped on request, 1 failed, 2 refused its flags or configuration, or lost
-its data directory.";
+Exit codes:
+  0  the node stopped on request
+  1  the node failed
+  2  the flags or settings are invalid, or the node lost its data; do not restart it automatically";
 
 const VERIFY_CODES: &str = "\
-Exit codes: 0 all is well, 1 something is damaged, 2 refused: the node runs, or there is no data.";
+Exit codes:
+  0  no corruption was found
+  1  the data is corrupt
+  2  nothing was checked: the node is running, or there is no data";
 
 const REPAIR_CODES: &str = "\
-Where the log or the metadata is damaged, the node must not vote again with what is left: the steps to
-replace it are printed. Damaged files are kept under another name.
+Corrupt files are kept under another name. A corrupt log or corrupt metadata cannot be repaired, because
+the node must not vote again with what is left. The command then prints the steps to replace the node.
 
-Exit codes: 0 repaired, or nothing to repair; 1 cannot be repaired; 2 refused: the node runs, or there is
-no data.";
+Exit codes:
+  0  the state was repaired, or needed no repair
+  1  the data cannot be repaired
+  2  nothing was changed: the node is running, or there is no data";
 
 const RECOVER_CODES: &str = "\
-The node keeps its data and its id, and becomes the only member of a cluster with another id. What other
-members acknowledged and this one never got is lost. While a majority may come back, wait for it instead.
+The node keeps its data and its ID, and becomes the only member of a cluster with a new cluster ID.
+Acknowledged writes that never reached this node are lost. If a majority can still come back, wait for it
+instead.
 
-Exit codes: 0 done, or said what would be; 1 failed on the way: run it again; 2 refused, nothing changed.";
+Exit codes:
+  0  the cluster was recovered, or the preview was printed
+  1  the recovery failed partway; run it again
+  2  the recovery was refused, and nothing was changed";
 
-/// One node of Aspen, a replicated key-value store.
+/// Run a node of Aspen, a replicated key-value store.
 ///
-/// Without flags it makes a cluster of one: data in ./aspen-data, HTTP on 127.0.0.1:4600, nodes on UDP
-/// port 4601.
+/// Without flags, it starts a single-node cluster with its data in ./aspen-data. It listens for clients on
+/// 127.0.0.1:4600 and for other nodes on UDP port 4601.
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "aspen-node", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Flags {
@@ -59,20 +68,20 @@ pub struct Flags {
     #[command(subcommand)]
     pub command: Option<Command>,
 
-    /// Settings in TOML; ASPEN_CONFIG names one as well [default: none]
+    /// TOML file with settings [default: the file in ASPEN_CONFIG, or none]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Number of this node in its cluster, 1 or more; it never changes under a data directory
-    /// [default: the data directory's, 1 in a new one]
+    /// Node ID, 1 or greater. It is fixed once the data directory exists [default: the stored ID, or 1]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub node_id: Option<String>,
 
-    /// Directory that keeps everything; made if it is missing [default: ./aspen-data]
+    /// Data directory; created if it is missing [default: ./aspen-data]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
 
-    /// Where the HTTP API listens; beyond loopback a token is needed [default: 127.0.0.1:4600]
+    /// Address for HTTP and gRPC clients. Any but loopback requires --http-token-file or --client-ca [default:
+    /// 127.0.0.1:4600]
     #[arg(long, value_name = "IP:PORT")]
     pub http_addr: Option<String>,
 
@@ -81,21 +90,22 @@ pub struct Flags {
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     pub advertise_client_urls: Vec<String>,
 
-    /// Comma-separated host names that a node without a token answers to, or * for all [default: localhost, IP
-    /// addresses, the advertised names, and with TLS the certificate's names]
+    /// Comma-separated host names that a node without a token accepts, or * for all. It always accepts
+    /// localhost, IP addresses, its advertised names and its certificate's names
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub allowed_hosts: Vec<String>,
 
-    /// Also serve probes and metrics here, over plain HTTP and without a token [default: none]
+    /// Also serve health probes and metrics at this address, over plain HTTP and without a token [default:
+    /// none]
     #[arg(long, value_name = "IP:PORT")]
     pub metrics_addr: Option<String>,
 
-    /// File of mode 0600 with the bearer token for HTTP [default: the systemd credential http-token, else
-    /// none, and no token is asked for]
+    /// File with the bearer token that clients must send, with mode 0600 [default: the systemd credential
+    /// http-token, or no token]
     #[arg(long, value_name = "FILE")]
     pub http_token_file: Option<String>,
 
-    /// PEM file with the certificate for HTTP and gRPC; it is read again when it changes [default: no TLS]
+    /// PEM file with the TLS certificate for HTTP and gRPC; reloaded when it changes [default: no TLS]
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<String>,
 
@@ -103,104 +113,106 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<String>,
 
-    /// PEM file with authorities; every client must show a certificate that one of them has signed
+    /// PEM file with CA certificates; every client must present a certificate signed by one of them
     #[arg(long, value_name = "FILE")]
     pub client_ca: Option<String>,
 
-    /// UDP address for the other nodes [default: 0.0.0.0:4601]
+    /// UDP address for other nodes [default: 0.0.0.0:4601]
     #[arg(long, value_name = "IP:PORT")]
     pub iroh_addr: Option<String>,
 
-    /// Relays for nodes without a direct path [default: disabled, nothing calls out]
+    /// Relay for nodes that have no direct path; n0 selects the public relays [default: disabled]
     #[arg(long, value_name = "disabled|n0|URL")]
     pub iroh_relay: Option<String>,
 
-    /// Ways to other nodes: relay uses relays alone, and opens no UDP port [default: all]
+    /// Network paths to other nodes; relay uses only relays and opens no UDP port [default: all]
     #[arg(long, value_name = "all|relay")]
     pub iroh_paths: Option<String>,
 
-    /// Serve a relay over plain HTTP to members, declared peers and clients, who name it as --iroh-relay
-    /// http://IP:PORT; this node uses it too, unless it names others [default: none]
+    /// Serve a relay at this address to members, peers and clients. This node uses it too, unless --iroh-relay
+    /// names another one [default: none]
     #[arg(long, value_name = "IP:PORT")]
     pub serve_relay: Option<String>,
 
-    /// Announce the node's public key and addresses on the local network by multicast DNS, and find known
-    /// nodes there: they find each other even if all of them have moved [default: nothing is announced]
+    /// Announce this node and find known nodes on the local network by multicast DNS, so that members reconnect
+    /// even if all of their addresses change
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub iroh_mdns: Option<String>,
 
-    /// File of mode 0600 with the node's secret key [default: the systemd credential iroh-secret-key,
-    /// else iroh-secret-key in the data directory, generated on the first start]
+    /// File with the node's secret key, with mode 0600 [default: the systemd credential iroh-secret-key, or a
+    /// generated key in the data directory]
     #[arg(long, value_name = "FILE")]
     pub secret_key_file: Option<String>,
 
-    /// Ticket of another node, from `endpoint` in its data directory; repeatable
+    /// Ticket of another node, from the file `endpoint` in its data directory; can be repeated
     #[arg(long, value_name = "TICKET")]
     pub peer: Vec<String>,
 
-    /// Tickets of other nodes, with commas; can be mixed with --peer
+    /// Comma-separated tickets of other nodes; can be combined with --peer
     #[arg(long, value_name = "TICKET,...", value_delimiter = ',')]
     pub peers: Vec<String>,
 
-    /// Public key of a client that may read and write all keys through `aspen connect`; repeatable
+    /// Public key of a client that may read and write all keys through `aspen connect`; can be repeated
     #[arg(long, value_name = "KEY")]
     pub client_key: Vec<String>,
 
-    /// Public keys of clients, with commas; can be mixed with --client-key
+    /// Comma-separated public keys of clients; can be combined with --client-key
     #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
     pub client_keys: Vec<String>,
 
-    /// How a new node comes to its cluster: auto makes one of its own, unless it has peers; manual waits
-    /// for `init`; static founds one with its peers, each of which names all others [default: auto]
+    /// How a new node gets its cluster: auto creates one unless the node has peers or a join ticket; manual
+    /// waits for `aspen init`; static forms one with its peers, which must all list each other [default: auto]
     #[arg(long, value_name = "auto|manual|static")]
     pub bootstrap: Option<String>,
 
-    /// Join a cluster with a ticket of `aspen ticket new`, which allots the node its id. It is a secret: in
-    /// a unit, use the file or the credential
+    /// Join a cluster with a ticket from `aspen ticket new`; the cluster assigns the node ID. The ticket is a
+    /// secret, so services should use --join-ticket-file
     #[arg(long, value_name = "TICKET")]
     pub join: Option<String>,
 
-    /// File of mode 0600 with such a ticket [default: the systemd credential join-ticket, else none]
+    /// File with a join ticket, with mode 0600 [default: the systemd credential join-ticket, or none]
     #[arg(long, value_name = "FILE")]
     pub join_ticket_file: Option<String>,
 
-    /// A node that joins with a ticket gets no vote by itself; `aspen member promote` gives it one
+    /// Stay a learner after joining with a ticket, until an operator promotes this node
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub learner: Option<String>,
 
-    /// Where data is kept: memory writes no key to disk, and forgets everything when the node exits [default: redb]
+    /// Where data is stored; memory writes no key to disk and loses all data when the node exits [default:
+    /// redb]
     #[arg(long, value_name = "redb|memory")]
     pub storage: Option<String>,
 
-    /// What replicates the data [default: raft]
+    /// Backend that replicates the data [default: raft]
     #[arg(long, value_name = "raft|hiqlite")]
     pub control_backend: Option<String>,
 
-    /// Timings of consensus: lan for one network, wan for several sites or relays [default: lan]
+    /// Default Raft timings: lan within one site, wan across sites or through relays [default: lan]
     #[arg(long, value_name = "lan|wan")]
     pub network_profile: Option<String>,
 
-    /// Most operations in a transaction; the setting kv.max_txn_ops [default: 128]
+    /// Maximum number of operations in a transaction; sets kv.max_txn_ops [default: 128]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub max_txn_ops: Option<String>,
 
-    /// Largest request in bytes; the setting kv.max_request_bytes [default: 1572864]
+    /// Maximum size of a write in bytes; sets kv.max_request_bytes [default: 1572864]
     #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]
     pub max_request_bytes: Option<String>,
 
-    /// Logs: auto is journald under systemd, text elsewhere [default: auto]
+    /// Log format; auto writes to the journal under systemd, and text elsewhere [default: auto]
     #[arg(long, value_name = "auto|text|json")]
     pub log_format: Option<String>,
 
-    /// Which logs, as in info,aspen_node::transport=debug [default: info, libraries at warn]
+    /// Log filter, such as info,aspen_transport=debug [default: info for Aspen, warn or less for
+    /// libraries]
     #[arg(long, value_name = "FILTER")]
     pub log_filter: Option<String>,
 
-    /// Check the configuration, print one line and exit: 0 if it is fine, 2 if not
+    /// Validate the configuration and exit with 0 if it is valid, or 2 if it is not
     #[arg(long)]
     pub check_config: bool,
 
-    /// Print every setting with the layer that set it, as TOML, and exit
+    /// Print every setting and its source as TOML, and exit
     #[arg(long, conflicts_with = "check_config")]
     pub print_config: bool,
 }
@@ -208,39 +220,39 @@ pub struct Flags {
 /// What `aspen-node` does instead of running a node.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Make a node's secret key: writes it to a file of mode 0600, prints the public id
+    /// Generate a secret key, write it to a file with mode 0600, and print its public key
     Keygen {
-        /// The file; it must not exist
+        /// File to write; it must not exist
         #[arg(long, value_name = "FILE", default_value = "./iroh-secret-key")]
         out: PathBuf,
     },
-    /// Check everything in the data directory of a stopped node, and change nothing
+    /// Check the data directory of a stopped node for corruption, without changing it
     #[command(after_help = VERIFY_CODES)]
     Verify {
-        /// The data directory
+        /// Data directory of the stopped node
         #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
         data_dir: PathBuf,
-        /// Print the report as JSON, for programs
+        /// Print the report as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Make a damaged or lost state anew from snapshot and log, while the node is stopped
+    /// Rebuild the corrupt or missing state of a stopped node from its snapshot and log
     #[command(after_help = REPAIR_CODES)]
     Repair {
-        /// The data directory
+        /// Data directory of the stopped node
         #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
         data_dir: PathBuf,
-        /// Say what would be done, and change nothing
+        /// Print what would be done, without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make a new cluster of this stopped node alone, where a majority of the old one is lost for good
+    /// Turn a stopped node into a new single-node cluster, after a majority is permanently lost
     #[command(after_help = RECOVER_CODES)]
     Recover {
-        /// The data directory
+        /// Data directory of the stopped node
         #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
         data_dir: PathBuf,
-        /// Do it; without it only says what the node holds and what may be lost
+        /// Perform the recovery. Without this flag, only print what the node holds and what may be lost
         #[arg(long)]
         yes: bool,
     },
@@ -294,8 +306,8 @@ impl Flags {
         })
     }
 
-    /// The flag that sets a key.
-    pub(super) fn name_of(key: &str) -> String {
+    /// The flag that sets a key, if that key has one.
+    pub fn name_of(key: &str) -> String {
         match key {
             "peers" => "--peer or --peers".to_owned(),
             "client_keys" => "--client-key or --client-keys".to_owned(),
@@ -309,7 +321,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::config::schema::{self, KEYS};
+    use crate::config::keys::{self, KEYS};
 
     #[test]
     fn the_definition_is_sound() {
@@ -325,9 +337,8 @@ mod tests {
         }
         let not_settings = ["config", "join", "peer", "client-key", "check-config", "print-config"];
         for flag in flags.iter().filter(|flag| !not_settings.contains(flag)) {
-            let sets = |key: &schema::Key| {
-                Flags::name_of(key.name).split(' ').any(|name| name == format!("--{flag}"))
-            };
+            let sets =
+                |key: &keys::Key| Flags::name_of(key.name).split(' ').any(|name| name == format!("--{flag}"));
             assert!(KEYS.iter().any(sets), "--{flag} sets no key");
         }
     }
@@ -336,7 +347,7 @@ mod tests {
     fn help_names_the_default_of_every_flag_that_has_one() {
         let help = Flags::command().render_long_help().to_string();
         for key in KEYS.iter().filter(|key| !key.name.contains('.') && key.name != "log_filter") {
-            if let schema::Default::Text(default) = key.default {
+            if let keys::Default::Text(default) = key.default {
                 assert!(help.contains(&format!("[default: {default}")), "{}: {default}", key.name);
             }
         }

@@ -105,11 +105,11 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     let config = &loaded.config;
     let HiqliteConfig { mode, raft_addr, api_addr, nodes, tls, .. } = &config.hiqlite;
     if !config.peers.is_empty() {
-        let reason = "the control backend hiqlite knows no peers: its nodes are added as learners";
+        let reason = "the backend hiqlite does not use peers. Remove the setting, and add nodes as learners";
         return Err(loaded.refused("peers", reason.to_owned()));
     }
     if config.storage == Storage::Memory && *mode == HiqliteMode::Embedded {
-        let reason = "an embedded Hiqlite node writes its data to disk: leave the setting out";
+        let reason = "an embedded Hiqlite node always stores its data on disk. Remove the setting";
         return Err(loaded.refused("storage", reason.to_owned()));
     }
     let (given, fixed) = (config.kv.limits(), RequestLimits::default());
@@ -118,7 +118,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         ("kv.max_request_bytes", given.request_max_bytes, fixed.request_max_bytes),
     ] {
         if given != fixed {
-            let reason = format!("the backend hiqlite has a fixed limit of {fixed}: leave the setting out");
+            let reason = format!("the backend hiqlite has a fixed limit of {fixed}. Remove the setting");
             return Err(loaded.refused(key, reason));
         }
     }
@@ -133,16 +133,17 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         };
         if let Some(addr) = known {
             let reason = format!(
-                "Hiqlite speaks TLS to names and IPv4 addresses alone, and {addr} is an IPv6 address"
+                "Hiqlite supports TLS only with host names and IPv4 addresses, and {addr} is an IPv6 address"
             );
             return Err(loaded.refused("hiqlite.tls", reason));
         }
     }
     match mode {
         HiqliteMode::Remote if nodes.is_empty() => {
-            return Err(
-                loaded.refused("hiqlite.nodes", "hiqlite.mode is remote, and no node is named".to_owned())
-            );
+            return Err(loaded.refused(
+                "hiqlite.nodes",
+                "hiqlite.mode is remote, which needs at least one node".to_owned(),
+            ));
         }
         HiqliteMode::Remote => {
             let is_address = |node: &&String| {
@@ -153,23 +154,25 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
                     && port.parse::<u16>().is_ok_and(|port| port > 0)
             };
             if let Some(node) = nodes.iter().find(|node| !is_address(node)) {
-                return Err(loaded.refused("hiqlite.nodes", format!("'{node}' is no host with a port")));
+                return Err(loaded.refused("hiqlite.nodes", format!("'{node}' is not a host with a port")));
             }
         }
         HiqliteMode::Embedded => {
             config.read_hiqlite_secret_raft()?;
             if *tls == HiqliteTls::Verified {
-                let reason = "an embedded node makes its own certificate, which no authority has signed";
+                let reason = "an embedded node generates a self-signed certificate, which no CA can verify";
                 return Err(loaded.refused("hiqlite.tls", reason.to_owned()));
             }
             for (key, addr) in [("hiqlite.raft_addr", raft_addr), ("hiqlite.api_addr", api_addr)] {
                 if addr.ip().is_unspecified() || addr.port() == 0 {
-                    let reason = "the other nodes could not reach it there";
+                    let reason = "other nodes cannot connect to a wildcard address or to port 0";
                     return Err(loaded.refused(key, reason.to_owned()));
                 }
             }
             if raft_addr == api_addr {
-                return Err(loaded.refused("hiqlite.api_addr", "it is that of hiqlite.raft_addr".to_owned()));
+                return Err(
+                    loaded.refused("hiqlite.api_addr", "it is the same as hiqlite.raft_addr".to_owned())
+                );
             }
         }
     }

@@ -13,8 +13,8 @@ use figment::{Metadata, Profile, Provider};
 
 use super::error::{ConfigError, Origin};
 use super::flags::Flags;
-use super::schema::{self, Default, KEYS, Key, Kind};
-use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile};
+use super::keys::{Default, KEYS, Key, Kind};
+use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile, schema};
 
 /// What the names of all variables begin with.
 const PREFIX: &str = "ASPEN_";
@@ -82,7 +82,7 @@ pub(super) fn defaults() -> Layer {
     let mut layer = Layer::new(DEFAULTS);
     for key in KEYS {
         match key.default {
-            Default::Unset | Default::Profile => {}
+            Default::Unset { .. } | Default::Profile => {}
             Default::Text(text) => layer.set(key.name, text),
             Default::Number(number) => layer.set(key.name, number),
             Default::No => layer.set(key.name, false),

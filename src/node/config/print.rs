@@ -5,14 +5,14 @@ use std::fmt::Write;
 use figment::value::Value;
 
 use super::Loaded;
-use super::schema::KEYS;
+use super::keys::KEYS;
 use aspen_transport::ticket::join::JoinTicket;
 
 impl Loaded {
     /// Every setting with the layer that set it. The outcome is a configuration file with the same
     /// meaning.
     pub fn render(&self) -> String {
-        let mut text = String::from("# The settings in force, and what set each of them.\n");
+        let mut text = String::from("# The effective settings, each with its source.\n");
         let mut open_table = "";
         for key in KEYS {
             let (table, name) = key.name.split_once('.').unwrap_or(("", key.name));

@@ -61,16 +61,17 @@ pub enum SecretFileError {
         source: io::Error,
     },
     /// It is a directory, a pipe or a device.
-    #[error("the secret file {} is no regular file", path.display())]
+    #[error("the secret file {} is not a regular file", path.display())]
     NotAFile {
         /// The path.
         path: PathBuf,
     },
     /// Others can read it.
     #[error(
-        "the secret file {} can be read by others (mode {mode:04o}), so its secret may be known. Make a \
-         new secret, or run `chmod 600` on the file if nobody else has used this machine",
-        path.display()
+        "the secret file {} can be read by others (mode {mode:04o}), so the secret may have leaked. Run \
+         `chmod 600 {}`, and replace the secret if other users had access to this machine",
+        path.display(),
+        shell_word(path)
     )]
     Exposed {
         /// The file.
@@ -79,7 +80,7 @@ pub enum SecretFileError {
         mode: u32,
     },
     /// It is longer than a secret.
-    #[error("the secret file {} is longer than {SECRET_FILE_MAX_BYTES} bytes: is it the right file?", path.display())]
+    #[error("the secret file {} is larger than {SECRET_FILE_MAX_BYTES} bytes. Check that the path names the right file", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
@@ -90,6 +91,15 @@ pub enum SecretFileError {
         /// The file.
         path: PathBuf,
     },
+}
+
+/// A path as one word of a shell command, quoted if necessary.
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Reads a secret. Files under `credentials_dir` are held to the rule for credentials.

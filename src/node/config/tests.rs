@@ -190,19 +190,19 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     peers(format!("{{ {entry}, port = 1 }}")).refused(&["peers", "port", "node_id, public_key"]);
     peers(format!("{{ {entry}, addresses = ['node3:4601'] }}")).refused(&["peers", "address"]);
     peers(format!("{{ {entry}, relay_url = 'n0' }}")).refused(&["'n0'", "relay_url of node 3"]);
-    peers(format!("{{ node_id = 0, public_key = '{key}' }}")).refused(&["0 is no node id"]);
+    peers(format!("{{ node_id = 0, public_key = '{key}' }}")).refused(&["node_id must be 1 or greater"]);
     let no_point = "02".to_owned() + &"00".repeat(31);
     peers(format!("{{ node_id = 3, public_key = '{no_point}' }}"))
-        .refused(&["no secret key belongs to 0200", "node 3"]);
+        .refused(&["0200", "node 3, is not a valid public key"]);
     let many = vec!["'10.0.0.1:1'"; aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT + 1].join(", ");
-    peers(format!("{{ {entry}, addresses = [{many}] }}")).refused(&["node 3 has", "and may have"]);
+    peers(format!("{{ {entry}, addresses = [{many}] }}")).refused(&["node 3 has", "more than the limit"]);
 }
 
 #[test]
 fn a_peer_that_is_no_ticket_is_named() {
     Given::flags(&["--peer", "nonsense"]).refused(&[
         "peers",
-        "\"nonsense\" is no ticket: it does not begin with",
+        "\"nonsense\" is not a valid ticket: it does not begin with",
         "flag --peer",
         "Allowed: tickets of other nodes",
     ]);
@@ -223,13 +223,13 @@ fn keys_of_clients_come_from_every_layer_and_a_wrong_one_is_named() {
 
     Given::flags(&["--client-key", "abc"]).refused(&[
         "client_keys",
-        "'abc' is no public key",
+        "'abc' is not a public key",
         "flag --client-key",
         "Allowed: public keys of clients",
     ]);
     let no_point = "02".to_owned() + &"00".repeat(31);
     Given::env("ASPEN_CLIENT_KEYS", &no_point)
-        .refused(&["no secret key belongs to 0200", "ASPEN_CLIENT_KEYS"]);
+        .refused(&["00 is not a valid public key", "ASPEN_CLIENT_KEYS"]);
     let without_rights =
         format!("client_keys = [{{ name = 'ci', public_key = '{}', prefixes = [] }}]", keys[0]);
     Given::file(without_rights.leak()).refused(&["has no roles, prefixes or ranges"]);
@@ -263,9 +263,9 @@ fn a_wrong_type_names_key_layer_and_what_is_allowed() {
 
 #[test]
 fn a_value_in_the_place_of_a_table_is_refused() {
-    Given::file("raft = 5").refused(&["'raft'", "file /", "write [raft]"]);
+    Given::file("raft = 5").refused(&["'raft'", "file /", "Write [raft]"]);
     Given::file("node_id = { a = 1 }").refused(&["node_id", "file /", "a whole number"]);
-    Given::file("[[kv]]\nhistory_revisions = 5").refused(&["'kv'", "file /", "write [kv]"]);
+    Given::file("[[kv]]\nhistory_revisions = 5").refused(&["'kv'", "file /", "Write [kv]"]);
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_node_that_serves_a_relay_uses_it_unless_it_names_others() {
     assert_eq!(Given::default().config().relay(), Relay::Disabled);
 
     serving("0.0.0.0:4602").refused(&["serve_relay", "0.0.0.0:4602", "set iroh_relay to its URL"]);
-    serving("192.0.2.1:0").refused(&["serve_relay", "which port"]);
+    serving("192.0.2.1:0").refused(&["serve_relay", "random port"]);
     serving("[fe80::1%5]:4602").refused(&["serve_relay", "scope", "iroh_relay"]);
     assert_eq!(named(serving("[fe80::1%5]:4602").and_flags(&other).config()), "https://relay.example.com/");
     serving("192.0.2.1").refused(&["serve_relay", "an IP address and a TCP port"]);
@@ -304,7 +304,7 @@ fn a_node_that_serves_a_relay_uses_it_unless_it_names_others() {
 #[test]
 fn relays_alone_are_used_only_where_there_is_one() {
     let alone = || Given::flags(&["--iroh-paths", "relay"]);
-    alone().refused(&["iroh_paths", "no way to anybody", "iroh_relay"]);
+    alone().refused(&["iroh_paths", "no relay is configured", "iroh_relay"]);
     assert_eq!(alone().and_flags(&["--iroh-relay", "http://a"]).config().iroh_paths, Paths::Relay);
     assert_eq!(alone().and_flags(&["--serve-relay", "192.0.2.1:1"]).config().iroh_paths, Paths::Relay);
     Given::flags(&["--iroh-paths", "direct"]).refused(&["iroh_paths", "all or relay"]);
@@ -368,7 +368,7 @@ fn a_file_that_cannot_be_used_is_named() {
         .refused(&["cannot read", "/nonexistent/aspen.toml"]);
     Given::file("node_id = ").refused(&["aspen.toml", "not valid TOML", "line 1"]);
     let (_dir, path) = private_file(&"#".repeat(usize::try_from(CONFIG_FILE_MAX_BYTES).unwrap() + 1));
-    Given::flags(&["--config", &path]).refused(&["longer than", &path]);
+    Given::flags(&["--config", &path]).refused(&["larger than", &path]);
 }
 
 #[test]
@@ -437,11 +437,13 @@ fn timings_that_would_never_elect_a_leader_are_refused() {
         "default of network_profile \"lan\"",
         "two heartbeats of 300 ms, set by file",
     ]);
-    Given::file("[raft]\nelection_timeout_max_ms = 500")
-        .refused(&["raft.election_timeout_max_ms = 500", "not above election_timeout_min_ms = 500"]);
+    Given::file("[raft]\nelection_timeout_max_ms = 500").refused(&[
+        "raft.election_timeout_max_ms = 500",
+        "must be greater than election_timeout_min_ms = 500",
+    ]);
     Given::file("[raft]\nheartbeat_interval_ms = 0")
         .refused(&["raft.heartbeat_interval_ms = 0", "10 or more"]);
-    Given::file("[raft]\nheartbeat_interval_ms = 9223372036854775807").refused(&["not within"]);
+    Given::file("[raft]\nheartbeat_interval_ms = 9223372036854775807").refused(&["outside the range"]);
     Given::file("[raft]\nsnapshot_every_entries = 0").refused(&["snapshot_every_entries", "1 to 39999"]);
     Given::file("[storage_options]\ncache_bytes = 32").refused(&["cache_bytes = 32", "1 MiB"]);
 }
@@ -476,12 +478,12 @@ fn settings_of_hiqlite_that_no_node_could_run_with_are_refused() {
     assert!(with("").load().is_ok());
     assert!(with("mode = 'remote'\nnodes = ['db.example:1', '[::1]:2']").load().is_ok());
     assert!(with("mode = 'remote'\nnodes = ['db.example:1', '10.0.0.1:2']\ntls = 'verified'").load().is_ok());
-    with("raft_addr = '0.0.0.0:1'").refused(&["hiqlite.raft_addr", "could not reach it"]);
+    with("raft_addr = '0.0.0.0:1'").refused(&["hiqlite.raft_addr", "wildcard address"]);
     with("api_addr = '127.0.0.1:4602'").refused(&["hiqlite.api_addr", "hiqlite.raft_addr"]);
-    with("tls = 'verified'").refused(&["hiqlite.tls", "no authority"]);
+    with("tls = 'verified'").refused(&["hiqlite.tls", "no CA"]);
     with("tls = 'self-signed'\nraft_addr = '[::1]:4602'").refused(&["hiqlite.tls", "[::1]:4602", "IPv4"]);
     with("tls = 'verified'\nmode = 'remote'\nnodes = ['[::1]:4603']").refused(&["hiqlite.tls", "[::1]:4603"]);
-    with("mode = 'remote'").refused(&["hiqlite.nodes", "no node is named"]);
+    with("mode = 'remote'").refused(&["hiqlite.nodes", "at least one node"]);
     with("mode = 'remote'\nnodes = ['db/x:1']").refused(&["hiqlite.nodes", "db/x:1"]);
     with("mode = 'both'").refused(&["hiqlite.mode", "embedded or remote"]);
     Given::flags(&["--control-backend", "hiqlite"]).refused(&["hiqlite.secret_api_file", "credential"]);
@@ -515,7 +517,7 @@ fn addresses_for_clients_and_probes_are_checked() {
     let config = Given::env("ASPEN_ADVERTISE_CLIENT_URLS", "http://a:1, https://b:2").config();
     assert_eq!(config.host_names(), ["a", "b"].map(|name| name.parse().unwrap()));
     let urls = |urls: &str| Given::flags(&["--advertise-client-urls", urls]);
-    urls("http://a:1,b:2").refused(&["flag --advertise-client-urls", "does not begin with http://"]);
+    urls("http://a:1,b:2").refused(&["flag --advertise-client-urls", "must begin with http://"]);
     urls(&"http://a:1,".repeat(17)).refused(&["it has 17 URLs", "up to 16"]);
     Given::file("allowed_hosts = ['a:1']").refused(&["allowed_hosts", "a scheme or a port"]);
     Given::flags(&["--metrics-addr", "127.0.0.1:4600"]).refused(&["metrics_addr", "same as http_addr"]);
@@ -567,21 +569,4 @@ fn every_key_can_be_set_by_the_environment() {
             assert!(error.to_string().contains(key.name), "{}: {error}", key.name);
         }
     }
-}
-
-#[test]
-fn the_example_file_holds_every_key_with_its_default() {
-    let example = include_str!("../../../aspen.example.toml");
-    for key in KEYS {
-        let name = key.name.rsplit('.').next().unwrap();
-        assert!(example.contains(&format!("# {name} = ")), "{name} is not in the example");
-    }
-    // With every default uncommented it still means what no file means.
-    let text: String = example
-        .lines()
-        .filter(|line| !line.contains("(not set)"))
-        .map(|line| line.strip_prefix("# ").filter(|rest| rest.contains(" = ")).unwrap_or(line))
-        .fold(String::new(), |text, line| text + line + "\n");
-    let from_example = Given::file(text.leak()).config();
-    assert_eq!(from_example, Given::default().config());
 }

@@ -14,7 +14,7 @@ use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
 use figment::value::Value;
 
 use super::error::{ConfigError, Origin};
-use super::schema::SCRUB_INTERVAL_S;
+use super::keys::SCRUB_INTERVAL_S;
 use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
@@ -145,7 +145,7 @@ fn check_discovery(loaded: &Loaded) -> Result<(), ConfigError> {
         return Err(loaded.refused("advertise_client_urls", reason));
     }
     let reason = match metrics_addr {
-        Some(addr) if addr.port() == 0 => "with port 0 no probe would know where to connect",
+        Some(addr) if addr.port() == 0 => "port 0 selects a random port, which probes could not find",
         Some(addr) if addr == http_addr => "it is the same as http_addr, and needs a port of its own",
         Some(addr)
             if addr.port() == http_addr.port()
@@ -163,23 +163,24 @@ fn check_relay(loaded: &Loaded) -> Result<(), ConfigError> {
     let names_none = *iroh_relay == Relay::Disabled;
     if let Some(addr) = serve_relay {
         if addr.port() == 0 {
-            let reason = "nobody could tell the others which port it came to be";
+            let reason = "port 0 selects a random port, which other nodes could not find";
             return Err(loaded.refused("serve_relay", reason.to_owned()));
         }
         if addr.ip().is_unspecified() && names_none {
-            let reason = "it does not tell under which address the relay is reached, and iroh_relay is not \
-                          set: set iroh_relay to its URL, such as http://192.0.2.1:4602";
+            let reason = "other nodes cannot reach a relay by a wildcard address, so set iroh_relay to its URL, \
+                          such as http://192.0.2.1:4602";
             return Err(loaded.refused("serve_relay", reason.to_owned()));
         }
         // It means something on this machine alone, and nothing in a URL.
         if matches!(addr, SocketAddr::V6(addr) if addr.scope_id() != 0) && names_none {
-            let reason = "an address with a scope leads nowhere from elsewhere, and iroh_relay is not set: set \
-                          iroh_relay to the URL that others reach the relay by";
+            let reason = "an IPv6 address with a scope is valid only on this machine, so set iroh_relay to the \
+                          URL at which other nodes reach the relay";
             return Err(loaded.refused("serve_relay", reason.to_owned()));
         }
     }
     if *iroh_paths == Paths::Relay && names_none && serve_relay.is_none() {
-        let reason = "without a relay there is no way to anybody: set iroh_relay to the URL of one";
+        let reason =
+            "no relay is configured, so no node could be reached. Set iroh_relay to the URL of a relay";
         return Err(loaded.refused("iroh_paths", reason.to_owned()));
     }
     Ok(())
@@ -209,7 +210,7 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
     for peer in &config.peers {
         let checked = match peer {
             PeerSetting::Ticket(ticket) => validate_peer(ticket).map_err(|reason| {
-                format!("{} is no ticket: {reason}", print::short(&Value::from(ticket.as_str())))
+                format!("{} is not a valid ticket: {reason}", print::short(&Value::from(ticket.as_str())))
             }),
             PeerSetting::Node(peer) => check_peer(peer),
         };
@@ -222,10 +223,10 @@ fn check_clients(config: &Config) -> Result<(), String> {
     for setting in &config.client_keys {
         let key = setting.public_key;
         if iroh::EndpointId::from_bytes(&key.0).is_err() {
-            return Err(format!("no secret key belongs to {key}"));
+            return Err(format!("{key} is not a valid public key"));
         }
         if config.client_keys.iter().any(|other| other.public_key == key && other != setting) {
-            return Err(format!("two clients have the key {key}"));
+            return Err(format!("two clients have the same public key {key}"));
         }
         aspen_model::Client::from(setting).validate().map_err(|error| match error {
             aspen_model::KvError::BadRequest { reason } => reason,
@@ -238,14 +239,14 @@ fn check_clients(config: &Config) -> Result<(), String> {
 fn check_peer(peer: &Peer) -> Result<(), String> {
     let Peer { node_id, info } = peer;
     if node_id.0 == 0 {
-        return Err("0 is no node id".to_owned());
+        return Err("node_id must be 1 or greater".to_owned());
     }
     if iroh::EndpointId::from_bytes(&info.public_key.0).is_err() {
-        return Err(format!("no secret key belongs to {}, the key of node {node_id}", info.public_key));
+        return Err(format!("{}, the key of node {node_id}, is not a valid public key", info.public_key));
     }
     if info.addresses.len() > PEER_ADDRESSES_MAX_COUNT {
         return Err(format!(
-            "node {node_id} has {} addresses, and may have {}",
+            "node {node_id} has {} addresses, more than the limit of {}",
             info.addresses.len(),
             PEER_ADDRESSES_MAX_COUNT
         ));
@@ -272,14 +273,14 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
     within(loaded, "raft.election_timeout_max_ms", max, 1..=ELECTION_MAX_TIMEOUT_MS)?;
     if heartbeat * 2 > min {
         let reason = format!(
-            "it is less than two heartbeats of {heartbeat} ms, set by {}",
+            "it is shorter than two heartbeats of {heartbeat} ms, set by {}",
             loaded.origin("raft.heartbeat_interval_ms")
         );
         return Err(loaded.refused("raft.election_timeout_min_ms", reason));
     }
     if min >= max {
         let reason = format!(
-            "it is not above election_timeout_min_ms = {min}, set by {}",
+            "it must be greater than election_timeout_min_ms = {min}, set by {}",
             loaded.origin("raft.election_timeout_min_ms")
         );
         return Err(loaded.refused("raft.election_timeout_max_ms", reason));
@@ -363,7 +364,7 @@ fn within(
     if allowed.contains(&number) {
         return Ok(());
     }
-    Err(loaded.refused(key, format!("it is not within {} to {}", allowed.start(), allowed.end())))
+    Err(loaded.refused(key, format!("it is outside the range {} to {}", allowed.start(), allowed.end())))
 }
 
 impl Loaded {

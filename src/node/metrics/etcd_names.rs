@@ -1,10 +1,10 @@
 //! Repeats metrics under the names that etcd's dashboards and alerts use.
 //!
 //! The copies are made from the rendered page, so they cost a request nothing and always equal their source. A name
-//! must never be listed if etcd means something else by it: `docs/operating.md` says which are left out.
+//! must never be listed if etcd means something else by it: `docs/reference/metrics.md` says which are left out.
 
 /// The name in etcd, and the series in Aspen with at most one label.
-const NAMES: &[(&str, &str)] = &[
+pub const NAMES: &[(&str, &str)] = &[
     ("etcd_server_has_leader", "aspen_raft_has_leader"),
     ("etcd_server_is_leader", "aspen_raft_is_leader"),
     ("etcd_server_is_learner", "aspen_raft_is_learner"),

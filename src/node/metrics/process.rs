@@ -1,9 +1,11 @@
-//! The memory, processor time and open files of this process.
+//! The memory, CPU time and open files of this process.
 
 use std::fmt::Write;
 use std::fs;
 
 use rustix::process::{Resource, getrlimit};
+
+use super::catalog::{self, Metric};
 
 /// The process as the kernel sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -23,32 +25,22 @@ impl Process {
         })
     }
 
-    /// Appends the figures under the names that Prometheus' own libraries use.
+    /// Appends the metrics under the names that Prometheus' own libraries use.
     pub(super) fn render(&self, text: &mut String, started_at_s: f64, uptime_s: f64) {
         let Self { resident_bytes, cpu_s, open_fds } = self;
         let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        write!(
-            text,
-            "# HELP process_resident_memory_bytes Memory in use\n\
-             # TYPE process_resident_memory_bytes gauge\n\
-             process_resident_memory_bytes {resident_bytes}\n\
-             # HELP process_cpu_seconds_total Time spent on processors\n\
-             # TYPE process_cpu_seconds_total counter\n\
-             process_cpu_seconds_total {cpu_s:.2}\n\
-             # HELP process_open_fds Open files and sockets\n\
-             # TYPE process_open_fds gauge\n\
-             process_open_fds {open_fds}\n\
-             # HELP process_max_fds Limit of open files and sockets\n\
-             # TYPE process_max_fds gauge\n\
-             process_max_fds {max_fds}\n\
-             # HELP process_start_time_seconds Start of the process since 1970\n\
-             # TYPE process_start_time_seconds gauge\n\
-             process_start_time_seconds {started_at_s:.3}\n\
-             # HELP aspen_uptime_seconds Time since the start\n\
-             # TYPE aspen_uptime_seconds gauge\n\
-             aspen_uptime_seconds {uptime_s:.3}\n"
-        )
-        .expect("writing to a string succeeds");
+        let [resident, cpu, fds, fds_limit, start, uptime] = catalog::PROCESS;
+        for (Metric { name, kind, help, .. }, value) in [
+            (resident, resident_bytes.to_string()),
+            (cpu, format!("{cpu_s:.2}")),
+            (fds, open_fds.to_string()),
+            (fds_limit, max_fds.to_string()),
+            (start, format!("{started_at_s:.3}")),
+            (uptime, format!("{uptime_s:.3}")),
+        ] {
+            writeln!(text, "# HELP {name} {help}\n# TYPE {name} {}\n{name} {value}", kind.name())
+                .expect("writing to a string succeeds");
+        }
     }
 }
 

@@ -186,7 +186,7 @@ fn error_codes_are_produced_and_keep_their_documented_status() {
         let text = fs::read_to_string(file).unwrap();
         source.extend(text.split("#[cfg(test)]\nmod tests {").next().unwrap().split_whitespace());
     }
-    let manual = include_str!("../../../docs/http-api.md");
+    let manual = include_str!("../../../docs/reference/errors.md");
     assert_each("error", |line| {
         let (code, status) = line.split_once(' ').map_or((line, None), |(code, status)| (code, Some(status)));
         // A code is the value of a match arm, of a constant, or of a field in a fixed reply.
@@ -212,7 +212,7 @@ fn has_series(page: &str, name: &str, labels: &[&str]) -> bool {
 
 #[test]
 fn metrics_keep_their_names_and_labels() {
-    let registered: BTreeSet<_> = metrics::registered_names().collect();
+    let registered: BTreeSet<_> = metrics::catalog::registered().map(|metric| metric.name).collect();
     assert_each("metric", |name| registered.contains(name));
 
     let dir = tempfile::tempdir().unwrap();
