@@ -45,7 +45,7 @@ struct Inner {
 
 /// A reload that would switch tokens on or off.
 #[derive(Debug, thiserror::Error)]
-#[error("whether the node asks for a token changes only with a restart")]
+#[error("turning the HTTP token on or off requires a restart")]
 pub struct TokenSwitched;
 
 impl Access {
@@ -120,7 +120,9 @@ impl Access {
         let revision = reader.auth_mark().revision;
         if known.0 != revision {
             let clients = reader.auth().clients();
-            let clients = clients.inspect_err(|error| tracing::error!("no client is admitted: {error}"));
+            let clients = clients.inspect_err(|error| {
+                tracing::error!("cannot read the list of clients, so all of them are refused: {error}")
+            });
             *known = (revision, clients.unwrap_or_default().into_iter().map(Arc::new).collect());
         }
         known.1.clone()

@@ -33,8 +33,7 @@ pub fn raise_limit() {
     let allowed = if raised.is_ok() { maximum } else { current };
     if let Some(allowed) = allowed.filter(|allowed| *allowed < OPEN_FILES_MIN_COUNT) {
         tracing::warn!(
-            "the node may have {allowed} files and connections open, and needs {OPEN_FILES_MIN_COUNT} under \
-             load: raise the limit with `ulimit -Hn`, or LimitNOFILE in its unit"
+            "the open file limit is {allowed}, but the node needs {OPEN_FILES_MIN_COUNT} under load: raise it with `ulimit -Hn {OPEN_FILES_MIN_COUNT}` as root, or with LimitNOFILE in the systemd unit"
         );
     }
 }

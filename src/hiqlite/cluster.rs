@@ -112,9 +112,7 @@ impl HiqliteCluster {
                     (None, addresses) => {
                         let at = addresses.map_or("", |addresses| &addresses.addr_raft);
                         let reason = format!(
-                            "it is a member without a vote, and the leader has not brought it anything at {at} \
-                             within {waited_ms} ms. Start it with the hiqlite.secret_raft_file and the hiqlite.tls of \
-                             the others, or remove it"
+                            "it is a learner, but the leader could not replicate anything to it at {at} within {waited_ms} ms. Start it with the same hiqlite.secret_raft_file and hiqlite.tls as the other nodes, or remove it"
                         );
                         ClusterError::Unreachable { node_id, reason }
                     }
@@ -129,7 +127,7 @@ impl HiqliteCluster {
         let [raft_addr, api_addr] = peer.info.addresses[..] else {
             return Err(ClusterError::Unreachable {
                 node_id: peer.node_id,
-                reason: "its ticket names no addresses of a Hiqlite node".to_owned(),
+                reason: "its ticket has no Hiqlite addresses".to_owned(),
             });
         };
         let (addr_raft, addr_api) = (raft_addr.to_string(), api_addr.to_string());
@@ -380,7 +378,7 @@ fn state(link: &Link, view: &Result<View, String>) -> (NodeState, String) {
     };
     let term = view.term();
     let detail = if !link.is_embedded {
-        format!("a client of the Hiqlite cluster that node {leader} leads in term {term}")
+        format!("client of a Hiqlite cluster whose leader is node {leader} in term {term}")
     } else if leader == id {
         format!("node {id} leads in term {term}")
     } else {

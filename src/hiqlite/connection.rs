@@ -99,7 +99,7 @@ impl Link {
             node_id,
             is_embedded,
             stage: watch::Sender::new(stage),
-            seen: watch::Sender::new(Err("the cluster was not asked yet".to_owned())),
+            seen: watch::Sender::new(Err("the cluster has not been contacted yet".to_owned())),
             revision: AtomicU64::new(0),
             led_by: watch::Sender::new(None),
             reached: AtomicU64::new(0),
@@ -149,7 +149,7 @@ impl Link {
                     .and_then(serde_json::from_value)
                     .map_err(|error| error.to_string()),
                 Some(Err(error)) => Err(error.to_string()),
-                None => Err("the node's metrics are not there".to_owned()),
+                None => Err("the node's metrics are unavailable".to_owned()),
             },
         }
     }
@@ -190,10 +190,12 @@ impl Link {
                 Stage::Waiting { .. } => return Err(KvError::NotInitialized),
                 Stage::Connecting { reason } => reason.clone(),
             },
-            Ok(Err(_)) => return Err(KvError::Stopping { reason: "the link has ended".to_owned() }),
+            Ok(Err(_)) => {
+                return Err(KvError::Stopping { reason: "the connection to Hiqlite is closed".to_owned() });
+            }
             Err(_) => match self.view() {
                 Err(reason) => reason,
-                Ok(_) => "the cluster answers, and takes no connection yet".to_owned(),
+                Ok(_) => "the cluster responds, but does not accept connections yet".to_owned(),
             },
         };
         Err(no_quorum(reason))
@@ -208,7 +210,7 @@ impl Link {
         session: Option<Uuid>,
         wanted: &[Wanted],
     ) -> Result<Seen, KvError> {
-        let mut last = "no leader answered".to_owned();
+        let mut last = "no leader responded".to_owned();
         loop {
             let client = self.client(deadline).await?;
             let looked = look_once(&client, consistency, session, wanted);
@@ -238,7 +240,7 @@ impl Link {
         }
         let deadline = Instant::now() + Duration::from_millis(REFRESH_TIMEOUT_MS);
         if let Err(error) = self.look(deadline, Consistency::Stale, None, &[]).await {
-            tracing::debug!("the revision is not known: {error}");
+            tracing::debug!("cannot read the current revision: {error}");
         }
     }
 
@@ -274,7 +276,7 @@ impl Link {
         };
         tokio::select! {
             answer = timeout_at(deadline, call) => answer.ok(),
-            () = deposed => Some(Err(Fault::Unknown("another leader was elected meanwhile".to_owned()))),
+            () = deposed => Some(Err(Fault::Unknown("the leader changed during the request".to_owned()))),
         }
     }
 
@@ -287,7 +289,7 @@ impl Link {
     ) -> Result<Option<Revision>, Fault> {
         let sent = async { client.execute_returning(sql, params).await.map_err(fault) };
         let sent = self.answered(deadline, sent).await;
-        let rows = sent.unwrap_or_else(|| Err(Fault::Unknown("no leader answered".to_owned())))?;
+        let rows = sent.unwrap_or_else(|| Err(Fault::Unknown("no leader responded".to_owned())))?;
         let mut revision = None;
         for row in rows {
             let number: i64 = row.map_err(fault)?.try_get("revision").map_err(fault)?;
@@ -302,7 +304,8 @@ impl Link {
     /// Makes the tables. To do it twice changes nothing.
     pub(super) async fn make_tables(&self, client: &Client, deadline: Instant) -> Result<(), KvError> {
         let made = timeout_at(deadline, client.batch(schema())).await;
-        let made = made.map_err(|_| no_quorum("no leader made the tables".to_owned()))?;
+        let made = made
+            .map_err(|_| no_quorum("no leader responded to the request to create the tables".to_owned()))?;
         let failed = match made {
             Ok(results) => results.into_iter().find_map(Result::err),
             Err(error) => Some(error),
@@ -311,7 +314,7 @@ impl Link {
             None | Some(Fault::NotApplied(_) | Fault::Unknown(_)) => Ok(()),
             Some(Fault::Refused(error)) => Err(error),
             Some(Fault::NoTables) => {
-                Err(KvError::Storage { reason: "the tables could not be made".to_owned() })
+                Err(KvError::Storage { reason: "the tables could not be created".to_owned() })
             }
         }
     }

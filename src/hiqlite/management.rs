@@ -54,7 +54,7 @@ pub enum CallError {
         reason: String,
     },
     /// It listens and gives no answer: it ends, or there is TLS where there should be none, or the other way round.
-    #[error("the Hiqlite node at {addr} breaks off over {scheme}: {reason}")]
+    #[error("the Hiqlite node at {addr} closed the {scheme} connection without a response: {reason}")]
     BrokenOff {
         /// Where.
         addr: String,
@@ -72,13 +72,13 @@ pub enum CallError {
         reason: String,
     },
     /// The secret is another.
-    #[error("the Hiqlite node at {addr} refuses the secret of the API")]
+    #[error("the Hiqlite node at {addr} rejected the API secret")]
     SecretRefused {
         /// Where.
         addr: String,
     },
     /// It answered with an error.
-    #[error("the Hiqlite node at {addr} answered {status}: {reason}")]
+    #[error("the Hiqlite node at {addr} returned status {status}: {reason}")]
     Refused {
         /// Where.
         addr: String,
@@ -129,7 +129,7 @@ impl Management {
         serde_json::from_str(&text).map_err(|error| CallError::Refused {
             addr: addr.to_owned(),
             status: StatusCode::OK.as_u16(),
-            reason: format!("these are no metrics of a known shape: {error}"),
+            reason: format!("cannot parse its metrics: {error}"),
         })
     }
 
@@ -194,7 +194,7 @@ impl Management {
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
             bytes.extend_from_slice(&piece);
             if bytes.len() > ANSWER_MAX_BYTES {
-                let reason = format!("its answer is longer than {ANSWER_MAX_BYTES} bytes");
+                let reason = format!("its response is longer than {ANSWER_MAX_BYTES} bytes");
                 return Err(CallError::Refused { addr: addr.to_owned(), status: status.as_u16(), reason });
             }
         }
@@ -230,10 +230,10 @@ impl CallError {
         match self {
             Self::Unreachable { .. } | Self::Refused { .. } => None,
             Self::BrokenOff { .. } => Some(
-                "If it runs, give hiqlite.tls the value of the cluster's nodes: off, or self-signed where they have certificates",
+                "If it is running, set hiqlite.tls to match the cluster's nodes: off, or self-signed if they use TLS",
             ),
             Self::NotTrusted { .. } => Some(
-                "Have an authority sign it that this system trusts, or set hiqlite.tls to self-signed, which takes any",
+                "Use a certificate from a CA that this system trusts, or set hiqlite.tls to self-signed, which accepts any certificate",
             ),
             Self::SecretRefused { .. } => {
                 Some("Give every node and client of the cluster the same hiqlite.secret_api_file")
@@ -277,7 +277,7 @@ fn said(text: &str) -> String {
 /// An error with its causes, without the address, which the caller names.
 fn sentence(error: &reqwest::Error) -> String {
     let mut cause = std::error::Error::source(error);
-    let mut last = if error.is_timeout() { "it took too long".to_owned() } else { error.to_string() };
+    let mut last = if error.is_timeout() { "timed out".to_owned() } else { error.to_string() };
     while let Some(error) = cause {
         last = error.to_string();
         cause = error.source();

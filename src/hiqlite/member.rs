@@ -28,7 +28,7 @@ pub struct Membership {
 pub enum MemberError {
     /// It is another node's.
     #[error(
-        "{} belongs to the node {found}, and not to {given}: its id and addresses stand in the cluster's membership. Start it with those, or remove it from the cluster and add it with an empty directory and another id",
+        "{} belongs to node {found}, not to {given}. The cluster's membership records a node's ID and addresses: start the node with the original ones, or remove it from the cluster and add it again with an empty directory and a new ID",
         dir.display()
     )]
     Another {

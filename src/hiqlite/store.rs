@@ -62,7 +62,7 @@ impl HiqliteStore {
                 Err(Fault::Refused(error)) => return Err(doubt(in_doubt, error)),
                 Err(Fault::NoTables) => {
                     self.0.make_tables(&client, deadline).await.map_err(|error| doubt(in_doubt, error))?;
-                    "the tables were made".to_owned()
+                    "the tables were just created".to_owned()
                 }
                 Err(Fault::NotApplied(reason)) => reason,
                 // Only a session tells whether it was applied.

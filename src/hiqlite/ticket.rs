@@ -25,7 +25,7 @@ pub struct Ticket {
 /// Text that is no ticket of an embedded node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a ticket of the control backend 'hiqlite' reads {PREFIX}ID@RAFT_ADDR@API_ADDR, and stands in the file `endpoint` of a node's data directory"
+    "a ticket of the 'hiqlite' backend has the format {PREFIX}ID@RAFT_ADDR@API_ADDR, and is stored in the file `endpoint` in the node's data directory"
 )]
 pub struct ParseTicketError;
 

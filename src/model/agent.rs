@@ -210,7 +210,7 @@ pub struct LogFilterSet {
 #[serde(rename_all = "snake_case")]
 pub enum AgentError {
     /// The node is no member.
-    #[error("node {node_id} is no member of the cluster")]
+    #[error("node {node_id} is not a member of the cluster")]
     NotAMember {
         /// The node.
         node_id: NodeId,
@@ -227,7 +227,7 @@ pub enum AgentError {
     },
     /// The agent did not answer.
     #[error(
-        "the agent of node {node_id} did not answer within {waited_ms} ms; what was asked for may be done yet"
+        "the agent of node {node_id} did not respond within {waited_ms} ms; the operation may still complete"
     )]
     NoAnswer {
         /// The node.
@@ -236,7 +236,7 @@ pub enum AgentError {
         waited_ms: u64,
     },
     /// More requests at a time than an agent takes.
-    #[error("{in_work} requests to the agent of node {node_id} are in work, the most at a time")]
+    #[error("the agent of node {node_id} is at its limit of {in_work} requests in flight")]
     Busy {
         /// The node.
         node_id: NodeId,
@@ -244,7 +244,7 @@ pub enum AgentError {
         in_work: usize,
     },
     /// The node runs a version that does not know the request.
-    #[error("node {node_id} runs version {version}, which does not know this request: {reason}")]
+    #[error("node {node_id} runs version {version}, which does not support this request: {reason}")]
     NotUnderstood {
         /// The node.
         node_id: NodeId,
@@ -254,7 +254,7 @@ pub enum AgentError {
         reason: String,
     },
     /// A filter that makes no sense.
-    #[error("the log filter '{filter}' is refused: {reason}")]
+    #[error("invalid log filter '{filter}': {reason}")]
     BadLogFilter {
         /// The filter.
         filter: String,
@@ -262,7 +262,7 @@ pub enum AgentError {
         reason: String,
     },
     /// Only a leader can hand over.
-    #[error("node {node_id} does not lead{}", leader_hint(*.leader))]
+    #[error("node {node_id} is not the leader{}", leader_hint(*.leader))]
     NotLeading {
         /// The node.
         node_id: NodeId,
@@ -270,7 +270,7 @@ pub enum AgentError {
         leader: Option<NodeId>,
     },
     /// The leadership cannot go there.
-    #[error("node {to} is no voter that node {node_id} could hand the leadership to")]
+    #[error("node {node_id} cannot transfer leadership to node {to}: the target must be another voter")]
     NotAVoter {
         /// The node that leads.
         node_id: NodeId,
@@ -278,7 +278,7 @@ pub enum AgentError {
         to: NodeId,
     },
     /// The leadership stayed where it was.
-    #[error("node {node_id} leads on: {reason}")]
+    #[error("leadership was not transferred, and node {node_id} is still the leader: {reason}")]
     NotHandedOver {
         /// The node that leads.
         node_id: NodeId,
@@ -286,7 +286,7 @@ pub enum AgentError {
         reason: String,
     },
     /// It was begun and is not done yet.
-    #[error("{what} on node {node_id} was begun and is not done after {waited_ms} ms; it may be done yet")]
+    #[error("{what} on node {node_id} has not finished after {waited_ms} ms; it may still complete")]
     NotDone {
         /// The node.
         node_id: NodeId,
@@ -306,13 +306,13 @@ pub enum AgentError {
         reason: String,
     },
     /// The chosen control backend has no agents.
-    #[error("the control backend '{backend}' has no agents on its nodes")]
+    #[error("the '{backend}' backend does not support operations on individual nodes")]
     UnsupportedByBackend {
         /// The backend.
         backend: String,
     },
     /// The node has done what it was asked for, and runs a version that answers it otherwise.
-    #[error("the answer of node {node_id} is not known to this version: {reason}")]
+    #[error("this version cannot decode the response of node {node_id}: {reason}")]
     AnswerNotUnderstood {
         /// The node.
         node_id: NodeId,
@@ -343,25 +343,31 @@ impl AgentError {
     /// What to do about it.
     pub fn action(&self) -> &'static str {
         match self {
-            Self::NotAMember { .. } => "name a member; GET /cluster lists them",
-            Self::Unreachable { .. } => "look at the node and at the network to it, or ask another member",
-            Self::NoAnswer { .. } | Self::NotDone { .. } => "look at GET /cluster to see what became of it",
+            Self::NotAMember { .. } => "specify a member; `aspen member list` (GET /cluster) lists them",
+            Self::Unreachable { .. } => "check the node and the network path to it, or try another member",
+            Self::NoAnswer { .. } | Self::NotDone { .. } => {
+                "check the outcome with `aspen status` (GET /cluster)"
+            }
             Self::Busy { .. } => "try again in a moment",
             Self::NotUnderstood { .. } | Self::AnswerNotUnderstood { .. } => {
-                "bring all nodes to the same version"
+                "upgrade all nodes to the same version"
             }
-            Self::BadLogFilter { .. } => "give a filter such as info,aspen_transport=debug",
-            Self::NotLeading { .. } => "ask the node that leads",
-            Self::NotAVoter { .. } => "name a voter other than the leader; GET /cluster lists them",
-            Self::NotHandedOver { .. } => "see with `aspen member list` which voters answer, and try again",
-            Self::UnsupportedByBackend { .. } => "use the control backend 'raft' for it",
-            Self::Failed { .. } => "do what the reason says; the node's log may say more",
+            Self::BadLogFilter { .. } => "use a filter such as info,aspen_transport=debug",
+            Self::NotLeading { .. } => "send the request to the leader",
+            Self::NotAVoter { .. } => {
+                "specify a voter other than the leader; `aspen member list` (GET /cluster) lists them"
+            }
+            Self::NotHandedOver { .. } => {
+                "check which voters respond with `aspen member list`, then try again"
+            }
+            Self::UnsupportedByBackend { .. } => "use the 'raft' backend for this operation",
+            Self::Failed { .. } => "fix the reported cause; the node's log may have details",
         }
     }
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
-    leader.map_or_else(String::new, |leader| format!(", node {leader} does"))
+    leader.map_or_else(String::new, |leader| format!("; the leader is node {leader}"))
 }
 
 #[cfg(test)]

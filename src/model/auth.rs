@@ -30,19 +30,25 @@ impl AuthChange {
 
     pub(super) fn validate(&self) -> Result<(), KvError> {
         let (user, role) = (AuthNoun::User, AuthNoun::Role);
-        let change =
-            self.change.as_ref().ok_or_else(|| bad("it changes nothing of users or roles".to_owned()))?;
+        let change = self
+            .change
+            .as_ref()
+            .ok_or_else(|| bad("the authentication request contains no change".to_owned()))?;
         match change {
             Change::Enable(enabling) => {
                 let is_key = enabling.token_key.len() == 32;
-                is_key.then_some(()).ok_or_else(|| bad("it brings no key for tokens".to_owned()))
+                is_key.then_some(()).ok_or_else(|| {
+                    bad("the request to enable authentication has no valid token key".to_owned())
+                })
             }
             Change::Disable(_) => Ok(()),
             Change::AddClient(client) => client.validate(),
             Change::RevokeClient(revoke) => name(AuthNoun::Client, &revoke.name),
             Change::RedeemClientTicket(redeem) => {
                 let is_whole = redeem.ticket_hash.len() == 32 && redeem.public_key.len() == 32;
-                is_whole.then_some(()).ok_or_else(|| bad("it lacks the ticket or the key".to_owned()))
+                is_whole
+                    .then_some(())
+                    .ok_or_else(|| bad("the client ticket or the public key is missing".to_owned()))
             }
             Change::AddUser(add) => {
                 let has_none = add.options.is_some_and(|options| options.no_password);
@@ -62,10 +68,10 @@ impl AuthChange {
                 name(role, &grant.name)?;
                 let permission = grant.perm.as_ref().ok_or(AuthError::NoPermission)?;
                 Type::try_from(permission.perm_type)
-                    .map_err(|_| bad("it grants what this version does not know".to_owned()))?;
+                    .map_err(|_| bad("unknown permission type".to_owned()))?;
                 if permission.range().is_empty() {
                     return Err(bad(
-                        "the range of the permission does not end after its first key".to_owned()
+                        "the permission's range end must be greater than its start key".to_owned()
                     ));
                 }
                 permission.range().validate()
@@ -82,13 +88,13 @@ fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
     let is_short = name.len() <= NAME_MAX_BYTES;
     is_short
         .then_some(())
-        .ok_or_else(|| bad(format!("the name of its {what} has more than {NAME_MAX_BYTES} bytes")))
+        .ok_or_else(|| bad(format!("the {what} name is longer than {NAME_MAX_BYTES} bytes")))
 }
 
 /// A password must not be logged, and its hash must be there.
 fn secret(password: &str, hash: &str, has_none: bool) -> Result<(), KvError> {
     if !password.is_empty() || hash.len() > SECRET_MAX_BYTES || hash.is_empty() != has_none {
-        return Err(bad("its password is not hashed".to_owned()));
+        return Err(bad("the password is not hashed".to_owned()));
     }
     Ok(())
 }

@@ -7,31 +7,33 @@ use serde::Serialize;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AuthError {
     /// A login while nobody has to log in.
-    #[error("authentication is off")]
+    #[error("authentication is not enabled")]
     NotEnabled,
     /// The request needs a user.
-    #[error("the request bears no token of a user, and authentication is on")]
+    #[error("authentication is enabled, and the request has no user token")]
     NoUser,
     /// The token is of no user, or has expired.
-    #[error("the token is not valid: it expired, its user's password was changed, or it is none")]
+    #[error(
+        "invalid token: it has expired, the user's password has changed, or it is not a token of this cluster"
+    )]
     BadToken,
     /// The user does not exist, or has another password.
-    #[error("there is no user with this name and password")]
+    #[error("authentication failed: invalid user name or password")]
     BadPassword,
     /// The user may not do this.
-    #[error("no role of the user allows this")]
+    #[error("permission denied: none of the user's roles allows this request")]
     Denied,
     /// Users or roles were changed while the request was under way. Nothing was changed.
-    #[error("users or roles were changed while the request was under way")]
+    #[error("users or roles changed while the request was in progress")]
     Outdated,
     /// A name is missing.
-    #[error("the request names no {what}")]
+    #[error("the {what} name is empty")]
     NoName {
         /// What it must name.
         what: AuthNoun,
     },
     /// The name is taken.
-    #[error("there is a {what} '{name}' already")]
+    #[error("{what} '{name}' already exists")]
     Exists {
         /// What there is.
         what: AuthNoun,
@@ -39,7 +41,7 @@ pub enum AuthError {
         name: String,
     },
     /// There is nothing of this name.
-    #[error("there is no {what} '{name}'")]
+    #[error("{what} '{name}' does not exist")]
     NotFound {
         /// What is missing.
         what: AuthNoun,
@@ -55,29 +57,27 @@ pub enum AuthError {
         role: String,
     },
     /// A permission that the role does not have.
-    #[error("role '{role}' has no permission for exactly these keys")]
+    #[error("role '{role}' has no permission on exactly this key range")]
     PermissionNotGranted {
         /// The role.
         role: String,
     },
     /// A grant that says nothing.
-    #[error("the request names no permission")]
+    #[error("the request specifies no permission")]
     NoPermission,
     /// Authentication cannot be enabled without somebody who can administer it.
-    #[error(
-        "user 'root' does not exist, and without it nobody could administer users once authentication is on"
-    )]
+    #[error("user 'root' does not exist; it is required to manage users once authentication is enabled")]
     NoRootUser,
     /// The same.
     #[error(
-        "user 'root' does not have role 'root', and could not administer users once authentication is on"
+        "user 'root' does not have role 'root'; it is required to manage users once authentication is enabled"
     )]
     NoRootRole,
     /// The last administrator would be locked out.
-    #[error("user 'root' and its role 'root' must stay while authentication is on")]
+    #[error("user 'root' and its role 'root' cannot be removed while authentication is enabled")]
     RootNeeded,
     /// The client's rights do not reach so far.
-    #[error("client '{name}' may not do this; it has {rights}")]
+    #[error("permission denied for client '{name}', which has {rights}")]
     ClientDenied {
         /// The client.
         name: String,
@@ -88,7 +88,7 @@ pub enum AuthError {
     #[error("the key or token was revoked, or this cluster never admitted it")]
     NotAdmitted,
     /// Another key came first.
-    #[error("the ticket of client '{name}' was used already, by another key")]
+    #[error("the ticket of client '{name}' was already used by another key")]
     TicketUsed {
         /// The client.
         name: String,
@@ -100,16 +100,16 @@ pub enum AuthError {
         name: String,
     },
     /// One key would have two sets of rights.
-    #[error("the key belongs to client '{name}' already")]
+    #[error("the key already belongs to client '{name}'")]
     KeyTaken {
         /// The client that has it.
         name: String,
     },
     /// There is no room for another client.
-    #[error("the cluster has {CLIENTS_MAX_COUNT} clients, which is the limit")]
+    #[error("the cluster has reached its limit of {CLIENTS_MAX_COUNT} clients")]
     TooManyClients,
     /// A member cannot change its own settings.
-    #[error("client '{name}' is declared in the settings of this node")]
+    #[error("client '{name}' is defined in this node's configuration")]
     ClientConfigured {
         /// The client.
         name: String,
@@ -160,23 +160,23 @@ impl AuthError {
             Self::NotEnabled => {
                 "send requests without a token, or enable authentication: `etcdctl auth enable`"
             }
-            Self::NoUser | Self::BadToken | Self::BadPassword => "log in with a user and its password",
-            Self::Denied => "have an administrator grant the user a role that allows it",
-            Self::Outdated => "send it again",
+            Self::NoUser | Self::BadToken | Self::BadPassword => "log in with a user name and password",
+            Self::Denied => "ask an administrator to grant the user a role that allows it",
+            Self::Outdated => "retry the request",
             Self::ClientDenied { .. } => {
-                "have an administrator add a client with more rights: `aspen client add --help`"
+                "ask an administrator to add a client with more permissions: `aspen client add --help`"
             }
-            Self::NotAdmitted => "have an administrator admit you: `aspen client add NAME`",
+            Self::NotAdmitted => "ask an administrator to add you as a client: `aspen client add NAME`",
             Self::TicketUsed { .. } | Self::TicketExpired { .. } => {
-                "have an administrator revoke the client and add it again"
+                "ask an administrator to revoke the client and add it again"
             }
             Self::KeyTaken { .. } => "use another key, or revoke that client first",
-            Self::TooManyClients => "revoke clients that are not used: `aspen client list`",
+            Self::TooManyClients => "revoke unused clients; `aspen client list` lists all clients",
             Self::ClientConfigured { .. } => {
-                "remove it from client_keys on each node, and send the nodes SIGHUP"
+                "remove it from client_keys on each node, then send each node SIGHUP"
             }
             Self::NotFound { what: AuthNoun::Client, .. } => "check the name: `aspen client list`",
-            Self::NoName { .. } | Self::NoPermission => "complete the request",
+            Self::NoName { .. } | Self::NoPermission => "add the missing field to the request",
             Self::Exists { .. } => "choose another name, or remove the existing one first",
             Self::NotFound { .. } | Self::RoleNotGranted { .. } | Self::PermissionNotGranted { .. } => {
                 "check the name: `etcdctl user list`, `etcdctl role list`"

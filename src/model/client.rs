@@ -38,21 +38,21 @@ impl Client {
             && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
         if !is_name {
             return Err(bad(format!(
-                "a client's name has up to {NAME_MAX_BYTES} letters, digits and '-_.@', and begins with a letter or a digit"
+                "a client name must start with a letter or a digit, and have at most {NAME_MAX_BYTES} letters, digits and '-_.@'"
             )));
         }
         let mut lengths = [self.public_key.len(), self.token_hash.len(), self.ticket_hash.len()];
         lengths.sort_unstable();
         if lengths != [0, 0, 32] {
-            return Err(bad("a client has either a key, a token or a ticket".to_owned()));
+            return Err(bad("a client must have exactly one of a key, a token and a ticket".to_owned()));
         }
         if self.roles.len() + self.permissions.len() > GRANTS_MAX_COUNT {
             return Err(bad(format!(
-                "a client has at most {GRANTS_MAX_COUNT} roles and key ranges; put more into a role"
+                "a client can have at most {GRANTS_MAX_COUNT} roles and key ranges; group further ranges in a role"
             )));
         }
         if self.permissions.iter().any(|permission| permission.range().is_empty()) {
-            return Err(bad("a key range of the client does not end after its first key".to_owned()));
+            return Err(bad("the end of each key range must be greater than its start key".to_owned()));
         }
         self.permissions.iter().try_for_each(|permission| permission.range().validate())
     }

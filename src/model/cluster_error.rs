@@ -19,7 +19,7 @@ pub enum ClusterError {
         node_id: NodeId,
     },
     /// A node that is no member.
-    #[error("node {node_id} is no member of the cluster")]
+    #[error("node {node_id} is not a member of the cluster")]
     UnknownNode {
         /// The node.
         node_id: NodeId,
@@ -28,13 +28,13 @@ pub enum ClusterError {
     #[error("the change would leave the cluster without a voter")]
     NoVoters,
     /// A node id that another key already has.
-    #[error("node {node_id} is a member already, with another key")]
+    #[error("node {node_id} is already a member, with a different key")]
     NodeIdTaken {
         /// The node.
         node_id: NodeId,
     },
     /// Another change is under way.
-    #[error("another change of the membership is under way")]
+    #[error("another membership change is in progress")]
     ChangeInProgress,
     /// A new learner could not be reached.
     #[error("node {node_id} could not be reached: {reason}")]
@@ -48,7 +48,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Kv(#[from] KvError),
     /// `init` on a node that comes to its cluster in another way.
-    #[error("this node makes no cluster by itself: {waits_for}")]
+    #[error("this node cannot bootstrap a cluster by itself: {waits_for}")]
     MakesNoCluster {
         /// What it waits for.
         waits_for: String,
@@ -58,7 +58,7 @@ pub enum ClusterError {
     JoinRefused(#[from] JoinRefusal),
     /// A change after which too few voters would answer.
     #[error(
-        "the voters would be {}, of which {needed} must answer, and {} silent: the cluster would take no writes until they are back",
+        "the change would lose quorum: the voters would be {}, a quorum needs {needed}, and {} unresponsive. The cluster would accept no writes until enough voters are back",
         list(voters),
         are(silent)
     )]
@@ -71,7 +71,7 @@ pub enum ClusterError {
         needed: usize,
     },
     /// The leadership stayed where it was.
-    #[error("node {node_id} leads on: {reason}")]
+    #[error("leadership was not transferred, and node {node_id} is still the leader: {reason}")]
     NotHandedOver {
         /// The leader.
         node_id: NodeId,
@@ -80,7 +80,7 @@ pub enum ClusterError {
     },
     /// A node that answers and has not caught up yet. It goes on by itself.
     #[error(
-        "node {node_id} answers and is still catching up: within {waited_ms} ms its log got to index {matched}, and {needed} is needed"
+        "node {node_id} is still catching up: after {waited_ms} ms its log is at index {matched}, and must reach {needed}"
     )]
     CatchingUp {
         /// The node.
@@ -93,7 +93,9 @@ pub enum ClusterError {
         waited_ms: u64,
     },
     /// A ticket that cannot be revoked.
-    #[error("no ticket with the id {id} is outstanding: it is used up, expired or revoked, or never was")]
+    #[error(
+        "there is no outstanding ticket with ID {id}: it was used up, expired, was revoked, or never existed"
+    )]
     UnknownTicket {
         /// The id that was asked for.
         id: TicketId,
@@ -123,30 +125,34 @@ impl ClusterError {
     /// What the caller can do.
     pub fn action(&self) -> &'static str {
         match self {
-            Self::AlreadyInitialized { .. } => "nothing is to be done; GET /cluster shows the cluster",
-            Self::UnknownNode { .. } => "`aspen member list` shows the members and their ids",
-            Self::NoVoters => "name at least one voter",
-            Self::NodeIdTaken { .. } => "give the new node an id of its own",
-            Self::ChangeInProgress => "wait for it to end, then try again",
+            Self::AlreadyInitialized { .. } => {
+                "no action is needed; `aspen status` (GET /cluster) shows the cluster"
+            }
+            Self::UnknownNode { .. } => "`aspen member list` shows the members and their IDs",
+            Self::NoVoters => "specify at least one voter",
+            Self::NodeIdTaken { .. } => "give the new node an unused ID",
+            Self::ChangeInProgress => "wait for it to finish, then try again",
             Self::Unreachable { .. } => {
-                "check that the node runs, that its ticket is current, and that UDP gets through"
+                "check that the node is running, that its ticket is current, and that its UDP port is reachable"
             }
             // No session, and no key, says whether it took effect.
             Self::Kv(KvError::OutcomeUnknown { .. }) => {
-                "see with `aspen member list`, or `aspen ticket list`, whether it took effect, before it is tried again"
+                "before you retry, check whether it took effect with `aspen member list` or `aspen ticket list`"
             }
             Self::Kv(error) => error.action(),
             Self::JoinRefused(refusal) => refusal.action(),
             Self::QuorumAtStake { .. } => {
-                "bring the silent ones back first, or remove them instead if they are gone for good; `--force` (\"force\": true) makes the change all the same"
+                "bring the unresponsive voters back first, or remove them if they are permanently lost; `--force` (\"force\": true) makes the change anyway"
             }
-            Self::UnknownTicket { .. } => "see with `aspen ticket list` which there are",
-            Self::NotHandedOver { .. } => "see with `aspen member list` which voters answer, and try again",
+            Self::UnknownTicket { .. } => "`aspen ticket list` shows the outstanding tickets",
+            Self::NotHandedOver { .. } => {
+                "check which voters respond with `aspen member list`, then try again"
+            }
             Self::CatchingUp { .. } => {
-                "wait, it goes on by itself: `aspen member list` shows how far it is; then try again"
+                "wait until it has caught up, then try again; `aspen member list` shows its progress"
             }
             Self::MakesNoCluster { .. } => {
-                "let it come to its cluster as it was configured; to make a cluster without the others, start a node on an empty data directory with `--bootstrap manual`"
+                "let it bootstrap or join as configured; to create a separate cluster, start a node on an empty data directory with `--bootstrap manual`"
             }
         }
     }

@@ -27,7 +27,7 @@ pub enum KvError {
     #[error("the key is empty")]
     EmptyKey,
     /// A key, prefix or bound over the limit.
-    #[error("the key has {bytes} bytes, more than the {max_bytes} that a key may have")]
+    #[error("the key is too large: {bytes} bytes, and the limit is {max_bytes}")]
     KeyTooLarge {
         /// Its length.
         bytes: usize,
@@ -35,7 +35,7 @@ pub enum KvError {
         max_bytes: usize,
     },
     /// A value over the limit.
-    #[error("the value has {bytes} bytes, more than the {max_bytes} that a value may have")]
+    #[error("the value is too large: {bytes} bytes, and the limit is {max_bytes}")]
     ValueTooLarge {
         /// Its length.
         bytes: usize,
@@ -44,7 +44,7 @@ pub enum KvError {
     },
     /// Too many comparisons or operations in a transaction.
     #[error(
-        "the transaction has at least {ops} comparisons or operations in a list or in all, more than the {max_ops} allowed there"
+        "the transaction has too many comparisons or operations, in one list or in total: at least {ops}, and the limit is {max_ops}"
     )]
     TooManyOps {
         /// How many.
@@ -53,7 +53,7 @@ pub enum KvError {
         max_ops: usize,
     },
     /// The request as a whole is over the limit.
-    #[error("the write has {bytes} bytes in all, more than the {max_bytes} that one write may have")]
+    #[error("the write is too large: {bytes} bytes in total, and the limit is {max_bytes}")]
     RequestTooLarge {
         /// Its encoded length.
         bytes: usize,
@@ -64,9 +64,7 @@ pub enum KvError {
     #[error("the session's sequence is 0; sequences start at 1")]
     ZeroSequence,
     /// A sequence below the session's last one.
-    #[error(
-        "the session has applied sequence {last}, so {sequence} is from the past and was not applied again"
-    )]
+    #[error("sequence {sequence} was not applied again: the session has already applied sequence {last}")]
     SequenceTooOld {
         /// The sequence sent.
         sequence: u64,
@@ -75,16 +73,14 @@ pub enum KvError {
     },
     /// The session may have been forgotten, so the write may be a retry.
     #[error(
-        "the session is not known, and sessions up to revision {forgotten} were forgotten: this write may have been applied before"
+        "the session is unknown, and sessions up to revision {forgotten} have expired: this write may already have been applied"
     )]
     SessionExpired {
         /// A write whose `since` is at least this is taken as new.
         forgotten: Revision,
     },
     /// A read of a revision whose history is gone.
-    #[error(
-        "revision {requested} was asked for, and the history before revision {compacted} is compacted already"
-    )]
+    #[error("revision {requested} has been compacted: the history starts at revision {compacted}")]
     Compacted {
         /// The revision asked for.
         requested: Revision,
@@ -92,7 +88,7 @@ pub enum KvError {
         compacted: Revision,
     },
     /// A read of, or compaction to, a revision that is not there yet.
-    #[error("revision {requested} is in the future; the newest is {current}")]
+    #[error("revision {requested} is in the future; the current revision is {current}")]
     FutureRevision {
         /// The revision asked for.
         requested: Revision,
@@ -108,7 +104,7 @@ pub enum KvError {
         reason: String,
     },
     /// No leader with a quorum showed up in time.
-    #[error("no leader with a quorum behind it for at least {waited_ms} ms: {reason}")]
+    #[error("no leader with a quorum for at least {waited_ms} ms: {reason}")]
     NoQuorum {
         /// How long the request waited.
         waited_ms: u64,
@@ -117,20 +113,20 @@ pub enum KvError {
     },
     /// The request was begun, but its outcome was not learnt in time.
     #[error(
-        "no answer within {waited_ms} ms, because the leader changed, was cut off or was too slow: the request may or may not take effect"
+        "no response within {waited_ms} ms because the leader changed, was unreachable or was too slow: the request may or may not take effect"
     )]
     OutcomeUnknown {
         /// How long the request waited.
         waited_ms: u64,
     },
     /// The node belongs to no cluster.
-    #[error("the node belongs to no cluster yet")]
+    #[error("the node does not belong to a cluster yet")]
     NotInitialized,
     /// The node replays its log.
-    #[error("the node is still replaying its log after a start")]
+    #[error("the node is still replaying its log after startup")]
     Recovering,
     /// Too many requests at once.
-    #[error("the node has {in_work} requests in work, the most it takes")]
+    #[error("the node is overloaded: it is at its limit of {in_work} requests in flight")]
     Overloaded {
         /// How many are in work.
         in_work: usize,
@@ -148,7 +144,7 @@ pub enum KvError {
         reason: String,
     },
     /// The chosen control backend has no such operation.
-    #[error("the control backend '{backend}' has no {operation}")]
+    #[error("the '{backend}' backend does not support {operation}")]
     UnsupportedByBackend {
         /// The backend.
         backend: String,
@@ -157,7 +153,7 @@ pub enum KvError {
     },
     /// A disk has too little room for what the write adds. Nothing was changed.
     #[error(
-        "the disk of node {node_id} is full: {} are free, {} of them must stay free, and this write may take {}",
+        "node {node_id} is out of storage space: {} free, {} reserved, and this write may need {}",
         ByteSize(*free_bytes),
         ByteSize(*kept_bytes),
         ByteSize(*needed_bytes)
@@ -173,7 +169,7 @@ pub enum KvError {
         needed_bytes: u64,
     },
     /// A restore that was not told to replace keys found some. Nothing was changed.
-    #[error("the store holds {} at revision {revision}, and the restore may not replace any", key_count(*keys))]
+    #[error("the store is not empty: it holds {} at revision {revision}, and the restore is not allowed to replace keys", key_count(*keys))]
     NotEmpty {
         /// The keys there are.
         keys: u64,
@@ -182,14 +178,14 @@ pub enum KvError {
     },
     /// A step of a restore that is not under way. What it had staged is gone; the keys are as they were.
     #[error(
-        "restore {id} is not under way: it was aborted, or another one has begun since; the keys were not touched"
+        "restore {id} is not in progress: it was aborted, or another restore has started; no keys were changed"
     )]
     NoSuchRestore {
         /// The restore.
         id: RestoreId,
     },
     /// A chunk of a restore that cannot come next.
-    #[error("chunk {given} of the restore came, and chunk {expected} must come next")]
+    #[error("received chunk {given} of the restore, but expected chunk {expected}")]
     RestoreOutOfOrder {
         /// The chunk that came.
         given: u64,
@@ -197,29 +193,29 @@ pub enum KvError {
         expected: u64,
     },
     /// As many backups are being made as the node makes at a time.
-    #[error("the node makes {in_work} backup already, the most it makes at a time")]
+    #[error("the node is at its limit of {in_work} backup in progress")]
     BackupsFull {
         /// How many are in work.
         in_work: usize,
     },
     /// A step of a restore that holds something else than a backup does.
-    #[error("the restore was refused: {reason}; the keys were not touched")]
+    #[error("the restore was refused: {reason}; no keys were changed")]
     BadRestore {
         /// What is wrong.
         reason: String,
     },
     /// A request that only the cluster itself makes.
-    #[error("only the cluster's leader makes this request; clients cannot send it")]
+    #[error("this request is internal to the leader; clients cannot send it")]
     NotForClients,
     /// Other writes came between, again and again. Nothing was changed.
-    #[error("for {waited_ms} ms other writes kept changing the keys that this one depends on")]
+    #[error("concurrent writes kept changing the keys that this write depends on for {waited_ms} ms")]
     Contended {
         /// How long it was tried.
         waited_ms: u64,
     },
     /// The disk of the answering node hangs. Nothing was changed.
     #[error(
-        "the disk of node {node_id} hangs: what this request needs of it was not done within {waited_ms} ms"
+        "the disk of node {node_id} is stalled: the I/O for this request did not finish within {waited_ms} ms"
     )]
     DiskStalled {
         /// The node.
@@ -228,13 +224,13 @@ pub enum KvError {
         waited_ms: u64,
     },
     /// The node is no member any more. Nothing was changed.
-    #[error("node {node_id} was removed from the cluster, and serves nothing any more")]
+    #[error("node {node_id} was removed from the cluster and no longer serves requests")]
     Removed {
         /// The node.
         node_id: NodeId,
     },
     /// Another member passed the write on to a leader that cannot read it, or does not allow it. Nothing was changed.
-    #[error("node {node_id} leads and does not take this write: {reason}")]
+    #[error("the leader, node {node_id}, refused this write: {reason}")]
     LeaderVersion {
         /// The leader.
         node_id: NodeId,
@@ -242,21 +238,19 @@ pub enum KvError {
         reason: String,
     },
     /// The replies of other reads take up the memory for them.
-    #[error("reads under way and replies that are not sent yet take up the {} that the node has for them", ByteSize(*max_bytes as u64))]
+    #[error("the node is overloaded: reads in progress and unsent replies have used up its {} of reply memory", ByteSize(*max_bytes as u64))]
     RepliesFull {
         /// The most it holds.
         max_bytes: usize,
     },
     /// The keys and values of a range are too many for one reply.
-    #[error("the range holds more than {}, which is the most that one reply may have", ByteSize(*max_bytes as u64))]
+    #[error("the range is larger than the limit of {} for one reply", ByteSize(*max_bytes as u64))]
     RangeTooLarge {
         /// That bound.
         max_bytes: usize,
     },
     /// Too many changes lie between the revision asked for and the newest one.
-    #[error(
-        "to read revision {requested}, more than {max_rows} changes that came after it would have to be gone through"
-    )]
+    #[error("reading revision {requested} would scan more than {max_rows} later changes")]
     HistoryTooLong {
         /// The revision asked for.
         requested: Revision,
@@ -264,35 +258,35 @@ pub enum KvError {
         max_rows: usize,
     },
     /// A request that makes no sense, or that a newer version would understand.
-    #[error("the request was not understood: {reason}")]
+    #[error("invalid request: {reason}")]
     BadRequest {
         /// What is wrong with it.
         reason: String,
     },
     /// A key that a transaction writes more than once.
-    #[error("the transaction puts key '{key}' twice, or puts it and deletes it")]
+    #[error("the transaction puts key '{key}' twice, or both puts and deletes it")]
     DuplicateKey {
         /// The key, as far as it is text.
         key: String,
     },
     /// A put that keeps the value or the lease of a key that is not there. Nothing was changed.
-    #[error("key '{key}' is to keep what it has, and does not exist")]
+    #[error("key '{key}' does not exist, so the put cannot keep its value or lease")]
     KeyNotFound {
         /// The key, as far as it is text.
         key: String,
     },
     /// A put that keeps the key's value, and brings another.
-    #[error("the put is to keep the key's value, and has a value")]
+    #[error("the put sets ignore_value but also provides a value")]
     ValueProvided,
     /// A put that keeps the key's lease, and brings another.
-    #[error("the put is to keep the key's lease, and names a lease")]
+    #[error("the put sets ignore_lease but also provides a lease")]
     LeaseProvided,
     /// A lease that was never granted, or has ended.
-    #[error("the lease does not exist: it has expired, was revoked, or never was there")]
+    #[error("the lease does not exist: it has expired, was revoked, or was never granted")]
     LeaseNotFound,
     /// A deletion of more than one write deletes. Nothing was changed.
     #[error(
-        "the write would delete more than the {max_keys} keys, or more than the {} of keys and values, that one write may delete",
+        "the write would delete too much: the limit for one write is {max_keys} keys and {} of keys and values",
         ByteSize(*max_bytes as u64)
     )]
     DeletesTooMuch {
@@ -302,13 +296,13 @@ pub enum KvError {
         max_bytes: usize,
     },
     /// A transaction whose reply would be too long. Nothing was changed.
-    #[error("the transaction would return more than the {} that one may return", ByteSize(*max_bytes as u64))]
+    #[error("the transaction's reply would exceed the limit of {}", ByteSize(*max_bytes as u64))]
     ReturnsTooMuch {
         /// Keys and values that a transaction returns, in bytes.
         max_bytes: usize,
     },
     /// A transaction that would look at too much. Nothing was changed.
-    #[error("the transaction would go through more than the {} of keys and values that one may", ByteSize(*max_bytes as u64))]
+    #[error("the transaction would read more than the limit of {} of keys and values", ByteSize(*max_bytes as u64))]
     ReadsTooMuch {
         /// Keys and values that a transaction goes through, in bytes.
         max_bytes: usize,
@@ -318,9 +312,9 @@ pub enum KvError {
     JoinRefused(JoinRefusal),
     /// A request that is newer than the cluster's version. Nothing was changed.
     #[error(
-        "the request takes cluster version {needed}, and the cluster has version {version}: {}",
+        "the request requires cluster version {needed}, but the cluster is at version {version}: {}",
         if outdated.is_empty() {
-            "all members were upgraded a short time ago".to_owned()
+            "all members were upgraded only recently".to_owned()
         } else {
             format!("{} not upgraded yet", are(outdated))
         }
@@ -334,13 +328,13 @@ pub enum KvError {
         outdated: BTreeSet<NodeId>,
     },
     /// A lease with an id that another one has.
-    #[error("there is a lease {id:x} already")]
+    #[error("lease {id:x} already exists")]
     LeaseExists {
         /// The id.
         id: i64,
     },
     /// A lease that would last for ages.
-    #[error("a lease of {ttl_s} s was asked for, and none is longer than {max_s} s")]
+    #[error("the lease TTL of {ttl_s} s exceeds the limit of {max_s} s")]
     LeaseTooLong {
         /// What was asked for.
         ttl_s: i64,
@@ -348,7 +342,7 @@ pub enum KvError {
         max_s: i64,
     },
     /// No further lease is granted.
-    #[error("there are {max_count} leases already, the most that a cluster has")]
+    #[error("the cluster has reached its limit of {max_count} leases")]
     TooManyLeases {
         /// The limit.
         max_count: u64,
@@ -358,7 +352,7 @@ pub enum KvError {
     Auth(AuthError),
     /// A read missed its deadline on the answering node, whose disk is not known to hang.
     #[error(
-        "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has a slow disk"
+        "node {node_id} did not finish the read within {waited_ms} ms: the node is too busy, lags behind the leader, or has slow storage"
     )]
     ReadTimedOut {
         /// The node.
@@ -441,74 +435,74 @@ impl KvError {
             Self::ValueTooLarge { .. } => "split the value over several keys",
             Self::TooManyOps { .. } | Self::RequestTooLarge { .. } => "split the write into smaller ones",
             Self::ZeroSequence => "number the session's writes from 1",
-            Self::SequenceTooOld { .. } => "use a new sequence for a new write",
+            Self::SequenceTooOld { .. } => "use a new sequence number for each new write",
             Self::SessionExpired { .. } => {
                 "if this write was never sent before, send it with `since` set to a revision read just now; otherwise read the keys to see whether it took effect"
             }
-            Self::Compacted { .. } => "name a newer revision",
-            Self::FutureRevision { .. } => "name a revision that exists",
+            Self::Compacted { .. } => "use a newer revision",
+            Self::FutureRevision { .. } => "use a revision that exists",
             Self::NotLeader { .. } => "send the request to the leader, or try again",
             Self::NoQuorum { .. } => {
-                "bring members back until a majority of the voters runs and reaches each other. Only if a majority is lost for good, make a new cluster of a survivor: `aspen-node recover`"
+                "restart or reconnect members until a majority of the voters can reach each other. Only if a majority is permanently lost, stop a surviving node and run `aspen-node recover --data-dir DIR` with its data directory"
             }
             Self::OutcomeUnknown { .. } => {
-                "send it again with the same session and sequence, or read the keys to see whether it took effect"
+                "retry with the same session and sequence, or read the keys to see whether it took effect"
             }
             Self::NotInitialized => {
-                "see with `aspen status` (GET /cluster) what this node waits for, and how it comes to a cluster"
+                "`aspen status` (GET /cluster) shows what this node is waiting for, and how to bootstrap or join a cluster"
             }
             Self::Recovering | Self::Overloaded { .. } | Self::Contended { .. } => "try again in a moment",
             Self::RepliesFull { .. } => "try again in a moment, and read fewer keys at a time",
-            Self::RangeTooLarge { .. } => "read it in pages, each with a limit",
+            Self::RangeTooLarge { .. } => "set a limit, and read the range in pages",
             Self::HistoryTooLong { .. } => "read a newer revision, or a smaller range",
-            Self::Stopping { .. } => "use another member, or this one once it is back",
-            Self::Storage { .. } => "look at the node's log and its disk",
-            Self::UnsupportedByBackend { .. } => "use the control backend 'raft' for it",
+            Self::Stopping { .. } => "use another member, or wait until this one has restarted",
+            Self::Storage { .. } => "check the node's log and its storage",
+            Self::UnsupportedByBackend { .. } => "use the 'raft' backend for this operation",
             Self::DiskFull { .. } => {
-                "make room on that node's disk or enlarge it, or delete keys, few at a time, and compact the history; reads go on, and writes do by themselves once there is room"
+                "free or add space on that node, or delete keys in small batches and compact the history; reads continue, and writes resume automatically once there is space"
             }
             Self::NotEmpty { .. } => {
-                "restore into an empty cluster, or say that the keys are to be replaced; back them up first"
+                "restore into an empty cluster, or back up the existing keys and restore with `--replace` (\"replace\": true)"
             }
-            Self::NoSuchRestore { .. } => "begin the restore anew, and run one at a time",
-            Self::BackupsFull { .. } => "wait for it to end, or ask another member",
+            Self::NoSuchRestore { .. } => "start the restore again, and run only one at a time",
+            Self::BackupsFull { .. } => "wait for it to finish, or use another member",
             Self::DiskStalled { .. } => {
-                "use another member; look at that node's disk and at the kernel's log, and restart the node on another disk if this one does not come back"
+                "use another member; check that node's disk and kernel log, and restart the node on another disk if this one does not recover"
             }
             Self::ReadTimedOut { .. } => {
-                "try again, read a smaller range, or use another member; if it lasts, look at `aspen status` and at that node's CPU and disk"
+                "try again, read a smaller range, or use another member; if it persists, check `aspen status` and that node's CPU and storage"
             }
             Self::Removed { .. } => {
-                "use another member; stop this node, and let the machine join on an empty data directory with a ticket (`aspen ticket new`, `aspen-node --join`)"
+                "use another member; to add this machine again, stop the node, run `aspen ticket new` on a member, and start the node on an empty data directory with `--join TICKET`"
             }
             Self::MemberRefused { .. } => "use another member",
-            Self::LeaderVersion { .. } => "bring all nodes to the same version, then send it again",
+            Self::LeaderVersion { .. } => "upgrade all nodes to the same version, then retry",
             Self::NotForClients => "use POST /tickets or POST /change-membership",
-            Self::RestoreOutOfOrder { .. } => "send the chunks in their order",
-            Self::BadRequest { .. } => "correct the request, or bring all nodes to the version of the client",
-            Self::DuplicateKey { .. } => "name each key once in a transaction",
-            Self::KeyNotFound { .. } => "put the key with its value first",
-            Self::ValueProvided => "leave the value out, or have it replaced",
-            Self::LeaseProvided => "leave the lease out, or have it replaced",
+            Self::RestoreOutOfOrder { .. } => "send the chunks in order",
+            Self::BadRequest { .. } => "correct the request, or upgrade all nodes to the client's version",
+            Self::DuplicateKey { .. } => "write each key only once in a transaction",
+            Self::KeyNotFound { .. } => "put the key with a value first",
+            Self::ValueProvided => "omit either the value or ignore_value",
+            Self::LeaseProvided => "omit either the lease or ignore_lease",
             Self::LeaseNotFound => "grant a new lease, or put the key without one",
-            Self::LeaseExists { .. } => "leave the id out, so that the cluster chooses one",
-            Self::LeaseTooLong { .. } => "ask for a shorter lease, or put the key without one",
-            Self::TooManyLeases { .. } => "revoke leases, or attach several keys to one",
+            Self::LeaseExists { .. } => "omit the ID, so that the cluster chooses one",
+            Self::LeaseTooLong { .. } => "use a shorter TTL, or put the key without a lease",
+            Self::TooManyLeases { .. } => "revoke unused leases, or attach several keys to one lease",
             Self::Auth(error) => error.action(),
             Self::DeletesTooMuch { .. } => "delete a smaller range at a time",
-            Self::ReturnsTooMuch { .. } => "set a limit, or read with requests of their own",
+            Self::ReturnsTooMuch { .. } => "set a limit, or read the keys in separate requests",
             Self::ReadsTooMuch { .. } => {
-                "compare and read smaller ranges, or read with requests of their own"
+                "compare and read smaller ranges, or read the keys in separate requests"
             }
             Self::JoinRefused(refusal) => refusal.action(),
             Self::ClusterVersion { outdated, .. } if outdated.is_empty() => {
-                "send it again later: the version rises by itself when no member was started for a while (raft.version_raised_after_ms)"
+                "retry later: the cluster version rises automatically once no member has started for raft.version_raised_after_ms"
             }
             Self::ClusterVersion { .. } => {
-                "upgrade those nodes, or remove them if they are gone for good, then send it again: the version rises by itself a while after all members support the next one"
+                "upgrade those nodes, or remove them if they are permanently lost, then retry: the cluster version rises automatically some time after all members support the next one"
             }
             Self::BadRestore { .. } => {
-                "check the backup with `aspen backup --check FILE`; what is staged goes with the next restore, or an abort"
+                "check the backup with `aspen backup --check FILE`; the next restore, or an abort, discards the staged keys"
             }
         }
     }

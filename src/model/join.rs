@@ -67,7 +67,7 @@ impl fmt::Debug for TicketId {
 
 /// A string that is no ticket's id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no ticket's id: `aspen ticket list` shows them, each of 16 hex digits")]
+#[error("not a ticket ID: an ID has 16 hex digits, and `aspen ticket list` shows them")]
 pub struct ParseTicketIdError;
 
 impl FromStr for TicketId {
@@ -160,7 +160,7 @@ impl Admission {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum JoinRefusal {
     /// No such secret.
-    #[error("this cluster knows no such ticket: it was never issued here, or expired long ago")]
+    #[error("unknown ticket: this cluster never issued it, or it expired long ago")]
     UnknownTicket,
     /// Its time is up.
     #[error("the ticket expired {ago_ms} ms ago")]
@@ -169,18 +169,18 @@ pub enum JoinRefusal {
         ago_ms: u64,
     },
     /// It was taken by others.
-    #[error("the ticket is used up: as many nodes as it was issued for have come in with it")]
+    #[error("the ticket is used up: it has admitted as many nodes as it was issued for")]
     UsedUp,
     /// A member that comes in again.
     #[error(
-        "the key belongs to node {node_id} already, which has another data directory or came in otherwise"
+        "the node's key already belongs to node {node_id}, which has a different data directory or joined in another way"
     )]
     AlreadyMember {
         /// The member.
         node_id: NodeId,
     },
     /// Another cluster's ticket.
-    #[error("the ticket is one of cluster {given}, and this node belongs to {own:?}")]
+    #[error("the ticket is for cluster {given}, but this node belongs to {}", cluster_name(*.own))]
     OtherCluster {
         /// The ticket's.
         given: ClusterId,
@@ -188,23 +188,23 @@ pub enum JoinRefusal {
         own: Option<ClusterId>,
     },
     /// Too many of them.
-    #[error("there are {max} tickets that have not expired yet, the most that are kept")]
+    #[error("the cluster has reached its limit of {max} unexpired tickets")]
     TooManyTickets {
         /// The bound.
         max: usize,
     },
     /// The highest id that there is was given to a node by hand.
-    #[error("no id is left: a node has, or had, the highest one that there is")]
+    #[error("no node ID is left: the highest possible ID has already been used")]
     NoIdLeft,
     /// Too many nodes.
-    #[error("{max} nodes have been let in, the most that are kept")]
+    #[error("the cluster has reached its limit of {max} admitted nodes")]
     TooManyNodes {
         /// The bound.
         max: usize,
     },
     /// It would not understand what the cluster logs.
     #[error(
-        "the cluster has version {version}, and the program of the new node supports versions up to {supports}"
+        "the cluster is at version {version}, but the new node's build supports only versions up to {supports}"
     )]
     TooOld {
         /// The cluster's.
@@ -214,25 +214,31 @@ pub enum JoinRefusal {
     },
 }
 
+fn cluster_name(id: Option<ClusterId>) -> String {
+    id.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"))
+}
+
 impl JoinRefusal {
     /// What can be done about it.
     pub fn action(&self) -> &'static str {
         match self {
             Self::UnknownTicket | Self::Expired { .. } | Self::UsedUp => {
-                "make a new one on a member: `aspen ticket new`"
+                "create a new ticket on a member: `aspen ticket new`"
             }
             Self::AlreadyMember { .. } => {
-                "remove that member first (`aspen member remove`), then join on an empty data directory"
+                "remove that member first (`aspen member remove ID`), then join with an empty data directory"
             }
-            Self::OtherCluster { .. } => "make a ticket on a member of the cluster that is meant",
-            Self::TooManyTickets { .. } => "wait until some expire, or make tickets with more uses",
+            Self::OtherCluster { .. } => {
+                "create a ticket on a member of the intended cluster: `aspen ticket new`"
+            }
+            Self::TooManyTickets { .. } => "wait until some expire, or create tickets with more uses",
             Self::NoIdLeft => {
-                "add the node by hand, with a lower --node-id than that which no member has had (`aspen member add-learner`)"
+                "start the node with a lower --node-id that no member has ever had, and add it with `aspen member add-learner TICKET`"
             }
             Self::TooManyNodes { .. } => {
-                "remove members that are gone, or wait a day for those that never came"
+                "remove members that no longer exist, or wait a day until admitted nodes that never joined expire"
             }
-            Self::TooOld { .. } => "install the program that the members run on the new node",
+            Self::TooOld { .. } => "install the members' version of Aspen on the new node",
         }
     }
 }

@@ -59,7 +59,7 @@ pub enum Encoding {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     /// A string that is no base64.
-    #[error("{field} is no base64: {reason}")]
+    #[error("{field} is not valid base64: {reason}")]
     NotBase64 {
         /// Which field.
         field: String,
@@ -93,7 +93,7 @@ pub enum FormError {
         error: KvError,
     },
     /// Bytes that a UTF-8 reply cannot say.
-    #[error("{field} is no UTF-8")]
+    #[error("{field} is not valid UTF-8")]
     NotUtf8 {
         /// Which field.
         field: String,
@@ -114,8 +114,8 @@ impl FormError {
     pub fn action(&self) -> &'static str {
         match self {
             Self::Limit { error, .. } => error.action(),
-            Self::NotUtf8 { .. } => "ask for it with \"encoding\": \"base64\"",
-            Self::NotBase64 { .. } => "send base64 with padding, or leave \"encoding\" out to send text",
+            Self::NotUtf8 { .. } => "request it with \"encoding\": \"base64\"",
+            Self::NotBase64 { .. } => "send base64 with padding, or omit \"encoding\" to send text",
             _ => "correct the request",
         }
     }

@@ -29,7 +29,7 @@ impl From<u64> for NodeId {
 
 /// A string that is no node id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no node id: it must be a whole number of 1 or more")]
+#[error("'{0}' is not a node ID: it must be an integer, 1 or greater")]
 pub struct ParseNodeIdError(String);
 
 impl FromStr for NodeId {
@@ -78,7 +78,7 @@ impl fmt::Debug for PublicKey {
 
 /// A string that is no public key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no public key: it must be 64 hex digits")]
+#[error("'{0}' is not a public key: it must be 64 hex digits")]
 pub struct ParsePublicKeyError(String);
 
 impl FromStr for PublicKey {
@@ -152,7 +152,7 @@ impl fmt::Display for ClusterId {
 
 /// A string that is no cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no cluster id, which is like 7ab6271e-ca92-46c2-865a-39464a5ce2dd")]
+#[error("'{0}' is not a cluster ID: it must be a UUID such as 7ab6271e-ca92-46c2-865a-39464a5ce2dd")]
 pub struct ParseClusterIdError(String);
 
 impl FromStr for ClusterId {

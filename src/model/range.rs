@@ -168,7 +168,7 @@ impl RangeRequest {
     pub fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         if !self.is_known() {
-            return Err(bad("it sorts in a way that this version does not know".to_owned()));
+            return Err(bad("unknown sort order or sort target".to_owned()));
         }
         Ok(())
     }

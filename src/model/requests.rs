@@ -136,14 +136,11 @@ impl Request {
                 return Err(KvError::ZeroSequence);
             }
             if session.uuid().is_none() {
-                return Err(bad(format!(
-                    "its session has an id of {} bytes, and not of 16",
-                    session.id.len()
-                )));
+                return Err(bad(format!("the session ID has {} bytes, but must have 16", session.id.len())));
             }
         }
         match &self.op {
-            None => Err(bad("it says nothing that this version knows".to_owned())),
+            None => Err(bad("it contains no operation that this version supports".to_owned())),
             Some(Op::Put(put)) => put.validate(),
             Some(Op::DeleteRange(delete)) => validate_key(&delete.key),
             Some(Op::Txn(txn)) => txn.validate_each(1),
@@ -182,7 +179,7 @@ impl LeaseGrantRequest {
             return Err(KvError::LeaseTooLong { ttl_s: self.ttl, max_s });
         }
         // The member that accepts the request chooses an id where the client does not: every replica must grant the same.
-        if self.id == 0 { Err(bad("its lease has no id".to_owned())) } else { Ok(()) }
+        if self.id == 0 { Err(bad("the lease has no ID".to_owned())) } else { Ok(()) }
     }
 }
 
@@ -230,7 +227,7 @@ impl Compare {
     fn validate(&self) -> Result<(), KvError> {
         validate_key(&self.key)?;
         if !self.is_known() {
-            return Err(bad("it compares in a way that this version does not know".to_owned()));
+            return Err(bad("unknown comparison operator or target".to_owned()));
         }
         Ok(())
     }
@@ -284,7 +281,7 @@ impl TxnRequest {
     fn validate_each(&self, depth: usize) -> Result<(), KvError> {
         if depth > limits::TXN_DEPTH_MAX_COUNT {
             return Err(bad(format!(
-                "its transactions are nested more than {} deep",
+                "transactions are nested more than {} levels deep",
                 limits::TXN_DEPTH_MAX_COUNT
             )));
         }
@@ -295,7 +292,11 @@ impl TxnRequest {
                 Some(OneOf::RequestPut(put)) => put.validate()?,
                 Some(OneOf::RequestDeleteRange(delete)) => validate_key(&delete.key)?,
                 Some(OneOf::RequestTxn(txn)) => txn.validate_each(depth + 1)?,
-                None => return Err(bad("it has an operation that this version does not know".to_owned())),
+                None => {
+                    return Err(bad(
+                        "the transaction has an operation that this version does not support".to_owned()
+                    ));
+                }
             }
         }
         Ok(())

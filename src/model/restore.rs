@@ -59,10 +59,10 @@ impl RestoreStep {
     pub(super) fn validate(&self) -> Result<(), KvError> {
         let names_any = self.id.is_empty() && matches!(self.step, Some(Step::Abort(_)));
         if self.restore_id().is_none() && !names_any {
-            return Err(bad(format!("the restore has an id of {} bytes, and not of 16", self.id.len())));
+            return Err(bad(format!("the restore ID has {} bytes, but must have 16", self.id.len())));
         }
         match &self.step {
-            None => Err(bad("the restore has no step that this version knows".to_owned())),
+            None => Err(bad("the restore request has no step that this version supports".to_owned())),
             Some(Step::Begin(begin)) => {
                 ensure_reached(begin.revision.into()).map_err(|reason| KvError::BadRestore { reason })
             }
@@ -83,7 +83,7 @@ pub fn ensure_reached(revision: Revision) -> Result<(), String> {
     if revision.0 <= max {
         return Ok(());
     }
-    Err(format!("it is to be of revision {revision}, and no store comes to one above {max}"))
+    Err(format!("the backup's revision {revision} exceeds the maximum of {max}"))
 }
 
 /// Where and when a backup was made.

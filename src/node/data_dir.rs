@@ -62,8 +62,7 @@ pub enum DataDirError {
     },
     /// It holds something else.
     #[error(
-        "data_dir {} holds '{found}' and nothing of Aspen's, so it is left alone. Set data_dir to an empty \
-         or a new directory",
+        "data_dir {} contains '{found}' and no Aspen data, so it was not touched. Set data_dir to an empty or new directory",
         path.display()
     )]
     Foreign {
@@ -74,7 +73,7 @@ pub enum DataDirError {
     },
     /// Another process has it.
     #[error(
-        "data_dir {} is in use by {}. Stop that one first, or give this node a directory of its own",
+        "data_dir {} is in use by {}. Stop that process, or give this node its own directory",
         path.display(),
         process(*pid)
     )]
@@ -100,14 +99,14 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The disk is full.
-    #[error("cannot write to {}: no space is left. Free some, or move data_dir", path.display())]
+    #[error("cannot write to {}: no space is left. Free disk space, or move data_dir", path.display())]
     Full {
         /// What was to be written.
         path: PathBuf,
     },
     /// Root cannot become who owns it.
     #[error(
-        "data_dir {} belongs to user {uid}, and root cannot take that user's place: {source}. Run this as that user",
+        "data_dir {} belongs to user {uid}, and root cannot switch to that user: {source}. Run this command as that user",
         path.display()
     )]
     NotAsOwner {
@@ -120,8 +119,8 @@ pub enum DataDirError {
     },
     /// It belongs to root, who would follow the links that others can leave in it.
     #[error(
-        "data_dir {} belongs to root, and others may write to it. Run `chmod go-w` on it first, and look who has",
-        path.display()
+        "data_dir {} belongs to root, but other users can write to it. Run `chmod go-w {}`, then check it for files that others created",
+        path.display(), aspen_store::suggest::quoted(path)
     )]
     OpenToAll {
         /// The directory.
@@ -129,7 +128,7 @@ pub enum DataDirError {
     },
     /// It is not there any more.
     #[error(
-        "data_dir {} was removed, replaced or unmounted while the node ran, so nothing that it writes is kept. Put the directory back before the node is started again. If it is lost and the cluster has other members, remove this one there (`aspen member remove`), and let it join with a ticket on an empty directory",
+        "data_dir {} was removed, replaced or unmounted while the node was running, so further writes would be lost. Put the directory back before you restart the node. If it is lost and the cluster has other members, run `aspen member remove ID` and `aspen ticket new` on one of them, then start this node on an empty directory with `--join TICKET`",
         path.display()
     )]
     Gone {
@@ -138,7 +137,7 @@ pub enum DataDirError {
     },
     /// Its node keeps nothing in it that could be checked.
     #[error(
-        "the node of {} was last started with storage = \"memory\", so its keys, log and votes are not on disk, and there is nothing to verify, repair or recover. If it still runs, `aspen backup` saves its keys; they are lost when it exits",
+        "the node that uses {} was last started with storage = \"memory\", so there is nothing to verify, repair or recover: its keys, log and votes are lost when it exits. If it is still running, `aspen backup FILE` saves its keys",
         path.display()
     )]
     InMemory {
@@ -343,8 +342,7 @@ pub(super) fn lock_if_there(dir: &File, path: &Path) -> Result<Option<File>, Dat
 
 /// Opens the file of the lock. A link in its place is refused: the file that it leads to would be emptied.
 fn open_lock(dir: &File, access: OFlags) -> io::Result<File> {
-    let strange =
-        || io::Error::other("it is not a regular file, as the one that a node makes there. Remove it");
+    let strange = || io::Error::other("it is not a regular file. Remove it");
     let is_linked = || {
         rustix::fs::statat(dir, LOCK_FILE_NAME, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)
             .is_ok_and(|stat| stat.st_nlink > 1)

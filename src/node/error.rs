@@ -7,10 +7,12 @@ use aspen_client::token::HttpTokenError;
 use aspen_model::{ClusterError, NodeId};
 use aspen_raft::consensus::start::RaftStartError;
 use aspen_store::StorageError;
-use aspen_store::corruption::WHAT_TO_DO;
+use aspen_store::corruption::what_to_do;
+use aspen_store::disk;
 use aspen_store::legacy::MigrationError;
 use aspen_store::metadata::MetadataError;
 use aspen_store::mvcc::error::StateError;
+use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
 
 use super::data_dir::DataDirError;
@@ -47,20 +49,20 @@ pub enum NodeError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// A ticket in the configuration.
-    #[error("a peer in the configuration: {0}")]
+    #[error("invalid peer in the configuration: {0}")]
     Ticket(#[from] ParseTicketError),
     /// A ticket that contradicts what is known.
-    #[error("a peer in the configuration: {0}")]
+    #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
     /// The file of the HTTP token or of the join ticket.
     #[error(transparent)]
     TokenFile(#[from] SecretFileError),
     /// The HTTP token.
-    #[error("the HTTP token: {0}")]
+    #[error("invalid HTTP token: {0}")]
     Token(#[from] HttpTokenError),
     /// The HTTP address.
     #[error(
-        "the HTTP address {addr} cannot be used: {source}; give --http-addr another port or address, or stop what uses it"
+        "cannot listen on the HTTP address {addr}: {source}; set --http-addr to another address or port, or stop the process that uses it"
     )]
     Http {
         /// The address.
@@ -70,7 +72,7 @@ pub enum NodeError {
     },
     /// The address for probes and metrics.
     #[error(
-        "the metrics address {addr} cannot be used: {source}; give --metrics-addr another port or address, or stop what uses it"
+        "cannot listen on the metrics address {addr}: {source}; set --metrics-addr to another address or port, or stop the process that uses it"
     )]
     Metrics {
         /// The address.
@@ -80,7 +82,7 @@ pub enum NodeError {
     },
     /// The address of the relay.
     #[error(
-        "the address {addr} cannot be used to serve a relay: {source}; give --serve-relay another address or port, or stop what uses it"
+        "cannot listen on the relay address {addr}: {source}; set --serve-relay to another address or port, or stop the process that uses it"
     )]
     Relay {
         /// The address.
@@ -89,12 +91,12 @@ pub enum NodeError {
         source: std::io::Error,
     },
     /// The iroh address.
-    #[error("{0}; give --iroh-addr another port, or stop what uses it")]
+    #[error("{0}; set --iroh-addr to another port, or stop the process that uses it")]
     Bind(#[from] BindError),
     /// What says whose the directory is, and of which cluster, is gone.
     #[error(
-        "{} is missing, although this directory holds {holds}: nothing says any more whose log and votes these are. {WHAT_TO_DO}",
-        path.display()
+        "{} is missing, although this directory holds {holds}, so it is unknown which node the data belongs to. {}",
+        path.display(), what_to_do(disk::parent(path))
     )]
     MetadataMissing {
         /// The file.
@@ -104,8 +106,8 @@ pub enum NodeError {
     },
     /// A recovery was begun and not ended.
     #[error(
-        "a recovery of this node was cut short, so it is a member of nothing whole. Run `aspen-node recover --data-dir {} --yes`, which completes it",
-        dir.display()
+        "a recovery of this node was interrupted, so it cannot start. Run `{} --yes` to complete the recovery",
+        offline_command("recover", dir)
     )]
     RecoveryUnfinished {
         /// The data directory.
@@ -113,7 +115,7 @@ pub enum NodeError {
     },
     /// The log is gone, and with it the votes that this node gave.
     #[error(
-        "{path} is missing, although this directory belongs to a cluster: without its log and votes the node must not vote again. Remove node {node_id} from the cluster, empty the directory, and add the node under another id"
+        "{path} is missing, although this directory belongs to a cluster. Without its log and votes the node must not vote again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, empty the directory, and start the node with `--join TICKET` and without node_id"
     )]
     LogMissing {
         /// The file.
@@ -128,10 +130,7 @@ pub enum NodeError {
     #[error(transparent)]
     Storage(StorageError),
     /// The state is damaged, and may be made anew from what else is there.
-    #[error(
-        "{source}. `aspen-node verify --data-dir {}` says what is damaged",
-        dir.display()
-    )]
+    #[error("{source}. `{}` shows what is corrupt", offline_command("verify", dir))]
     StateDamaged {
         /// The data directory.
         dir: PathBuf,
@@ -140,8 +139,8 @@ pub enum NodeError {
     },
     /// The state was copied from another cluster.
     #[error(
-        "the state in {0} is that of another cluster. Put this node's state.redb back, or run `aspen-node repair --data-dir {0}`, which makes it anew from the log",
-        dir.display()
+        "the state in {} belongs to another cluster. Put this node's own state.redb back, or run `{}` to rebuild it from the log",
+        dir.display(), offline_command("repair", dir)
     )]
     ForeignState {
         /// The data directory.
@@ -149,8 +148,9 @@ pub enum NodeError {
     },
     /// The log continues a state that is not there.
     #[error(
-        "the state in {} {}, and the log continues it only behind entry {purged}: the state file is lost or was replaced. `aspen-node repair --data-dir {}` makes it anew where a snapshot reaches as far",
-        dir.display(), applied.map_or("is empty".to_owned(), |applied| format!("ends at entry {applied}")), dir.display()
+        "the state in {} {}, but the log is purged up to entry {purged}: state.redb was lost or replaced. Run `{}`, which rebuilds it if a snapshot covers the purged entries",
+        dir.display(), applied.map_or("is empty".to_owned(), |applied| format!("ends at entry {applied}")),
+        offline_command("repair", dir)
     )]
     StateBehindLog {
         /// The data directory.
@@ -167,14 +167,14 @@ pub enum NodeError {
     #[error(transparent)]
     Raft(#[from] RaftStartError),
     /// The supervision tree.
-    #[error("the supervision tree could not be started: {0}")]
+    #[error("cannot start the node's background tasks: {0}")]
     Spawn(#[from] ractor::SpawnErr),
     /// The first cluster could not be made.
-    #[error("the node could not make a cluster of its own: {0}")]
+    #[error("cannot bootstrap a single-node cluster: {0}")]
     Bootstrap(ClusterError),
     /// The directory is another backend's.
     #[error(
-        "{} holds {holds} of the control backend {backend}, whose writes this one would not have: give this node a directory of its own, or start it with that backend",
+        "{} holds {holds} of the backend {backend}, whose data the configured backend cannot read: give this node its own directory, or start it with that backend",
         dir.display()
     )]
     OtherBackend {

@@ -74,8 +74,7 @@ const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= QUORUM_LOST_AFTER_MS);
 const ECHO_ID: u64 = u64::MAX;
 
 /// What the API shows of a member that is a client alone.
-const CLIENT_TICKET: &str =
-    "this process is a client of a Hiqlite cluster, and no member that could be added";
+const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
 /// Runs a node on Hiqlite until `stop` is cancelled or a part of it fails for good.
 pub(super) async fn run(
@@ -122,12 +121,14 @@ pub(super) async fn run(
             (link, founding, ticket.to_string())
         }
         HiqliteMode::Remote => {
-            let reason = "it was not reached yet".to_owned();
+            let reason = "the Hiqlite cluster has not been reached yet".to_owned();
             let link = Arc::new(Link::new(node_id, false, Stage::Connecting { reason }));
             let nodes = config.hiqlite.nodes.clone();
             let client = RemoteClient { nodes, tls, secret_api, management: management.clone() };
             supervision.run(Part::vital("hiqlite", client.follow(link.clone(), parts_stop.clone())));
-            let waits_for = "it is a client of a Hiqlite cluster, which its own nodes found".to_owned();
+            let waits_for =
+                "it is only a client of a Hiqlite cluster, which that cluster's own nodes bootstrap"
+                    .to_owned();
             (link, Founding::Never(waits_for), CLIENT_TICKET.to_owned())
         }
     };
@@ -169,7 +170,7 @@ pub(super) async fn run(
     let drain = tokio::time::timeout(stop_timeout(), drained.cancelled());
     let (in_work, ()) = tokio::join!(drain, shut_down(&link));
     if in_work.is_err() {
-        tracing::warn!("requests were still in work {} ms after the stop", limits::STOP_TIMEOUT_MS);
+        tracing::warn!("requests were still in flight {} ms after shutdown began", limits::STOP_TIMEOUT_MS);
     }
     parts_stop.cancel();
     supervision.stop().await;
@@ -198,8 +199,7 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
 /// Whether the node may found a cluster, and what tells its part to go on.
 fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Founding, Option<Arc<Notify>>) {
     if node_id != NodeId(1) {
-        let waits_for =
-            "Hiqlite founds a cluster on node 1; run `aspen init` there, and add this node with its ticket";
+        let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen init` there, then add this node with its ticket";
         return (Founding::Never(waits_for.to_owned()), None);
     }
     let founded = Arc::new(Notify::new());
@@ -211,12 +211,14 @@ fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Found
 
 fn first_stage(node_id: NodeId, membership: &Membership) -> Stage {
     if membership.was_member() {
-        return Stage::Connecting { reason: "the node replays its log after a start".to_owned() };
+        return Stage::Connecting { reason: "the node is replaying its log after startup".to_owned() };
     }
     let reason = match node_id {
-        NodeId(1) => format!("node {node_id} belongs to no cluster yet: run `aspen init` here to start one"),
+        NodeId(1) => {
+            format!("node {node_id} does not belong to a cluster yet: run `aspen init` here to bootstrap one")
+        }
         _ => format!(
-            "node {node_id} belongs to no cluster yet: run `aspen member add-learner` with this node's ticket on a member"
+            "node {node_id} does not belong to a cluster yet: run `aspen member add-learner TICKET` on a member, with this node's ticket"
         ),
     };
     Stage::Waiting { reason }
@@ -329,7 +331,7 @@ async fn shut_down(link: &Link) {
     let bound = Duration::from_millis(SHUTDOWN_TIMEOUT_MS);
     match tokio::time::timeout(bound, client.shutdown()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!("the Hiqlite node did not stop in order: {error}"),
+        Ok(Err(error)) => tracing::warn!("the Hiqlite node did not shut down cleanly: {error}"),
         Err(_) => tracing::warn!("the Hiqlite node did not stop within {} ms", bound.as_millis()),
     }
 }
@@ -358,7 +360,7 @@ impl RemoteClient {
             };
             let is_there = view.as_ref().is_ok_and(|view| view.leader().is_some());
             if let Err(reason) = &view {
-                tracing::debug!("the Hiqlite cluster does not answer: {reason}");
+                tracing::debug!("the Hiqlite cluster does not respond: {reason}");
             }
             link.saw(view);
             // Before it is there, the client would wait for it without an end and say nothing.
@@ -421,6 +423,7 @@ fn banner(
         peer: Peer { node_id, info: NodeInfo::default() },
         http_addr,
         has_tls: config.tls_cert.is_some(),
+        token_file: config.http_token_file.clone(),
         data_dir: data_dir.to_owned(),
         in_memory: false,
         status: cluster.status(),

@@ -52,7 +52,7 @@ impl Host for ProcessHost {
             error => error.to_string(),
         };
         let (filter, before) = self.logs.set_filter(filter).map_err(reason)?;
-        tracing::info!("the log filter is '{filter}' now, and was '{before}'");
+        tracing::info!("changed the log filter from '{before}' to '{filter}'");
         Ok((filter, before))
     }
 
@@ -91,7 +91,7 @@ async fn list_within<T: Send + 'static>(
         };
         tokio::task::spawn_blocking(list).await.map_err(|panic| panic.to_string())
     };
-    let late = |_| Err(format!("the disk did not list them within {} ms", bound.as_millis()));
+    let late = |_| Err(format!("listing the data directory timed out after {} ms", bound.as_millis()));
     tokio::time::timeout(bound, listed).await.unwrap_or_else(late)
 }
 
@@ -125,10 +125,10 @@ mod tests {
         let (listing, bound) = (Arc::default(), Duration::from_millis(10));
         let (disk, hangs) = mpsc::channel::<()>();
         let hanging = list_within(bound, Arc::clone(&listing), move || hangs.recv().is_err());
-        assert_eq!(hanging.await, Err("the disk did not list them within 10 ms".to_owned()));
+        assert_eq!(hanging.await, Err("listing the data directory timed out after 10 ms".to_owned()));
         let second =
             list_within(bound, Arc::clone(&listing), || panic!("a second thread waits for the disk"));
-        assert_eq!(second.await, Err::<(), _>("the disk did not list them within 10 ms".to_owned()));
+        assert_eq!(second.await, Err::<(), _>("listing the data directory timed out after 10 ms".to_owned()));
         drop(disk);
         assert_eq!(list_within(Duration::from_secs(20), listing, || 7).await, Ok(7));
     }

@@ -34,8 +34,7 @@ pub enum IdentityError {
     SecretFile(#[from] SecretFileError),
     /// A file holds something else.
     #[error(
-        "the secret key file {} does not hold a secret key, which is 64 hex digits. Restore it from a \
-         backup; a new one, made with `aspen-node keygen`, makes this a new node",
+        "the secret key file {} does not hold a valid secret key (64 hex digits). Restore it from a backup. A new key from `aspen-node keygen --out FILE` makes this a different node",
         path.display()
     )]
     NotAKey {
@@ -43,7 +42,7 @@ pub enum IdentityError {
         path: PathBuf,
     },
     /// A key stands there already.
-    #[error("{} exists and is not overwritten. Move it away, or choose another path", path.display())]
+    #[error("{} already exists and was not overwritten. Move it away, or choose another path", path.display())]
     Exists {
         /// The file.
         path: PathBuf,

@@ -209,13 +209,15 @@ impl Node {
         let founding = transport.founders().map(|founders| {
             (
                 founders.clone(),
-                FoundingProgress::new(format!("asks its peers, to found a cluster of nodes {founders}")),
+                FoundingProgress::new(format!(
+                    "contacting its peers to bootstrap a cluster of nodes {founders}"
+                )),
             )
         });
         let cluster = Arc::new(match &founding {
             Some((_, progress)) => cluster.founding(progress.clone()),
             None if metadata.came_in() => cluster.founding(FoundingProgress::new(
-                "it was let into a cluster with a ticket, and waits to be made a member there",
+                "it was admitted to a cluster with a ticket, and is waiting to be added as a member",
             )),
             None => cluster,
         });
@@ -311,7 +313,7 @@ impl Node {
         let presence = if let Medium::Memory(disk) = medium {
             let (raft, dir) = (started.raft.clone(), data_dir.path().to_owned());
             let watch = medium::watch(disk, raft, metadata.node_id(), dir, stop.clone());
-            supervision.run(supervisor::Part::vital("the storage in memory", watch));
+            supervision.run(supervisor::Part::vital("in-memory storage", watch));
             None
         } else {
             let presence = Presence::of(data_dir.path(), METADATA_FILE)?;
@@ -365,6 +367,7 @@ impl Node {
             peer: self.transport.own_peer(),
             http_addr: self.http_addr,
             has_tls: self.config.tls_cert.is_some(),
+            token_file: self.config.http_token_file.clone(),
             data_dir: self.data_dir.path().to_owned(),
             status: self.cluster.status(),
             in_memory: self.config.storage == Storage::Memory,
@@ -377,7 +380,7 @@ impl Node {
         let limit = stop_timeout();
         self.http_stop.cancel();
         if tokio::time::timeout(limit, self.drained.cancelled()).await.is_err() {
-            tracing::warn!("requests were still in work {} ms after the stop", limit.as_millis());
+            tracing::warn!("requests were still in flight {} ms after shutdown began", limit.as_millis());
         }
         parts_stop.cancel();
         self.supervision.stop().await;

@@ -45,7 +45,7 @@ pub enum MediumError {
     Metadata(#[from] MetadataError),
     /// The node was a member in memory.
     #[error(
-        "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has forgotten its log and its votes, so it must not start under this id again. Remove it on another member (`aspen member remove {node_id}`), then start it with a join ticket (`aspen ticket new`, `aspen-node --join`) and without node_id. If that cluster is gone, delete {} instead",
+        "node {node_id} ran with storage = \"memory\" in a cluster with other members, and has lost its log and its votes, so it must not start under this ID again. Run `aspen member remove {node_id}` and `aspen ticket new` on another member, then start this node with `--join TICKET` and without node_id. If that cluster no longer exists, delete {} instead",
         record.display()
     )]
     Forgotten {
@@ -56,7 +56,7 @@ pub enum MediumError {
     },
     /// The node is a member on disk.
     #[error(
-        "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would lack them, so it must not start under this id. Start it with storage = \"redb\", or remove it on another member (`aspen member remove {node_id}`) and start it with a join ticket and without node_id. Nothing was changed",
+        "{} holds the log and the votes of node {node_id}, which has peers. With storage = \"memory\" it would run without them, so it must not start under this ID. Start it with storage = \"redb\", or run `aspen member remove {node_id}` and `aspen ticket new` on another member and start this node with `--join TICKET` and without node_id. Nothing was changed",
         dir.display()
     )]
     OnDisk {
@@ -115,7 +115,7 @@ impl Medium {
                 return Err(MediumError::OnDisk { node_id, dir: dir.to_owned() });
             }
             tracing::warn!(
-                "{} holds data that node {node_id} stored on disk. A node in memory neither serves nor changes it; storage = \"redb\" serves it again",
+                "{} holds data that node {node_id} stored with storage = \"redb\". With storage = \"memory\" that data is neither served nor changed; switch back to serve it again",
                 dir.display()
             );
         }
@@ -125,7 +125,7 @@ impl Medium {
         }
         if let Self::Memory(disk) = self {
             tracing::warn!(
-                "storage is \"memory\": this node forgets all data and its votes when it exits. It has {} for its log, state and snapshots",
+                "storage is \"memory\": this node loses all data and its votes when it exits. It can use {} for its log, state and snapshots",
                 ByteSize(disk.room().total_bytes)
             );
         }

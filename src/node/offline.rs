@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aspen_model::key_count;
-use aspen_store::disk::{Disk, RealDisk};
+use aspen_store::disk::{Disk, METADATA_FILE, RealDisk};
 use aspen_store::legacy::{self, MigrationError};
 use aspen_store::offline::recover::{self, RecoverError, Recovered, RecoveryPlan};
 use aspen_store::offline::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::offline::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
+use aspen_store::suggest::quoted;
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -37,8 +38,8 @@ pub struct Outcome {
 pub enum CareError {
     /// The node runs.
     #[error(
-        "the node of {} runs{}: stop it first. A running node checks itself in the background",
-        dir.display(), pid.map_or(String::new(), |pid| format!(", as process {pid}"))
+        "the node that uses {} is running{}: stop it first. A running node scrubs its data in the background",
+        dir.display(), pid.map_or(String::new(), |pid| format!(" as process {pid}"))
     )]
     Running {
         /// The directory.
@@ -180,13 +181,13 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
     if plan.is_alone() {
         let id = plan.node_id;
         text.push_str(&format!(
-            "There is nothing to recover: node {id} is the only member, and needs no other. Start it."
+            "There is nothing to recover: node {id} is the only member, so it has a quorum by itself. Start it."
         ));
     } else if yes {
         let recovered = quietly(|| plan.carry_out()).map_err(failed)?;
         text.push_str(&new_cluster(&plan, &recovered));
     } else {
-        text.push_str(&what_recovery_does(&plan));
+        text.push_str(&what_recovery_does(dir, &plan));
     }
     Ok(Outcome { text, is_well: true })
 }
@@ -238,8 +239,8 @@ fn describe(dir: &Path, report: &Report) -> String {
         text.push_str(&sentence);
         text.push('\n');
     };
-    let node = report.node_id.map_or("a node of unknown id".to_owned(), |id| format!("node {id}"));
-    let cluster = report.cluster_id.map_or("of no cluster yet".to_owned(), |id| format!("of cluster {id}"));
+    let node = report.node_id.map_or("unknown node".to_owned(), |id| format!("node {id}"));
+    let cluster = report.cluster_id.map_or("in no known cluster".to_owned(), |id| format!("of cluster {id}"));
     line(format!("{}: {node} {cluster}", dir.display()));
     if let (Some(revision), Some(keys)) = (report.revision, report.keys) {
         let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
@@ -257,15 +258,15 @@ fn describe(dir: &Path, report: &Report) -> String {
         line(format!("note: {note}"));
     }
     for damage in &report.damage {
-        let what = if damage.is_damage() { "damage" } else { "failure" };
+        let what = if damage.is_damage() { "problem" } else { "failure" };
         line(format!("{what}: {damage}"));
     }
     let damaged = report.damage.iter().filter(|damage| damage.is_damage()).count();
     match damaged {
-        0 if report.damage.is_empty() => line("all is well".to_owned()),
-        0 => line("no damage was found in what could be read".to_owned()),
-        1 => line("1 piece of damage was found".to_owned()),
-        count => line(format!("{count} pieces of damage were found")),
+        0 if report.damage.is_empty() => line("no corruption found".to_owned()),
+        0 => line("no corruption found in the files that could be read".to_owned()),
+        1 => line("corruption found: 1 problem".to_owned()),
+        count => line(format!("corruption found: {count} problems")),
     }
     text
 }
@@ -274,17 +275,19 @@ fn table(checks: &[Check]) -> String {
     let mut table = Table::new();
     let rows = checks.iter().map(|check| {
         let result = match check.outcome {
-            FileOutcome::Whole => "whole",
-            FileOutcome::Damaged => "DAMAGED",
+            FileOutcome::Whole => "ok",
+            FileOutcome::Damaged => "CORRUPT",
             FileOutcome::Unreadable => "UNREADABLE",
             FileOutcome::Missing => "MISSING",
-            FileOutcome::Absent => "not there, not needed",
+            FileOutcome::Absent => "absent, not needed",
         };
         let (records, bytes) = (check.records.to_string(), ByteSize(check.bytes).to_string());
-        [check.file.display().to_string(), check.holds.to_owned(), records, bytes, result.to_owned()]
+        // The value of `holds` is released as part of the JSON report.
+        let contents = if check.file == Path::new(METADATA_FILE) { "identity, peers" } else { check.holds };
+        [check.file.display().to_string(), contents.to_owned(), records, bytes, result.to_owned()]
     });
     table.load_style(presets::NOTHING);
-    table.set_header(["FILE", "HOLDS", "RECORDS", "SIZE", "RESULT"]).add_rows(rows);
+    table.set_header(["FILE", "CONTENTS", "RECORDS", "SIZE", "RESULT"]).add_rows(rows);
     for number in [2, 3] {
         if let Some(column) = table.column_mut(number) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -299,15 +302,15 @@ fn intention(dir: &Path, plan: &Plan) -> String {
         Action::Nothing => "there is nothing to repair".to_owned(),
         Action::SetSnapshotsAside { files } => {
             let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-            format!("would rename {}; the node makes another snapshot by itself", names.join(", "))
+            format!("would rename {}; the node creates a new snapshot automatically", names.join(", "))
         }
         Action::RebuildState { snapshot, from, to, .. } => {
-            format!("would make state.redb anew from {}", sources(snapshot.as_deref(), *from, *to))
+            format!("would rebuild state.redb from {}", sources(snapshot.as_deref(), *from, *to))
         }
         Action::Wait { reason } => format!(
             "cannot be repaired now: {reason}.\n\
-             That is no damage: what is in the file may be whole. See to the disk and to who may read the file, then\n\
-             run this again. Where the disk never gives it again, it is lost:\n{}",
+             This is an I/O error, so the data may be intact. Check the disk and the file's permissions, then run this\n\
+             command again. If the file stays unreadable, its data is lost, and the following applies.\n{}",
             replacement(dir, &plan.report)
         ),
         Action::Rejoin { reason } => {
@@ -319,9 +322,9 @@ fn intention(dir: &Path, plan: &Plan) -> String {
 fn sources(snapshot: Option<&Path>, from: u64, to: u64) -> String {
     let entries = to.checked_sub(1).filter(|_| to > from).map(|last| format!("log entries {from} to {last}"));
     match (snapshot.map(Path::display), entries) {
-        (Some(snapshot), Some(entries)) => format!("the snapshot {snapshot} and the {entries}"),
-        (Some(snapshot), None) => format!("the snapshot {snapshot}; no committed entry comes after it"),
-        (None, Some(entries)) => format!("the {entries}"),
+        (Some(snapshot), Some(entries)) => format!("the snapshot {snapshot} and {entries}"),
+        (Some(snapshot), None) => format!("the snapshot {snapshot}; no committed entry follows it"),
+        (None, Some(entries)) => entries,
         (None, None) => "nothing: the log has no committed entry".to_owned(),
     }
 }
@@ -331,33 +334,42 @@ fn account(plan: &Plan, repaired: &Repaired) -> String {
     let mut text = String::new();
     if let Action::RebuildState { snapshot, from, to, .. } = &plan.action {
         let sources = sources(snapshot.as_deref(), *from, *to);
-        writeln!(text, "made state.redb anew from {sources}").expect("writing to a string succeeds");
+        writeln!(text, "rebuilt state.redb from {sources}").expect("writing to a string succeeds");
     }
     for kept in &repaired.kept {
-        writeln!(text, "kept what was damaged as {}; delete it when the node serves again", kept.display())
-            .expect("writing to a string succeeds");
+        writeln!(
+            text,
+            "kept the corrupt file as {}; delete it once the node is serving again",
+            kept.display()
+        )
+        .expect("writing to a string succeeds");
     }
-    text.push_str("the node can be started. If the disk is failing, replace the node instead");
+    text.push_str("you can start the node now. If its disk is failing, replace the node instead");
     text
 }
 
 /// The way back for a node whose log cannot be trusted any more.
 fn replacement(dir: &Path, report: &Report) -> String {
     let id = report.node_id.map_or("N".to_owned(), |id| id.to_string());
-    let dir = dir.display();
+    // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
+    let named = dir.file_name().map(|name| dir.with_file_name(name));
+    let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
     let whose = match report.node_id {
         Some(_) => "",
-        None => " (N is the id of this node; `aspen member list` on another member shows it)",
+        None => " (N is this node's ID; `aspen member list` on another member shows it)",
     };
     format!(
-        "The node must not vote again with what is left. Replace it{whose}:\n\
-         \x20 1. on another member:  aspen member remove {id}\n\
-         \x20 2. here:               mv {dir} {dir}.damaged\n\
-         \x20 3. on another member:  aspen ticket new\n\
-         \x20 4. here, with what that printed; the node gets an id that was never used, and its vote:\n\
-         \x20                        aspen-node --data-dir {dir} --join TICKET\n\
-         If this is the only node of its cluster, restore the directory from a backup instead: \
-         what is damaged here exists nowhere else."
+        "The node must not vote again with this data. Replace it{whose}:\n\
+         \x20 1. On another member, remove this node:\n\
+         \x20      aspen member remove {id}\n\
+         \x20 2. On this machine, move the data directory away:\n\
+         \x20      mv {dir} {dir}.damaged\n\
+         \x20 3. On another member, create a join ticket:\n\
+         \x20      aspen ticket new\n\
+         \x20 4. On this machine, start the node with that ticket and its usual settings, but without node_id.\n\
+         \x20    It gets a new ID and becomes a voter:\n\
+         \x20      aspen-node --data-dir {dir} --join TICKET\n\
+         If this is the cluster's only node, no other member has its data: restore a backup instead."
     )
 }
 
@@ -372,74 +384,88 @@ fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
     let cluster = from.map_or("an unknown cluster".to_owned(), |id| format!("cluster {id}"));
     line(format!("{}: node {node_id} of {cluster}", dir.display()));
     if plan.is_unfinished {
-        line("an earlier recovery was cut short; this one completes it".to_owned());
+        line("an earlier recovery was interrupted; this one completes it".to_owned());
     }
     line(String::new());
-    line("members, as this node knew them last:".to_owned());
+    line("members, as last known to this node:".to_owned());
     for member in members {
-        let role = if member.is_voter { "voter" } else { "learner, without a vote" };
+        let role = if member.is_voter { "voter" } else { "learner" };
         let this = if member.node_id == *node_id { ", this node" } else { "" };
         let addresses: Vec<String> = member.info.addresses.iter().map(ToString::to_string).collect();
         line(format!("  {:>4}  {role}{this}  {}", member.node_id, addresses.join(", ")));
     }
     line(String::new());
-    line("what it holds:".to_owned());
+    line("this node has:".to_owned());
     let index = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let id = |id: &Option<_>| id.as_ref().map_or("none".to_owned(), ToString::to_string);
-    line(format!("  revision {revision} with {}, with all of its log", key_count(*keys)));
-    line(format!("  last log entry {}, committed as far as it knows {}", id(last), id(committed)));
+    line(format!("  revision {revision} with {}, once its whole log is applied", key_count(*keys)));
+    line(format!("  last log entry {}; last entry known to be committed {}", id(last), id(committed)));
     if report.applied_index < last.map(|last| last.index) {
         let applied = index(report.applied_index);
-        line(format!("  last entry in the state on disk {applied}; the next start applies the others"));
+        line(format!("  entries up to {applied} in state.redb; the next start applies the rest"));
     }
     line(String::new());
     line("what may be lost:".to_owned());
     let voters = members.iter().filter(|member| member.is_voter).count();
     if members.iter().any(|member| member.node_id == *node_id && member.is_voter) && voters == 1 {
-        line("  nothing: it is the only voter, so nothing was acknowledged without it".to_owned());
+        line("  nothing: this node is the only voter, so it has every acknowledged write".to_owned());
     } else {
         line(format!(
-            "  whatever the other members acknowledged behind entry {}. It cannot know whether there is any",
+            "  any writes that the other members committed after entry {}; this node cannot know whether there are any.",
             index(last.map(|last| last.index))
         ));
         line(
-            "  If there is another survivor, compare, and recover the one whose last entry is the higher:"
+            "  If other nodes survived, run `aspen-node recover` on each without --yes, and pick the highest last log entry:"
                 .to_owned(),
         );
-        line(
-            "  the term counts first, which stands in front, then the index, which stands behind".to_owned(),
-        );
+        line("  compare the term first, then the index (T1-N1.52 is term 1, index 52).".to_owned());
     }
     if let Some((first, last)) = plan.uncommitted() {
         let entries = match first == last {
-            true => format!("Entry {first}, which it does not know to be committed, is"),
-            false => format!("Entries {first} to {last}, which it does not know to be committed, are"),
+            true => format!("Entry {first} is"),
+            false => format!("Entries {first} to {last} are"),
         };
-        line(format!("{entries} kept: a majority may have had it all, and then it was acknowledged."));
-        line("What no majority had is of writes whose senders never learnt what became of them.".to_owned());
+        line(format!(
+            "{entries} not known to be committed, but will be kept: a majority may have acknowledged such entries."
+        ));
+        line(
+            "Entries that never reached a majority were never acknowledged, so keeping them is safe."
+                .to_owned(),
+        );
     }
     text
 }
 
-fn what_recovery_does(plan: &RecoveryPlan) -> String {
+fn what_recovery_does(dir: &Path, plan: &RecoveryPlan) -> String {
     format!(
-        "With --yes node {id} becomes the only member of a new cluster, under another cluster id, with all that\n\
-         it holds, at a revision beyond all that the others may have reached. The other members can never join\n\
-         with what they have: each needs an empty directory and an id that was never used. While a majority of\n\
-         the voters may come back, start those instead: then nothing is lost. Nothing was changed.",
-        id = plan.node_id
+        "With --yes, node {id} becomes the only member of a new cluster with a new cluster ID. It keeps all of its data,\n\
+         and its revision jumps past any revision that the other members may have reached. They cannot rejoin with\n\
+         their data: each needs an empty data directory and a new node ID. If a majority of the voters can still come\n\
+         back, start them instead: then nothing is lost.\n\n\
+         Nothing was changed. To recover this node, run:\n\
+         \x20 aspen-node recover --data-dir {dir} --yes",
+        id = plan.node_id,
+        dir = quoted(dir)
     )
 }
 
 fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered) -> String {
     let Recovered { cluster_id, log_id } = recovered;
     let id = plan.node_id;
+    let own = plan.members.iter().find(|member| member.node_id == id);
+    let addr = own.and_then(|member| member.info.http_addr);
+    let addr = addr.map_or_else(String::new, |addr| format!(" --addr {}", quoted(addr.to_string())));
+    let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
     format!(
-        "node {id} is the only member of the new cluster {cluster_id}, by log entry {log_id}\n\
-         \x20 1. take the tickets of the old members out of its configuration, and start it\n\
-         \x20 2. look whether all is there:      aspen --cluster-id {cluster_id} status; aspen range --limit 10\n\
-         \x20 3. here, for each node that joins:  aspen ticket new\n\
-         \x20 4. there, with what that printed, the old data directory moved away; the node gets an id that was\n\
-         \x20    never used, and its vote:        aspen-node --data-dir DIR --join TICKET"
+        "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
+         \x20 1. Remove the old members' tickets from the node's configuration, and start the node.\n\
+         \x20 2. Check its data. Add --token-file, or https:// and the TLS flags, if the node requires them:\n\
+         \x20      {aspen} status\n\
+         \x20      {aspen} range --limit 10\n\
+         \x20 3. Create a join ticket for each node that will join:\n\
+         \x20      {aspen} ticket new\n\
+         \x20 4. Start each such node with its ticket, on an empty data directory and without node_id.\n\
+         \x20    It gets a new ID and becomes a voter:\n\
+         \x20      aspen-node --data-dir DIR --join TICKET"
     )
 }

@@ -61,8 +61,7 @@ impl Reload {
             match loaded.map_err(anyhow::Error::from).and_then(|loaded| self.put_in_force(loaded?)) {
                 Ok(()) => {}
                 Err(error) => tracing::error!(
-                    "the settings were not read again: {error}. Those in force stay; put the settings right, then \
-                     send SIGHUP again (`systemctl reload`)"
+                    "cannot reload the configuration: {error}. The current settings stay in effect; fix the configuration, then send SIGHUP again (`systemctl reload aspen`)"
                 ),
             }
             systemd::ready(&self.cluster.status());
@@ -78,27 +77,26 @@ impl Reload {
         if changed.contains(&"log_filter") {
             let filter = &loaded.config.log_filter;
             let before = self.logs.configure(filter)?;
-            tracing::info!("the log filter is '{filter}' now, and was '{before}'");
+            tracing::info!("changed the log filter from '{before}' to '{filter}'");
         }
         for setting in &loaded.config.peers {
             match self.book.declare_configured(crate::startup::resources::peer(setting)?) {
                 Ok(()) | Err(DeclareError::Own(_)) => {}
-                Err(error) => tracing::warn!("a peer is left out: {error}"),
+                Err(error) => tracing::warn!("ignoring a configured peer: {error}"),
             }
         }
         let gone = in_force.config.peers.iter().filter(|peer| !loaded.config.peers.contains(peer)).count();
         if gone > 0 {
             tracing::warn!(
-                "{gone} peers that the settings name no more stay known until the next start; `aspen member remove` \
-                 cuts a member off at once"
+                "{gone} peers were removed from the configuration, but stay known until the next restart; `aspen member remove ID` disconnects a member immediately"
             );
         }
         let later: Vec<&str> = changed.iter().copied().filter(|key| !RELOADED.contains(key)).collect();
         if later.is_empty() {
-            tracing::info!("the settings were read again");
+            tracing::info!("reloaded the configuration");
         } else {
             tracing::warn!(
-                "the settings were read again; these take effect with the next start: {}",
+                "reloaded the configuration; these settings take effect only after a restart: {}",
                 later.join(", ")
             );
         }

@@ -143,13 +143,13 @@ impl Supervision {
         // Each part takes up to the half of this by itself.
         self.root.stop_children_and_wait(None, Some(super::stop_timeout() * 2)).await;
         if self.root.stop_and_wait(None, Some(super::stop_timeout())).await.is_err() {
-            tracing::debug!("the supervisor was gone already");
+            tracing::debug!("the supervisor had already stopped");
         }
     }
 
     fn send(&self, message: SupervisorMessage) {
         if self.root.cast(message).is_err() {
-            fail(&self.failure, &self.stop, "the supervisor has ended".to_owned());
+            fail(&self.failure, &self.stop, "the supervisor has stopped".to_owned());
         }
     }
 }
@@ -203,7 +203,7 @@ impl Actor for Supervisor {
         let (actor, reason) = match event {
             SupervisionEvent::ActorFailed(actor, error) => (actor, error.to_string()),
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
-                (actor, reason.unwrap_or_else(|| "it ended".to_owned()))
+                (actor, reason.unwrap_or_else(|| "it stopped".to_owned()))
             }
             _ => return Ok(()),
         };
@@ -216,7 +216,7 @@ impl Actor for Supervisor {
         let restarted =
             part.and_then(|mut part| part.count_restart(Instant::now()).map(|pause| (part, pause)));
         if let Some((part, pause)) = restarted {
-            tracing::warn!(part = name, "{name} failed and is started again in {pause:?}: {reason}");
+            tracing::warn!(part = name, "{name} failed and will restart in {pause:?}: {reason}");
             myself.send_after(pause, || SupervisorMessage::Run(part));
         } else {
             fail(&tree.failure, &tree.stop, format!("{name} failed: {reason}"));
@@ -294,7 +294,7 @@ impl Actor for PartActor {
                 myself.stop(None);
                 Ok(())
             }
-            Ok(()) => Err("it ended although the node runs on".into()),
+            Ok(()) => Err("it stopped unexpectedly".into()),
         }
     }
 

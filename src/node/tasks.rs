@@ -103,7 +103,7 @@ impl Parts<'_> {
             }
             Ok(())
         };
-        self.supervision.run(Part::vital("the data directory", watch));
+        self.supervision.run(Part::vital("the data directory check", watch));
     }
 
     /// Ends the node when its log or its state is damaged on disk.
@@ -115,7 +115,7 @@ impl Parts<'_> {
                 damage = scrubber.damage() => Err(damage.into()),
             }
         };
-        self.supervision.run(Part::vital("the disk", watch));
+        self.supervision.run(Part::vital("storage", watch));
     }
 
     /// Has members recognized whose data directory was rolled back, and ends the node if it is this one.
@@ -128,7 +128,7 @@ impl Parts<'_> {
                 diverged = transport.diverged() => Err(diverged.into()),
             }
         };
-        self.supervision.run(Part::vital("the progress on disk", watch));
+        self.supervision.run(Part::vital("the rollback check", watch));
     }
 
     /// Reads the settings again when it is asked to.

@@ -18,13 +18,17 @@ use tokio::sync::Notify;
 use tracing::error;
 
 use crate::format::record::SealProblem;
+use crate::suggest;
 
 /// What to do about a log, a state or metadata that a node cannot start with: the end of each such error.
 /// A member that is put back to an older state has forgotten votes and entries that others count on, and
-/// nothing notices it.
-pub const WHAT_TO_DO: &str = "Run `aspen-node repair`: it mends what can be mended, or prints how to replace the \
-     node. Only where this is the one node of its cluster may a backup of the directory be put back instead: a \
-     member would have forgotten what it has acknowledged";
+/// nothing notices it. Use [`what_to_do`] if the data directory is known.
+pub const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
+
+/// [`WHAT_TO_DO`] with the data directory in its command.
+pub fn what_to_do(dir: &Path) -> String {
+    WHAT_TO_DO.replacen("DIR", &suggest::quoted_absolute(dir), 1)
+}
 
 /// Something on disk is not what was written, or the disk does not give or take it, or it is of a newer Aspen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
@@ -55,9 +59,9 @@ pub enum Kind {
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Damaged => "is damaged",
+            Self::Damaged => "is corrupt",
             Self::Failed => "cannot be read or written",
-            Self::Newer => "cannot be read by this program",
+            Self::Newer => "cannot be read by this build",
         })
     }
 }
@@ -188,7 +192,7 @@ impl DamageAlarm {
 pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Whether the disk did not do what it was asked to, and nothing says that what is on it is wrong.
@@ -216,11 +220,11 @@ mod tests {
     #[test]
     fn the_sentence_names_file_and_place() {
         for (place, expected) in [
-            (Place::File, "/d/state.redb is damaged: the checksum is wrong"),
-            (Place::Offset(8192), "/d/state.redb, offset 8192, is damaged: the checksum is wrong"),
+            (Place::File, "/d/state.redb is corrupt: the checksum is wrong"),
+            (Place::Offset(8192), "/d/state.redb, offset 8192, is corrupt: the checksum is wrong"),
             (
                 Place::row("data", b"a\"\x00"),
-                "/d/state.redb, table 'data', key \"a\\\"\\x00\", is damaged: the checksum is wrong",
+                "/d/state.redb, table 'data', key \"a\\\"\\x00\", is corrupt: the checksum is wrong",
             ),
         ] {
             assert_eq!(damage(place).to_string(), expected);
@@ -242,7 +246,7 @@ mod tests {
             [both(io::ErrorKind::InvalidData), both(io::ErrorKind::UnexpectedEof)].into_iter().flatten();
         for damaged in lies.chain([of(redb::Error::Corrupted("page".to_owned()))]) {
             assert!(damaged.is_damage());
-            assert!(damaged.to_string().starts_with("state.redb is damaged: "), "{damaged}");
+            assert!(damaged.to_string().starts_with("state.redb is corrupt: "), "{damaged}");
         }
     }
 
@@ -251,7 +255,7 @@ mod tests {
         let of = |problem| Damage::of_record(Path::new("metadata.redb"), Place::File, &problem);
         let newer = of(SealProblem::Newer(2));
         assert!(!newer.is_damage());
-        let begins = "metadata.redb cannot be read by this program: it was written by a newer Aspen";
+        let begins = "metadata.redb cannot be read by this build: it was written by a newer Aspen";
         assert!(newer.to_string().starts_with(begins), "{newer}");
         assert!(of(SealProblem::Version(2)).is_damage());
     }
@@ -259,7 +263,7 @@ mod tests {
     #[test]
     fn a_panic_of_the_database_is_damage() {
         let seen: Result<(), _> = looking_at(Path::new("x.redb"), || panic!("no such page"));
-        assert_eq!(seen.unwrap_err().to_string(), "x.redb is damaged: no such page");
+        assert_eq!(seen.unwrap_err().to_string(), "x.redb is corrupt: no such page");
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ use tracing::{debug, info};
 
 use self::checksummed_file::CheckedFile;
 use super::disk::{self, Disk};
-use crate::corruption::{Damage, DamageAlarm, Place, WHAT_TO_DO, is_io_failure_kind, panic_message};
+use crate::corruption::{Damage, DamageAlarm, Place, is_io_failure_kind, panic_message, what_to_do};
 
 /// Why a database file could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,8 @@ pub enum OpenDatabaseError {
     },
     /// The file holds something else, or not all that was written.
     #[error(
-        "{} cannot be read: {problem}. It is damaged, or no file of Aspen's. {WHAT_TO_DO}", path.display()
+        "{} cannot be read: {problem}. It is corrupt, or not an Aspen file. {}",
+        path.display(), what_to_do(disk::parent(path))
     )]
     Damaged {
         /// The file.
@@ -83,7 +84,7 @@ pub(super) fn open_checked(
     let file_bytes = file.len().map_err(|source| OpenDatabaseError::Io { path: path.to_owned(), source })?;
     let check = file_bytes <= whole_check_max_bytes;
     if !check {
-        info!(path = %path.display(), file_bytes, "too large to be checked at the start; it is checked while it is used");
+        info!(path = %path.display(), file_bytes, "the database is too large to verify at startup; it is verified while the node runs");
     }
     on_checked(CheckedFile::new(file, Some(disk.clone()), path, alarm.clone()), path, cache_bytes, check)
 }
@@ -133,7 +134,7 @@ fn create_if_missing(
     let io = |source| OpenDatabaseError::Io { path: path.to_owned(), source };
     if !disk.exists(path).map_err(io)? {
         create(disk, path, cache_bytes, init)?;
-        info!(path = %path.display(), "made a new database");
+        info!(path = %path.display(), "created a new database");
     }
     Ok(())
 }
@@ -271,7 +272,7 @@ mod tests {
             let error = open(&path).unwrap_err();
             let text = error.to_string();
             assert!(matches!(error, OpenDatabaseError::Damaged { .. }), "{} bytes: {text}", content.len());
-            assert!(text.contains("x.redb") && text.ends_with(WHAT_TO_DO), "{text}");
+            assert!(text.contains("x.redb") && text.ends_with(&what_to_do(dir.path())), "{text}");
         }
     }
 

@@ -287,7 +287,7 @@ impl Watched {
             Err(error) => {
                 // What is admitted is counted on, so this errs on the safe side.
                 if !self.blind.swap(true, Ordering::Relaxed) {
-                    tracing::warn!("the data directory's file system does not say how full it is: {error}");
+                    tracing::warn!("cannot determine the free space of the data directory: {error}");
                 }
             }
         }

@@ -28,5 +28,5 @@ pub mod verify;
 pub(crate) use apply::apply;
 pub(crate) use command::Command;
 pub use directory::migrate;
-pub use error::{IF_CORRUPT, MigrationError};
+pub use error::MigrationError;
 pub use verify::verify;

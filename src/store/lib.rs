@@ -28,6 +28,7 @@ pub mod offline;
 pub mod runtime;
 pub mod snapshot;
 pub mod state;
+pub mod suggest;
 #[cfg(any(test, madsim, feature = "simulated-disk"))]
 pub mod testing;
 pub mod types;
@@ -90,8 +91,8 @@ pub enum StorageError {
     },
     /// The file is a database, but what it holds is damaged or something else.
     #[error(
-        "the database {} does not hold Aspen's state: {source}. {}",
-        path.display(), corruption::WHAT_TO_DO
+        "the database {} does not hold a valid Aspen state: {source}. {}",
+        path.display(), corruption::what_to_do(disk::parent(path))
     )]
     Content {
         /// The file.

@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::rollback::Process;
-use super::disk::{Disk, RealDisk};
-use crate::corruption::{Damage, Place, WHAT_TO_DO};
+use super::disk::{self, Disk, RealDisk};
+use crate::corruption::{Damage, Place, what_to_do};
 use crate::db::{self, OpenDatabaseError, guarded};
 use crate::disk::METADATA_FILE;
 use crate::format::record::{self, SealError};
@@ -93,7 +93,7 @@ pub enum MetadataError {
     /// A value that cannot be trusted.
     #[error(
         "{}: {source}{}", path.display(),
-        if source.problem.is_damage() { format!(". {WHAT_TO_DO}") } else { String::new() }
+        if source.problem.is_damage() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
     )]
     Record {
         /// The file.
@@ -102,7 +102,10 @@ pub enum MetadataError {
         source: SealError,
     },
     /// A value that every data directory has is not there.
-    #[error("{} has no {key}: it is damaged, or no file of Aspen's. {WHAT_TO_DO}", path.display())]
+    #[error(
+        "{} has no {key}: it is corrupt, or not an Aspen file. {}",
+        path.display(), what_to_do(disk::parent(path))
+    )]
     Missing {
         /// The file.
         path: PathBuf,
@@ -111,8 +114,7 @@ pub enum MetadataError {
     },
     /// Written by a newer Aspen.
     #[error(
-        "the data directory of {} has format {found}, and this program knows formats up to {FORMAT}. Start it \
-         with the Aspen that wrote it, or a newer one", path.display()
+        "the data directory of {} has format {found}, but this build reads only formats up to {FORMAT}. Start the node with the Aspen version that wrote it, or a newer one", path.display()
     )]
     NewerFormat {
         /// The file.
@@ -122,8 +124,7 @@ pub enum MetadataError {
     },
     /// The directory is another node's.
     #[error(
-        "the data directory belongs to node {stored}, and the configuration says node {given}. A node's id never \
-         changes: set it to {stored}, or give node {given} an empty data directory"
+        "the data directory belongs to node {stored}, but node_id is {given}. A node's ID never changes: set node_id to {stored}, or give node {given} an empty data directory"
     )]
     OtherNode {
         /// Whose it is.
@@ -133,14 +134,12 @@ pub enum MetadataError {
     },
     /// The directory's node has no id yet.
     #[error(
-        "the data directory is that of a node that was to join a cluster and has not: start it with its join ticket (--join), or on an empty data directory"
+        "the data directory belongs to a node that has not finished joining its cluster: start it with its join ticket (--join), or use an empty data directory"
     )]
     Unnamed,
     /// The directory is another key's.
     #[error(
-        "the data directory belongs to the key {stored}, and the node was started with the key {given}. A node's \
-         key never changes: put the old secret key back, or give the new key an empty data directory and another \
-         node id"
+        "the data directory belongs to the key {stored}, but the node was started with the key {given}. A node's key never changes: restore the old secret key, or use the new key with an empty data directory and a new node ID"
     )]
     OtherKey {
         /// Whose it is.
@@ -150,8 +149,7 @@ pub enum MetadataError {
     },
     /// The directory is part of another cluster.
     #[error(
-        "this node belongs to cluster {stored} and cannot join cluster {given}. To move it, give it an empty data \
-         directory and another node id"
+        "this node belongs to cluster {stored} and cannot join cluster {given}. To move it, give it an empty data directory and a new node ID"
     )]
     OtherCluster {
         /// Where it belongs.
@@ -160,7 +158,7 @@ pub enum MetadataError {
         given: ClusterId,
     },
     /// More peers than are kept.
-    #[error("{count} peers cannot be remembered: the limit is {PEERS_MAX_COUNT}")]
+    #[error("cannot store {count} peers: the limit is {PEERS_MAX_COUNT}")]
     TooManyPeers {
         /// How many there were.
         count: usize,

@@ -217,7 +217,7 @@ impl DiskLog {
         if to.index >= indexes.end {
             return Err(LogError::PurgesUnsavedState { index: to.index, next: indexes.end, durable });
         }
-        debug!(asked = to.index, durable, "the log is purged only as far as the state is on disk");
+        debug!(asked = to.index, durable, "purging the log only up to the last checkpoint");
         let Some(index) = durable.filter(|index| indexes.contains(index)) else { return Ok(None) };
         let entries = self.reader().read(index..index + 1, usize::MAX).await?;
         Ok(entries.first().map(|entry| entry.log_id))

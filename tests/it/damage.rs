@@ -74,11 +74,15 @@ fn damaged_state_is_reported_and_made_anew_and_the_node_serves_the_same() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = written(dir.path());
     assert!(node.terminate().success(), "{}", node.log());
-    assert_says(&aspen_node(&["verify"], &node.dir), 0, &["node 1 of cluster", "state.redb", "all is well"]);
+    assert_says(
+        &aspen_node(&["verify"], &node.dir),
+        0,
+        &["node 1 of cluster", "state.redb", "no corruption found"],
+    );
 
     damage(&node.dir.join("state.redb"));
     let found = aspen_node(&["verify"], &node.dir);
-    assert_says(&found, 1, &["state.redb, offset ", "DAMAGED", "1 piece of damage"]);
+    assert_says(&found, 1, &["state.redb, offset ", "CORRUPT", "corruption found: 1 problem"]);
     let report = aspen_node(&["verify", "--json"], &node.dir);
     let report: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();
     assert!(report["damage"][0]["place"]["offset"].as_u64().unwrap() > 0, "{report}");
@@ -87,12 +91,12 @@ fn damaged_state_is_reported_and_made_anew_and_the_node_serves_the_same() {
     assert!(node.last_log().contains("aspen-node repair"), "{}", node.last_log());
 
     let before = contents(&node.dir);
-    assert_says(&aspen_node(&["repair", "--dry-run"], &node.dir), 0, &["would make state.redb anew"]);
+    assert_says(&aspen_node(&["repair", "--dry-run"], &node.dir), 0, &["would rebuild state.redb"]);
     assert!(contents(&node.dir) == before && !node.dir.join("state.redb.damaged-1").exists());
     let repaired = aspen_node(&["repair"], &node.dir);
-    assert_says(&repaired, 0, &["made state.redb anew from", "state.redb.damaged-1"]);
+    assert_says(&repaired, 0, &["rebuilt state.redb from", "state.redb.damaged-1"]);
     assert!(contents(&node.dir)[..2] == before[..2], "more than the state was replaced");
-    assert_says(&aspen_node(&["verify"], &node.dir), 0, &["all is well"]);
+    assert_says(&aspen_node(&["verify"], &node.dir), 0, &["no corruption found"]);
     node.start_serving();
     assert_data_kept(&node);
 }
@@ -104,11 +108,11 @@ fn the_state_of_another_cluster_is_refused_and_made_anew() {
     other.put("key-0", "foreign");
     assert!(node.terminate().success() && other.terminate().success());
     fs::copy(other.dir.join("state.redb"), node.dir.join("state.redb")).unwrap();
-    assert_says(&aspen_node(&["verify"], &node.dir), 1, &["the state of another cluster"]);
+    assert_says(&aspen_node(&["verify"], &node.dir), 1, &["the state belongs to another cluster"]);
     node.spawn();
     assert_eq!(node.wait_for_end().code(), Some(1));
-    assert!(node.last_log().contains("is that of another cluster"), "{}", node.last_log());
-    assert_says(&aspen_node(&["repair"], &node.dir), 0, &["made state.redb anew"]);
+    assert!(node.last_log().contains("belongs to another cluster"), "{}", node.last_log());
+    assert_says(&aspen_node(&["repair"], &node.dir), 0, &["rebuilt state.redb"]);
     node.start_serving();
     assert_data_kept(&node);
 }
@@ -124,11 +128,7 @@ fn a_log_whose_end_is_wiped_is_reported_and_the_state_keeps_its_writes() {
     let end = log.iter().rposition(|byte| *byte != 0).unwrap();
     log[end - BLOCK_BYTES..].fill(0);
     fs::write(node.dir.join(LOG), log).unwrap();
-    assert_says(
-        &aspen_node(&["verify"], &node.dir),
-        0,
-        &[REPORT, "the next start keeps the writes in between"],
-    );
+    assert_says(&aspen_node(&["verify"], &node.dir), 0, &[REPORT, "the next start keeps the later writes"]);
     assert_says(&aspen_node(&["repair"], &node.dir), 0, &["there is nothing to repair"]);
     node.start_serving();
     assert!(node.last_log().contains(REPORT), "{}", node.last_log());
@@ -170,7 +170,7 @@ fn node_whose_data_directory_is_removed_ends_and_says_so() {
     // Its unit does not start it again: that would make an empty cluster.
     assert_eq!(node.wait_for_end().code(), Some(2));
     assert!(
-        node.last_log().contains("was removed, replaced or unmounted while the node ran"),
+        node.last_log().contains("was removed, replaced or unmounted while the node was running"),
         "{}",
         node.last_log()
     );
@@ -244,7 +244,7 @@ fn root_repairs_with_the_rights_of_the_directorys_owner_alone() {
         }
     }
 
-    assert_says(&aspen_node(&["verify"], &node.dir), 0, &["all is well"]);
+    assert_says(&aspen_node(&["verify"], &node.dir), 0, &["no corruption found"]);
     for path in files(&node.dir) {
         let found = fs::symlink_metadata(&path).unwrap();
         assert_eq!((found.uid(), found.gid()), OWNER, "{}", path.display());
@@ -279,14 +279,18 @@ fn log_that_cannot_be_read_is_not_called_damaged() {
     fs::rename(&log, node.dir.join("kept")).unwrap();
     fs::create_dir(&log).unwrap();
     let found = aspen_node(&["verify"], &node.dir);
-    assert_says(&found, 1, &["UNREADABLE", "failure: ", "no damage was found in what could be read"]);
+    assert_says(
+        &found,
+        1,
+        &["UNREADABLE", "failure: ", "no corruption found in the files that could be read"],
+    );
     let told = aspen_node(&["repair"], &node.dir);
     assert_says(
         &told,
         1,
-        &["cannot be repaired now: ", "raft-log", "run this again", "aspen member remove 1"],
+        &["cannot be repaired now: ", "raft-log", "the data may be intact", "aspen member remove 1"],
     );
-    assert_says(&aspen_node(&["recover"], &node.dir), 2, &["cannot be read or written", "see to the disk"]);
+    assert_says(&aspen_node(&["recover"], &node.dir), 2, &["cannot be read or written", "check the disk"]);
 
     fs::remove_dir(&log).unwrap();
     fs::rename(node.dir.join("kept"), &log).unwrap();
@@ -299,13 +303,13 @@ fn log_that_cannot_be_read_is_not_called_damaged() {
 fn running_node_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let node = written(dir.path());
-    let holder = format!("runs, as process {}", node.pid());
+    let holder = format!("is running as process {}", node.pid());
     for command in ["verify", "repair"] {
         assert_says(&aspen_node(&[command], &node.dir), 2, &[&holder, "stop it first"]);
     }
     assert_data_kept(&node);
     assert_says(&aspen_node(&["verify"], &dir.path().join("absent")), 2, &["does not exist"]);
-    assert_says(&aspen_node(&["verify"], dir.path()), 2, &["holds no data of an Aspen node"]);
+    assert_says(&aspen_node(&["verify"], dir.path()), 2, &["not an Aspen data directory"]);
 }
 
 #[test]
@@ -319,7 +323,7 @@ fn damage_under_a_running_node_ends_it_with_file_and_offset() {
         let log = node.last_log();
         assert_eq!(status.code(), Some(1), "{log}");
         let last = log.trim_end().lines().last().unwrap();
-        assert!(last.contains("the node ends") && last.contains(&format!("{file}, offset ")), "{log}");
+        assert!(last.contains("the node exits") && last.contains(&format!("{file}, offset ")), "{log}");
     }
 }
 
@@ -369,7 +373,7 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
         cluster.nodes[away].post("/read", &read).json()["kvs"][0]["value"] == "key"
     });
     let log = cluster.nodes[leader].log();
-    assert!(log.contains("is damaged and is made anew"), "{log}");
+    assert!(log.contains("rebuilding a corrupt snapshot"), "{log}");
     for node in &mut cluster.nodes {
         node.assert_running();
     }

@@ -58,7 +58,7 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let dir = cluster.nodes[0].dir.clone();
-    assert_says(&recover(&dir, &["--yes"]), 2, &["runs, as process", "stop it first"]);
+    assert_says(&recover(&dir, &["--yes"]), 2, &["is running as process", "stop it first"]);
     cluster.nodes[0].kill();
 
     println!("a dry run");

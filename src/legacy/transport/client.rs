@@ -31,7 +31,7 @@ pub struct OpenError(TunnelError);
 pub enum ConnectError {
     /// The node does not answer at the addresses of its ticket.
     #[error(
-        "node {node_id} could not be reached: {reason}; is its ticket current, and does UDP get through?"
+        "node {node_id} could not be reached: {reason}; check that its ticket is current and that its UDP port is reachable"
     )]
     Unreachable { node_id: NodeId, reason: String },
     /// The node does not admit the client.
@@ -100,9 +100,11 @@ impl ClientEndpoint {
             }
         })?;
         let reason = match (cluster, connection.cluster_id()) {
-            (Some(asked), None) => format!("it belongs to no cluster yet, and the client asks for {asked}"),
+            (Some(asked), None) => {
+                format!("it does not belong to a cluster yet, but the client expects {asked}")
+            }
             (Some(asked), Some(own)) if own != asked => {
-                format!("it belongs to cluster {own}, and the client asks for {asked}")
+                format!("it belongs to cluster {own}, but the client expects {asked}")
             }
             _ => return Ok(IrohClient(connection)),
         };

@@ -18,7 +18,7 @@ const JOIN_TICKET_TTL_DEFAULT_S: u64 = 60 * 60;
 pub const OTHER_CLUSTER: &str = "other_cluster";
 
 /// What to do about it.
-pub const OTHER_CLUSTER_ACTION: &str = "name the nodes of the cluster that is meant: one that lost its data directory may have founded a new and empty cluster at its old address. If this cluster is meant, as after `aspen-node recover`, ask for its id, or start the client again";
+pub const OTHER_CLUSTER_ACTION: &str = "use the addresses of the intended cluster: a node that lost its data directory may have bootstrapped a new, empty cluster at its old address. If this is the intended cluster, for example after `aspen-node recover`, specify its ID or restart the client";
 
 /// `GET /health`: whether this node serves, and the cluster as it sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

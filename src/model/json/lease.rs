@@ -105,7 +105,9 @@ impl WatchForm {
     /// One that names the field at fault.
     pub fn range(&self) -> Result<KeyRange, FormError> {
         match (self.key.clone(), self.prefix.clone()) {
-            (Some(_), Some(_)) => Err(FormError::field("prefix", "is there beside a key: send one of them")),
+            (Some(_), Some(_)) => {
+                Err(FormError::field("prefix", "cannot be combined with key: send only one of them"))
+            }
             (Some(key), None) => Ok(KeyRange::key(self.encoding.key(key, &"key")?)),
             (None, prefix) => {
                 Ok(KeyRange::prefix(self.encoding.decode(prefix.unwrap_or_default(), &"prefix")?))

@@ -121,7 +121,7 @@ impl ReadForm {
         };
         if self.revision == Some(0) {
             // In messages it stands for the newest.
-            let problem = "is 0, and no key is as old; leave it out to read the newest values";
+            let problem = "is 0, which is before any key was written; omit it to read the current values";
             return Err(FormError::field("revision", problem));
         }
         Ok(RangeRequest {
@@ -159,17 +159,14 @@ impl RangeForm {
         at: &dyn Display,
     ) -> Result<RangeRequest, FormError> {
         if self.limit == Some(0) {
-            return Err(FormError::field(
-                format_args!("{at}.limit"),
-                "is 0: name 1 or more, or leave it out",
-            ));
+            return Err(FormError::field(format_args!("{at}.limit"), "is 0: use 1 or more, or omit it"));
         }
         let bytes = |text: Option<String>, name: &str| {
             text.map(|text| encoding.decode(text, &format_args!("{at}.{name}"))).transpose()
         };
         let range = match self.prefix {
             Some(_) if self.start.is_some() || self.end.is_some() => {
-                let problem = "has a prefix and a start or an end: send either the one or the others";
+                let problem = "cannot combine prefix with start or end";
                 return Err(FormError::field(at, problem));
             }
             Some(prefix) => KeyRange::prefix(encoding.decode(prefix, &format_args!("{at}.prefix"))?),
@@ -185,7 +182,7 @@ impl RangeForm {
         let range = request.range();
         let sayable = RangeRequest { limit, keys_only, revision, serializable, ..range.clone().into() };
         if *request != sayable {
-            return Err(FormError::field("range", "asks for what cannot be said in JSON"));
+            return Err(FormError::field("range", "uses options that the JSON API does not support"));
         }
         let end = match &*range.range_end {
             b"" => Some(next_key(&range.key)),

@@ -175,6 +175,6 @@ mod tests {
         let two = format!(r#"{{"abort":{{}},"begin":{{"id":"{id}","revision":1}}}}"#);
         assert!(refused(&two).to_string().contains("begin and abort"));
         let rows = format!(r#"{{"chunk":{{"id":"{id}","number":0,"checksum":0,"rows":"!"}}}}"#);
-        assert!(refused(&rows).to_string().contains("chunk.rows is no base64"));
+        assert!(refused(&rows).to_string().contains("chunk.rows is not valid base64"));
     }
 }

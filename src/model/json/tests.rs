@@ -183,7 +183,7 @@ fn one_operation_and_no_more_is_taken() {
 fn error_names_the_field_at_fault() {
     let base64 = r#"{"encoding":"base64","txn":{"success":[{"delete":{"key":"YQ=="}},{"put":{"key":"YQ==","value":"!"}}]}}"#;
     let error = write(base64).unwrap_err().to_string();
-    assert!(error.starts_with("txn.success[1].put.value is no base64"), "{error}");
+    assert!(error.starts_with("txn.success[1].put.value is not valid base64"), "{error}");
     let error = write(r#"{"put":{"key":"","value":""}}"#).unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), ("empty_key", "put.key: the key is empty"));
     let long = "k".repeat(crate::limits::REQUEST_CEILING_BYTES + 1);
@@ -226,7 +226,7 @@ fn bytes_that_are_no_text_are_an_error_and_never_mangled() {
     let range = RangeResponse { kvs: vec![kv], ..RangeResponse::default() };
     let reply = ReadReply { revision: Revision(1), range, staleness: None, share: Default::default() };
     let error = ReadReplyForm::new(&reply, Encoding::Utf8).unwrap_err();
-    assert_eq!((error.code(), error.to_string().as_str()), ("not_utf8", "kvs[0].value is no UTF-8"));
+    assert_eq!((error.code(), error.to_string().as_str()), ("not_utf8", "kvs[0].value is not valid UTF-8"));
     assert_eq!(ReadReplyForm::new(&reply, Encoding::Base64).unwrap().kvs[0].value, "/w==");
 }
 

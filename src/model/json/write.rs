@@ -338,11 +338,11 @@ impl CompareForm {
             (CompareWith::Value, ..) => {
                 return Err(FormError::field(
                     at,
-                    "looks at the value: it takes \"value\", and no \"number\"",
+                    "compares the value, so it needs \"value\" and must not have \"number\"",
                 ));
             }
             _ => {
-                let problem = "looks at a number: it takes \"number\", and no \"value\"";
+                let problem = "compares a number, so it needs \"number\" and must not have \"value\"";
                 return Err(FormError::field(at, problem));
             }
         };
@@ -358,11 +358,11 @@ impl CompareForm {
     fn new(compare: &Compare, encoding: Encoding) -> Result<Self, FormError> {
         let unsayable = |what| FormError::field("txn.compare", what);
         if !compare.range_end.is_empty() {
-            return Err(unsayable("looks at a range, which JSON cannot say"));
+            return Err(unsayable("compares a range, which the JSON API does not support"));
         }
         let number = |number: &i64| match u64::try_from(*number) {
             Ok(number) => Ok((None, Some(number))),
-            Err(_) => Err(unsayable("looks at a negative number, which JSON cannot say")),
+            Err(_) => Err(unsayable("compares a negative number, which the JSON API does not support")),
         };
         let (value, number) = match &compare.target_union {
             Some(TargetUnion::Value(value)) => (Some(encoding.encode(value, &"txn.compare.value")?), None),
@@ -438,7 +438,7 @@ impl OpForm {
                 })
             }
             Some(OneOf::RequestDeleteRange(delete)) if delete.prev_kv => {
-                return Err(FormError::field("delete.prev_kv", "cannot be said in JSON"));
+                return Err(FormError::field("delete.prev_kv", "is not supported by the JSON API"));
             }
             Some(OneOf::RequestDeleteRange(delete)) if delete.range().is_key() => {
                 Self::Delete(GetForm { key: encoding.encode(&delete.key, &"delete.key")? })
@@ -451,7 +451,7 @@ impl OpForm {
                 Self::Get(GetForm { key: encoding.encode(&range.key, &"get.key")? })
             }
             Some(OneOf::RequestRange(range)) => Self::Range(RangeForm::new(range, encoding)?),
-            _ => return Err(FormError::field("an operation", "cannot be said in JSON")),
+            _ => return Err(FormError::field("an operation", "is not supported by the JSON API")),
         })
     }
 }

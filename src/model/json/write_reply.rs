@@ -94,7 +94,10 @@ impl OpResultForm {
                 Self::Range { kvs: KeyValueForm::list(&range.kvs, encoding)?, more: range.more }
             }
             Some(Response::ResponseTxn(_)) | None => {
-                return Err(FormError::field("the reply", "holds what cannot be said in JSON"));
+                return Err(FormError::field(
+                    "the reply",
+                    "contains a result that the JSON API cannot represent",
+                ));
             }
         })
     }

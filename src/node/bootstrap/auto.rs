@@ -18,7 +18,7 @@ pub(crate) async fn warn_once_there_are_others(raft: RaftHandle) -> Result<(), a
     loop {
         if has_others(&metrics.borrow_watched().membership_config) {
             tracing::warn!(
-                "if the data directory of this node were lost, or not mounted, the next start would found a second, empty cluster at this address, as bootstrap is \"auto\" and no peers are configured: now that there are other members, set bootstrap = \"manual\", or their tickets as peers"
+                "this node now has other members, but bootstrap is \"auto\" and no peers are configured. If its data directory were lost or not mounted, the next start would bootstrap a second, empty cluster at this address. Set bootstrap = \"manual\", or list the other members' tickets in peers"
             );
             return Ok(());
         }

@@ -38,7 +38,7 @@ pub enum ComeInError {
     #[error("the join ticket cannot be used: {0}")]
     Ticket(#[from] ParseJoinTicketError),
     /// A member said no.
-    #[error("this node was not let into cluster {cluster_id}: {source}")]
+    #[error("this node was not admitted to cluster {cluster_id}: {source}")]
     Refused {
         /// The ticket's cluster.
         cluster_id: ClusterId,
@@ -47,7 +47,7 @@ pub enum ComeInError {
     },
     /// No member let it in in time.
     #[error(
-        "this node was not let into cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that UDP gets through, then start the node again",
+        "this node could not join cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that its UDP ports are reachable, then restart the node",
         JOIN_TIMEOUT_MS / 1_000
     )]
     TimedOut {
@@ -58,7 +58,7 @@ pub enum ComeInError {
     },
     /// The directory is another cluster's.
     #[error(
-        "the data directory belongs to cluster {own}, and the join ticket is one of cluster {given}: give the node an empty data directory"
+        "the data directory belongs to cluster {own}, but the join ticket is for cluster {given}: give the node an empty data directory"
     )]
     OtherCluster {
         /// The directory's.
@@ -68,7 +68,7 @@ pub enum ComeInError {
     },
     /// The directory was made without a ticket.
     #[error(
-        "the data directory is that of node {node_id}, which was started without a join ticket and belongs to no cluster: give the new node an empty data directory"
+        "the data directory belongs to node {node_id}, which was started without a join ticket and is not in a cluster: give the new node an empty data directory"
     )]
     HasId {
         /// Whose it is.
@@ -81,7 +81,7 @@ pub enum ComeInError {
     #[error(transparent)]
     Log(#[from] OpenLogError),
     /// The node was told to stop.
-    #[error("the node was told to stop before it was let into the cluster")]
+    #[error("the node was stopped before it joined the cluster")]
     Stopped,
 }
 
@@ -127,7 +127,7 @@ impl ComeIn {
             (true, None) => return Err(ComeInError::HasId { node_id: metadata.node_id() }),
             (false, None) => {}
         }
-        tracing::info!(cluster_id = %given, "this node takes its ticket to cluster {given}");
+        tracing::info!(cluster_id = %given, "joining cluster {given} with a ticket");
         let Welcomed { node_id, members } = self.redeem(identity, reach, metadata.incarnation()).await?;
         if let Some(wanted) = config.node_id.filter(|wanted| *wanted != node_id) {
             return Err(MetadataError::OtherNode { stored: node_id, given: wanted }.into());
@@ -136,7 +136,7 @@ impl ComeIn {
         let log = data_dir.join(LOG_DIR);
         drop(DiskLog::open_on(disk, &log, Arc::default())?);
         metadata.name(node_id, given, &members)?;
-        tracing::info!(cluster_id = %given, "this is node {node_id} of cluster {given} from now on");
+        tracing::info!(cluster_id = %given, "admitted to cluster {given} as node {node_id}");
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl ComeIn {
 fn say_once(said: &mut String, error: &JoinError) {
     let reason = error.to_string();
     if *said != reason {
-        tracing::warn!("not let into the cluster yet: {reason}");
+        tracing::warn!("not admitted to the cluster yet: {reason}");
         *said = reason;
     }
 }

@@ -55,7 +55,11 @@ impl StaticStart {
             let waits_for = match verdict {
                 Verdict::Wait(reason) => reason,
                 Verdict::Ready(_) if self.founders.first() != self.transport.node_id() => {
-                    format!("node {} founds the cluster of nodes {}", self.founders.first(), self.founders)
+                    format!(
+                        "waiting for node {} to bootstrap the cluster of nodes {}",
+                        self.founders.first(),
+                        self.founders
+                    )
                 }
                 Verdict::Ready(taken) => match self.found(taken, incarnations).await {
                     Ok(()) => return,
@@ -93,17 +97,17 @@ impl StaticStart {
         let mut others: Vec<Peer> = Vec::new();
         for node_id in self.founders.ids().filter(|node_id| *node_id != own_id) {
             let agreed = self.transport.propose_founding(node_id, &founding).await;
-            agreed.map_err(|reason| format!("node {node_id} did not agree to found a cluster: {reason}"))?;
+            agreed.map_err(|reason| format!("node {node_id} refused to bootstrap the cluster: {reason}"))?;
             let peer = self.transport.book().lookup(node_id);
-            others.push(peer.ok_or_else(|| format!("node {node_id} is not known any more"))?);
+            others.push(peer.ok_or_else(|| format!("node {node_id} is no longer a known peer"))?);
         }
         let (metadata, cluster_id) = (self.metadata.clone(), founding.cluster_id);
         let adopted = tokio::task::spawn_blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
         adopted.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         others.iter().for_each(|peer| self.transport.meet_anew(peer));
         let founded = self.cluster.found(founding.cluster_id, others).await;
-        founded.map_err(|error| format!("the cluster could not be founded: {error}"))?;
-        tracing::info!(cluster_id = %founding.cluster_id, "founded cluster {} of nodes {}", founding.cluster_id, self.founders);
+        founded.map_err(|error| format!("cannot bootstrap the cluster: {error}"))?;
+        tracing::info!(cluster_id = %founding.cluster_id, "bootstrapped cluster {} with nodes {}", founding.cluster_id, self.founders);
         Ok(())
     }
 
@@ -130,24 +134,24 @@ fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdic
         match &theirs.founders {
             _ if theirs.has_log && own.agreed.is_some() && theirs.cluster_id == own.agreed => {
                 return Verdict::Wait(format!(
-                    "node {node_id} is in the cluster that was founded; waits for its leader"
+                    "node {node_id} is already in the bootstrapped cluster; waiting for its leader"
                 ));
             }
             _ if theirs.has_log => {
                 let cluster =
                     theirs.cluster_id.map_or_else(|| "a cluster".to_owned(), |id| format!("cluster {id}"));
                 return Verdict::Wait(format!(
-                    "node {node_id} belongs to {cluster} already, so no other one is founded. Let this node, which is new or has lost its data directory, join on an empty one with a ticket (`aspen ticket new`, `aspen-node --join`)"
+                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. This node is new or has lost its data directory: run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
                 ));
             }
             Some(others) if others != founders => {
                 return Verdict::Wait(format!(
-                    "node {node_id} is to found a cluster of nodes {others}, and this node one of {founders}: give all of them the same peers"
+                    "node {node_id} is configured with the initial members {others}, but this node with {founders}: give all of them the same peers"
                 ));
             }
             None => {
                 return Verdict::Wait(format!(
-                    "node {node_id} is not started with `--bootstrap static`, so it founds no cluster with others"
+                    "node {node_id} was not started with `--bootstrap static`, so it cannot be an initial member"
                 ));
             }
             Some(_) => {}
@@ -155,9 +159,7 @@ fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdic
     }
     for (node_id, answer) in answers {
         if let Err(reason) = answer {
-            return Verdict::Wait(format!(
-                "waits for node {node_id}, with which it founds a cluster: {reason}"
-            ));
+            return Verdict::Wait(format!("waiting for initial member {node_id}: {reason}"));
         }
     }
     let views = || answers.values().flatten().chain([own]);
@@ -167,7 +169,7 @@ fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdic
         // A node that was called by another cluster belongs there, though it has no log of it yet.
         if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
             return Verdict::Wait(format!(
-                "one of the nodes {founders} belongs to cluster {cluster_id} already: give it an empty data directory"
+                "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"
             ));
         }
         taken = Some(cluster_id);
@@ -211,9 +213,11 @@ mod tests {
         let waits = reason(of(&all, &[(2, Ok(all.clone())), (3, gone.clone())]));
         assert!(waits.contains("node 3") && waits.contains("gone"), "{waits}");
         let waits = reason(of(&all, &[(2, gone), (3, Ok(view(&[1, 3])))]));
-        assert!(waits.contains("node 3 is to found") && waits.contains("same peers"), "{waits}");
+        assert!(waits.contains("node 3 is configured with") && waits.contains("same peers"), "{waits}");
         let manual = FoundingView { founders: None, ..all.clone() };
-        assert!(reason(of(&all, &[(2, Ok(all.clone())), (3, Ok(manual))])).contains("node 3 is not started"));
+        assert!(
+            reason(of(&all, &[(2, Ok(all.clone())), (3, Ok(manual))])).contains("node 3 was not started")
+        );
     }
 
     #[test]
@@ -221,7 +225,7 @@ mod tests {
         let (all, cluster_id) = (view(&[1, 2, 3]), Some(ClusterId::random()));
         let old = FoundingView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
         let waits = reason(of(&all, &[(2, Err("gone".to_owned())), (3, Ok(old))]));
-        assert!(waits.contains("node 3 belongs to cluster") && waits.contains("--join"), "{waits}");
+        assert!(waits.contains("node 3 already belongs to cluster") && waits.contains("--join"), "{waits}");
     }
 
     #[test]

@@ -127,7 +127,7 @@ fn drain(lines: &Receiver<Line>, backlog: &Backlog) {
             // This line is queued like any other, and this thread must not wait for itself.
             backlog.is_stalled.store(true, Relaxed);
             tracing::warn!(
-                "{dropped} log lines were dropped because nobody read them: check the log's reader and its disk"
+                "dropped {dropped} log lines because the log output was blocked: check the process or file that receives the log"
             );
         }
         backlog.is_stalled.store(false, Relaxed);

@@ -42,7 +42,7 @@ impl Record {
         };
         let record = serde_json::from_slice::<Self>(&bytes).ok().filter(|record| record.format == FORMAT);
         record.ok_or_else(|| {
-            let reason = "it is corrupt, or a newer Aspen wrote it. Delete it, and do not start the node under an id that it had in a cluster with other members";
+            let reason = "it is corrupt, or a newer Aspen wrote it. Delete it, and do not start the node under an ID that it had in a cluster with other members";
             DataDirError::of(&path, io::Error::other(reason))
         })
     }

@@ -17,7 +17,7 @@ pub fn bound() {
         #[expect(unsafe_code, reason = "the C library offers nothing else to a program that runs already")]
         let taken = unsafe { libc::mallopt(libc::M_ARENA_MAX, MEMORY_ARENAS_MAX_COUNT) };
         if taken == 0 {
-            tracing::debug!("the C library does not bound the number of its heaps");
+            tracing::debug!("the C library refused to limit the number of malloc arenas");
         }
     }
 }

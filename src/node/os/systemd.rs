@@ -46,7 +46,10 @@ pub fn reloading() {
 
 /// The node stops.
 pub fn stopping() {
-    notify(&[NotifyState::Stopping, NotifyState::Status("hands over, and stops")]);
+    notify(&[
+        NotifyState::Stopping,
+        NotifyState::Status("shutting down, after transferring leadership if it is the leader"),
+    ]);
 }
 
 /// Keeps systemd told what the node does, and that it is alive.
@@ -107,7 +110,7 @@ impl Systemd {
             // Raft has ended; its actor says why, and ends the node.
             Ok(Err(_)) => {}
             Err(_) => tracing::error!(
-                "Raft has not answered for {} ms: systemd is not told that this node is alive, and will start it again",
+                "Raft has been unresponsive for {} ms: the node sends no watchdog keep-alive, so systemd will restart it",
                 asked.elapsed().as_millis()
             ),
         }
@@ -133,6 +136,6 @@ fn sentence(status: &ClusterStatus) -> String {
 
 fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!("systemd could not be told: {error}");
+        tracing::debug!("cannot notify systemd: {error}");
     }
 }

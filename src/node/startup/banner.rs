@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use aspen_model::{ClusterStatus, NodeState, Peer};
+use aspen_store::suggest::{quoted, quoted_absolute};
 
 /// Who a node is, and what to try next.
 #[derive(Clone, Debug)]
@@ -15,6 +16,8 @@ pub struct Banner {
     pub http_addr: SocketAddr,
     /// Whether that port speaks TLS.
     pub has_tls: bool,
+    /// The file with the token that it asks for.
+    pub token_file: Option<PathBuf>,
     /// Where it keeps its data.
     pub data_dir: PathBuf,
     /// How it stands.
@@ -29,9 +32,8 @@ pub struct Banner {
 
 impl fmt::Display for Banner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, http_addr, has_tls, data_dir, status, in_memory, makes_no_cluster, hiqlite } = self;
+        let Self { peer, http_addr, has_tls, data_dir, status, in_memory, hiqlite, .. } = self;
         let url = format!("{}://{http_addr}", if *has_tls { "https" } else { "http" });
-        let addr = if *has_tls { url.clone() } else { http_addr.to_string() };
         writeln!(f, "Aspen {} — node {}", env!("CARGO_PKG_VERSION"), peer.node_id)?;
         if let Some(hiqlite) = hiqlite {
             writeln!(f, "  hiqlite     {hiqlite}")?;
@@ -41,7 +43,7 @@ impl fmt::Display for Banner {
             writeln!(f, "  public key  {}", peer.info.public_key)?;
             writeln!(f, "  HTTP API    {url}")?;
             match (addresses.is_empty(), &peer.info.relay_url) {
-                (true, Some(relay)) => writeln!(f, "  iroh        by relay alone, {relay}")?,
+                (true, Some(relay)) => writeln!(f, "  iroh        relay only, {relay}")?,
                 (..) => writeln!(f, "  iroh (UDP)  {}", addresses.join(", "))?,
             }
         }
@@ -51,30 +53,41 @@ impl fmt::Display for Banner {
         if *in_memory {
             writeln!(
                 f,
-                "  WARNING     --storage memory: all data, and this node's votes, are gone when it ends"
+                "  WARNING     --storage memory: all data and this node's votes are lost when it exits"
             )?;
         }
-        let ticket = data_dir.join("endpoint");
-        if status.state == NodeState::WaitingForInit && *makes_no_cluster {
-            writeln!(f, "\nIts ticket, for its peers: {}", ticket.display())
-        } else if status.state == NodeState::WaitingForInit {
-            writeln!(f, "\nIts ticket, for other nodes: {}\nTry:", ticket.display())?;
-            writeln!(
-                f,
-                "  aspen --addr {addr} init                                   # a cluster of this node"
-            )?;
-            writeln!(
-                f,
-                "  aspen --addr MEMBER member add-learner \"$(cat {})\"   # or join one",
-                ticket.display()
-            )
-        } else {
-            let with =
-                if *has_tls { ", with the certificates that this node needs (docs/access.md)" } else { "" };
+        self.suggest(f, &url)
+    }
+}
+
+impl Banner {
+    /// Writes the commands to try next.
+    fn suggest(&self, f: &mut fmt::Formatter<'_>, url: &str) -> fmt::Result {
+        let addr = if self.has_tls { url.to_owned() } else { self.http_addr.to_string() };
+        let token = self.token_file.as_deref().map(|file| format!(" --token-file {}", quoted_absolute(file)));
+        let token = token.unwrap_or_default();
+        let aspen = format!("aspen --addr {}{token}", quoted(addr));
+        let with =
+            if self.has_tls { ", adding the TLS flags that this node requires (docs/access.md)" } else { "" };
+        if self.status.state != NodeState::WaitingForInit {
             writeln!(f, "\nTry{with}:")?;
-            writeln!(f, "  aspen --addr {addr} put greeting hello")?;
-            writeln!(f, "  aspen --addr {addr} get greeting")?;
-            writeln!(f, "  curl -s {url}/health")
+            writeln!(f, "  {aspen} put greeting hello")?;
+            writeln!(f, "  {aspen} get greeting")?;
+            // Only the probes answer without a token.
+            let path = if self.token_file.is_some() { "readyz" } else { "health" };
+            return writeln!(f, "  curl -s {}", quoted(format!("{url}/{path}")));
         }
+        let ticket = self.data_dir.join("endpoint");
+        writeln!(f, "\nThis node's ticket, for other nodes, is in {}", ticket.display())?;
+        if self.makes_no_cluster {
+            return Ok(());
+        }
+        writeln!(f, "Try one of these{with}:")?;
+        writeln!(f, "  {aspen} init   # bootstrap a new cluster")?;
+        writeln!(
+            f,
+            "  aspen --addr MEMBER{token} member add-learner \"$(cat {})\"   # join an existing cluster",
+            quoted_absolute(&ticket)
+        )
     }
 }

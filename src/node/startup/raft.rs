@@ -77,7 +77,7 @@ pub(crate) async fn start(
     };
     let reserve = config.storage_options.disk_reserve_bytes;
     let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
-    let unknown = StorageError::io("ask for the room in", data_dir.path());
+    let unknown = StorageError::io("determine the free space in", data_dir.path());
     let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
     let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?;
     let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())

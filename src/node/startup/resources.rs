@@ -71,7 +71,7 @@ impl Ground {
         let come_in = match read_join_ticket(&config) {
             // The ticket is a secret, which is deleted once it was used.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
-                tracing::info!("the node has joined already, and starts without its join ticket: {error}");
+                tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
                 None
             }
             read => read?,
@@ -198,7 +198,7 @@ fn book(config: &Config, metadata: &Metadata) -> Result<PeerBook, NodeError> {
     let book = PeerBook::new(metadata.node_id(), metadata.public_key());
     for peer in metadata.peers() {
         if let Err(error) = book.declare(peer) {
-            tracing::warn!("a peer that was known at the last stop is left out: {error}");
+            tracing::warn!("ignoring a peer stored by the previous run: {error}");
         }
     }
     for setting in &config.peers {

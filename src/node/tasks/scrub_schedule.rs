@@ -50,6 +50,11 @@ pub(super) async fn scrub(scrubber: Scrubber, interval: Duration) -> Result<(), 
         }
         bytes_per_second = SCRUB_MAX_BYTES_PER_SECOND;
         let (tally, took) = (pass.tally(), pass.duration());
-        tracing::info!(records = tally.records, blocks = tally.blocks, ?took, "searched the disk for damage");
+        tracing::info!(
+            records = tally.records,
+            blocks = tally.blocks,
+            ?took,
+            "scrub finished without finding corruption"
+        );
     }
 }

@@ -59,7 +59,7 @@ fn holds(
     let (mut is_any_there, mut holds) = (false, true);
     read::visit_live(tables, &compare.range(), |key, live| {
         if !is_wanted() {
-            return Err(KvError::Storage { reason: "no task waits for the answer".to_owned() }.into());
+            return Err(KvError::Storage { reason: "the request was cancelled".to_owned() }.into());
         }
         budget.scan(key.len())?;
         is_any_there = true;

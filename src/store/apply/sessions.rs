@@ -161,7 +161,7 @@ impl Applier<'_> {
 }
 
 fn out_of_order(stamp: &[u8]) -> StateError {
-    let reason = "the session that it names was used at another time, or is not known".to_owned();
+    let reason = "it refers to a session that does not exist, or was last used at another time".to_owned();
     StateError::Malformed { table: Table::SessionOrder, key: Bytes::copy_from_slice(stamp), reason }
 }
 

@@ -90,7 +90,7 @@ mod threaded {
             if let Some(thread) = self.thread.take()
                 && thread.join().is_err()
             {
-                tracing::error!("a thread that saves or shrinks the state panicked");
+                tracing::error!("the checkpoint or defragmentation thread panicked");
             }
         }
     }

@@ -96,7 +96,7 @@ pub struct BackupError(BlockError);
 fn describe(error: &BlockError) -> String {
     match error {
         BlockError::Version { found, known } => format!(
-            "the backup has format {found}, and this program reads formats 1 to {known}: use the Aspen that made it, or a newer one"
+            "the backup has format {found}, but this build reads only formats 1 to {known}: use the Aspen version that created it, or a newer one"
         ),
         other => other.of("backup"),
     }
@@ -315,7 +315,7 @@ impl BackupDecoder {
             self.input.len() == self.etcd_end() && self.input[..padding].iter().all(|byte| *byte == 0);
         match (self.has_ended, self.input.is_empty() || is_etcds) {
             (true, true) => Ok(()),
-            (true, false) => Err(BlockError::malformed(Part::Trailer, "bytes follow it").into()),
+            (true, false) => Err(BlockError::malformed(Part::Trailer, "unexpected data follows it").into()),
             (false, _) => Err(BlockError::Truncated.into()),
         }
     }
@@ -341,7 +341,7 @@ impl BackupDecoder {
         let length = match u32::from_le_bytes(length) as usize {
             0 => before + blocks::TRAILER_BYTES,
             length if length > SNAPSHOT_CHUNK_READ_MAX_BYTES => {
-                return Err(BlockError::malformed(part, format!("it claims to have {length} bytes")).into());
+                return Err(BlockError::malformed(part, format!("invalid length of {length} bytes")).into());
             }
             length => before + BLOCK_HEAD_BYTES + length,
         };
@@ -355,7 +355,7 @@ impl BackupDecoder {
             blocks::read_trailer(&mut block, self.totals)?;
             let Totals { rows: keys, chunks, checksum } = self.returned;
             if keys != header.keys {
-                let reason = format!("the header counts {} keys, and there are {keys}", header.keys);
+                let reason = format!("the header declares {} keys, but the backup has {keys}", header.keys);
                 return Err(BlockError::malformed(Part::Trailer, reason).into());
             }
             self.has_ended = true;
@@ -399,7 +399,7 @@ fn read_header(mut part: &[u8]) -> Result<BackupHeader, BackupError> {
             Ok(()) => Ok(header),
             Err(reason) => Err(BlockError::malformed(Part::Header, reason).into()),
         },
-        Ok(_) => Err(BlockError::malformed(Part::Header, "bytes are left over").into()),
+        Ok(_) => Err(BlockError::malformed(Part::Header, "it has trailing bytes").into()),
         Err(error) => Err(BlockError::malformed(Part::Header, error.to_string()).into()),
     }
 }

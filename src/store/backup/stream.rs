@@ -56,7 +56,10 @@ impl<W: Write> Write for Published<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.sender.is_closed() {
             // No interruption, which would be tried again.
-            return Err(io::Error::new(io::ErrorKind::BrokenPipe, "nobody takes the backup any more"));
+            return Err(io::Error::new(
+                io::ErrorKind::BrokenPipe,
+                "the receiver of the backup has disconnected",
+            ));
         }
         let count = self.file.write(bytes)?;
         self.written += count as u64;
@@ -95,7 +98,7 @@ impl BackupPieces {
                 Some(Err(reason)) => return Err(io::Error::other(reason.to_string())),
                 None => {}
             }
-            let gone = |_| io::Error::other("the backup was not written to its end");
+            let gone = |_| io::Error::other("the backup was not written completely");
             self.written.changed().await.map_err(gone)?;
         }
     }

@@ -210,7 +210,7 @@ impl Checked {
             if found != *before && is_settled() {
                 let place = Place::Offset((block * BLOCK_BYTES) as u64);
                 let problem = format!(
-                    "the disk gives other bytes than were read or written there before (checksum {found:#010x}, not {before:#010x})"
+                    "the block differs from what was last read or written (checksum {found:#010x}, expected {before:#010x})"
                 );
                 return Err(self.raise(Damage::new(&self.path, place, problem)));
             }
@@ -372,7 +372,7 @@ mod tests {
         disk.write(2 * BLOCK + 17, &[1]).unwrap();
         let error = file.read(BLOCK, &mut two).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-        assert!(error.to_string().starts_with("x.redb, offset 8192, is damaged"), "{error}");
+        assert!(error.to_string().starts_with("x.redb, offset 8192, is corrupt"), "{error}");
         assert_eq!(alarm.get().unwrap().place, Place::Offset(8192));
         disk.write(2 * BLOCK + 17, &[0]).unwrap();
         file.read(BLOCK, &mut two).unwrap();

@@ -114,7 +114,11 @@ impl StorageBackend for Overlay {
         if offset + out.len() as u64 > above.length {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                format!("the file ends at {}, and {} bytes at {offset} are needed", above.length, out.len()),
+                format!(
+                    "the file is truncated at {} bytes: cannot read {} bytes at offset {offset}",
+                    above.length,
+                    out.len()
+                ),
             ));
         }
         self.0.read_below(&above, offset, out)?;

@@ -53,7 +53,7 @@ pub(super) fn take(dir: &Path) -> bool {
     let is_taken = fs::remove_file(dir.join(SPARE_ROOM_FILE)).is_ok();
     if is_taken {
         warn!(
-            "no byte is free on the disk of {}: the node goes on with the {} that it had kept for this. Make room, or it ends with one of the next writes",
+            "the disk of {} is completely full: the node released its emergency reserve of {} to keep running. Free disk space now, or the node will exit on one of the next writes",
             dir.display(),
             ByteSize(SPARE_ROOM_BYTES)
         );

@@ -102,7 +102,7 @@ impl Disk for RealDisk {
         let path = path.to_owned();
         runtime::hand_off(move || {
             if let Err(error) = disk::remove_if_there(&Self, &path) {
-                warn!(file = %path.display(), %error, "a file that is of no use any more could not be removed");
+                warn!(file = %path.display(), %error, "cannot remove an obsolete file");
             }
         });
     }

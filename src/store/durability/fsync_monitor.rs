@@ -168,7 +168,7 @@ impl Syncs {
         count_slow(file, 1);
         tracing::warn!(
             file = file.name(),
-            "a write to the {} took {} ms: the disk is slow. Look at what else uses it, and at its health",
+            "a write to the {} took {} ms: storage is slow. Check its health and what else is using it",
             file.name(),
             took.as_millis()
         );

@@ -96,15 +96,15 @@ impl BlockError {
     /// The error in a sentence about a file that is a `kind`.
     pub(crate) fn of(&self, kind: &str) -> String {
         match self {
-            Self::Foreign => format!("this is no {kind} of Aspen's"),
+            Self::Foreign => format!("this is not an Aspen {kind}"),
             Self::Version { found, known } => format!(
-                "the {kind} has format {found}, and this program knows format {known} only: use the Aspen that made it, or a newer one"
+                "the {kind} has format {found}, but this build reads only format {known}: use the Aspen version that created it, or a newer one"
             ),
             Self::Truncated => {
-                format!("the {kind} ends in the middle: it was not written or transferred to its end")
+                format!("the {kind} is truncated: it was not written or transferred completely")
             }
             Self::Checksum(part) => {
-                format!("the {kind}'s {part} fails its checksum: it was altered, or is damaged")
+                format!("the {kind}'s {part} fails its checksum: it is corrupt or was modified")
             }
             Self::Malformed(part, reason) => format!("the {kind}'s {part} is malformed: {reason}"),
             Self::Io(error) => format!("reading the {kind} failed: {error}"),
@@ -246,7 +246,7 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
         return Ok(None);
     }
     if length > SNAPSHOT_CHUNK_READ_MAX_BYTES {
-        return Err(BlockError::malformed(part, format!("it claims to have {length} bytes")));
+        return Err(BlockError::malformed(part, format!("invalid length of {length} bytes")));
     }
     let checksum = read_u32(input)?;
     let mut block = vec![0; length];
@@ -263,11 +263,11 @@ pub(crate) fn read_trailer(input: &mut impl Read, totals: Totals) -> Result<(), 
     let mut trailer = [0; TRAILER_BYTES];
     read_exact(input, &mut trailer[size_of::<u32>()..])?;
     if check_trailer(&trailer)? != totals {
-        return Err(BlockError::malformed(Part::Trailer, "its totals are not those of the chunks"));
+        return Err(BlockError::malformed(Part::Trailer, "its totals do not match the chunks"));
     }
     match input.read(&mut [0]).map_err(BlockError::Io)? {
         0 => Ok(()),
-        _ => Err(BlockError::malformed(Part::Trailer, "bytes follow it")),
+        _ => Err(BlockError::malformed(Part::Trailer, "unexpected data follows it")),
     }
 }
 

@@ -21,7 +21,7 @@ const HEADER_BYTES: usize = 5;
 
 /// A record that cannot be trusted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the stored {what} {} {problem}", if problem.is_damage() { "is damaged:" } else { "cannot be read:" })]
+#[error("the stored {what} {} {problem}", if problem.is_damage() { "is corrupt:" } else { "cannot be read:" })]
 pub struct SealError {
     /// Which record it is.
     pub what: String,
@@ -33,19 +33,18 @@ pub struct SealError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealProblem {
     /// Not even the header is there.
-    #[error("it has {0} bytes, fewer than its header")]
+    #[error("it has only {0} bytes, which is shorter than a record header")]
     TooShort(usize),
     /// Whole, and of a version that came later.
     #[error(
-        "it was written by a newer Aspen, in version {0} of its form, and this program knows version {VERSION}. Start \
-         the node with the Aspen that wrote it, or a newer one"
+        "it was written by a newer Aspen in record format {0}, but this build reads format {VERSION}. Start the node with the version that wrote it, or a newer one"
     )]
     Newer(u8),
     /// No record at all.
-    #[error("its version is {0}, and this program knows version {VERSION}")]
+    #[error("its format version is {0}, expected {VERSION}")]
     Version(u8),
     /// The bytes are not those that were written.
-    #[error("its checksum is {actual:#010x}, and {expected:#010x} was stored")]
+    #[error("checksum mismatch: computed {actual:#010x}, stored {expected:#010x}")]
     Checksum {
         /// The checksum beside the payload.
         expected: u32,
@@ -53,7 +52,7 @@ pub enum SealProblem {
         actual: u32,
     },
     /// The checksum is right, and the payload is something else.
-    #[error("its payload does not decode: {0}")]
+    #[error("its payload cannot be decoded: {0}")]
     Payload(String),
     /// The record is whole, and belongs elsewhere.
     #[error("it holds {0}")]
@@ -116,7 +115,7 @@ fn open<T: DeserializeOwned>(record: &[u8]) -> Result<T, SealProblem> {
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, SealProblem> {
     match postcard::take_from_bytes(payload) {
         Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(SealProblem::Payload(format!("{} bytes too many", rest.len()))),
+        Ok((_, rest)) => Err(SealProblem::Payload(format!("{} trailing bytes", rest.len()))),
         Err(error) => Err(SealProblem::Payload(error.to_string())),
     }
 }
@@ -209,7 +208,7 @@ mod tests {
         *record.last_mut().unwrap() ^= 1;
         let text = unseal::<u64>("log entry 7", &record).unwrap_err().to_string();
         assert!(
-            text.contains("log entry 7") && text.contains("is damaged") && text.contains("checksum"),
+            text.contains("log entry 7") && text.contains("is corrupt") && text.contains("checksum"),
             "{text}"
         );
     }
@@ -221,7 +220,7 @@ mod tests {
         assert_eq!(unseal::<u64>("x", &record).unwrap_err().problem, SealProblem::Version(VERSION + 1));
         let text = unseal::<u64>("vote", &seal_newer(&7_u64)).unwrap_err().to_string();
         assert!(text.contains("vote cannot be read: it was written by a newer Aspen"), "{text}");
-        assert!(!text.contains("damaged"), "{text}");
+        assert!(!text.contains("corrupt"), "{text}");
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub fn migrate(
             looking_at(&dir.join(STATE_FILE), || Ok(write_new(disk, dir, &state, &log, &mut progress)));
         if let Err(error) = written.unwrap_or_else(|damage| Err(damage.into())) {
             if let Err(error) = remove_new(&**disk, dir) {
-                warn!(%error, "the unfinished files of the migration stay until the next attempt");
+                warn!(%error, "cannot remove the migration's incomplete files; they remain until the next attempt");
             }
             return Err(error);
         }
@@ -113,8 +113,7 @@ pub(super) fn state_ahead_of_log(
     let (next, first) = (next_index(applied), next_index(log.purged));
     if next < first {
         return Err(state.corrupt(format!(
-            "it ends before entry {next}, and the log begins at {first}. If the node was stopped while it rebuilt its \
-             state from a snapshot, one start of release 9a7cb37 completes that"
+            "it ends before entry {next}, but the log starts at {first}. If the node was stopped while rebuilding its state from a snapshot, start release 9a7cb37 once to complete that"
         )));
     }
     let Some(applied) = applied else { return Ok(None) };
@@ -153,7 +152,7 @@ fn write_new(
     if let Err(mut found) = verify::state::survey_on(&**disk, &path, CACHE_BYTES) {
         let found = found.swap_remove(0);
         return Err(match found.is_damage() {
-            true => state.corrupt(format!("its rows contradict each other ({found})")).into(),
+            true => state.corrupt(format!("its rows are inconsistent ({found})")).into(),
             false => MigrationError::Write(io::Error::other(found)),
         });
     }

@@ -2,14 +2,20 @@
 
 use std::error::Error;
 use std::io;
+use std::path::Path;
 
 use crate::corruption::Damage;
-use crate::disk;
 use crate::mvcc::error::StateError;
+use crate::{disk, suggest};
 
 /// What to do about corruption in a directory that is not migrated yet.
-pub const IF_CORRUPT: &str = "Keep the directory as it is. Run `aspen-node repair` of release 9a7cb37 on it, which \
-    can rebuild the state from that release's snapshot and log, then start this build again";
+pub(super) fn if_corrupt(dir: &Path) -> String {
+    format!(
+        "Keep the directory as it is. Run `{}` with release 9a7cb37, which can rebuild the state from that \
+         release's snapshot and log, then start this build again",
+        suggest::offline_command("repair", dir)
+    )
+}
 
 /// Why a data directory of release 9a7cb37 was not migrated.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +74,12 @@ impl From<StateError> for MigrationError {
     }
 }
 
-fn advice(damage: &Damage) -> &'static str {
-    if damage.is_damage() { IF_CORRUPT } else { "Check the disk and the file's permissions, then try again" }
+fn advice(damage: &Damage) -> String {
+    if damage.is_damage() {
+        if_corrupt(disk::parent(&damage.file))
+    } else {
+        "Check the disk and the file's permissions, then try again".to_owned()
+    }
 }
 
 /// Whether a full disk is the error, or one of its causes.

@@ -67,13 +67,13 @@ impl OldLog {
         if let Some(committed) = self.committed.filter(|committed| Some(*committed) > self.purged)
             && self.id_at(committed.index)? != Some(committed)
         {
-            return Err(self.corrupt(format!("entry {committed} is committed, and the log does not hold it")));
+            return Err(self.corrupt(format!("entry {committed} is committed, but missing from the log")));
         }
         let term = self.vote.map_or(0, |vote| vote.leader_id.term());
         match self.last.filter(|last| last.leader_id.term > term) {
-            Some(last) => {
-                Err(self.corrupt(format!("the vote is of term {term}, and the last entry is {last}")))
-            }
+            Some(last) => Err(self.corrupt(format!(
+                "the stored vote has term {term}, which is older than the last entry {last}"
+            ))),
             None => Ok(()),
         }
     }
@@ -107,7 +107,7 @@ impl OldLog {
             let entry = decode(&self.path, index.value(), record.value())?;
             if entry.log_id.index != next_index(before) || Some(entry.log_id) <= before {
                 let problem =
-                    format!("entry {} stands where entry {} belongs", entry.log_id, next_index(before));
+                    format!("found entry {} where entry {} was expected", entry.log_id, next_index(before));
                 return Err(self.corrupt(problem).into());
             }
             before = Some(entry.log_id);
@@ -152,7 +152,7 @@ fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, Damage> {
     }
     match &entry.payload {
         EntryPayload::Normal(proposal) if !matches!(Command::decode(proposal), Ok(Some(_))) => {
-            Err(Damage::new(path, place(), "it holds no command of release 9a7cb37"))
+            Err(Damage::new(path, place(), "it is not a valid command of release 9a7cb37"))
         }
         _ => Ok(entry),
     }

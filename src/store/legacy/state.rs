@@ -196,7 +196,7 @@ impl OldState {
             {
                 postcard::take_from_bytes(content).map_err(|error| self.corrupt_row(table, key, error))
             }
-            _ => Err(self.corrupt_row(table, key, "its checksum is wrong")),
+            _ => Err(self.corrupt_row(table, key, "checksum mismatch")),
         }
     }
 
@@ -249,7 +249,7 @@ impl Conversion<'_, '_, '_> {
             }
         })?;
         if records != self.undone {
-            let problem = format!("the history has {records} records, and the keys lead to {}", self.undone);
+            let problem = format!("the history has {records} records, but the keys refer to {}", self.undone);
             return Err(self.old.corrupt(problem).into());
         }
         match history::purge_position(compacted, oldest) {
@@ -380,7 +380,7 @@ impl Conversion<'_, '_, '_> {
         }
         if found != expected {
             return Err(old
-                .corrupt(format!("table '{}' has {found} of its {expected} rows", table.0))
+                .corrupt(format!("table '{}' has {found} rows, expected {expected}", table.0))
                 .into());
         }
         self.rows += found;

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::directory::{MIGRATED_STATE_FILE, Stage, stage_of, state_ahead_of_log};
-use super::error::{IF_CORRUPT, MigrationError};
+use super::error::{MigrationError, if_corrupt};
 use super::log::{OLD_LOG_FILE, OldLog};
 use super::progress::Progress;
 use super::state::OldState;
@@ -68,7 +68,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
     });
     record(&mut report, STATE_FILE, STATE, rows);
     if report.damage.iter().any(Damage::is_damage) {
-        report.notes.push(IF_CORRUPT.to_owned());
+        report.notes.push(if_corrupt(dir));
     }
     Some(report)
 }

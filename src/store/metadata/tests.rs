@@ -83,7 +83,10 @@ fn another_node_id_or_key_is_refused_with_both_named() {
     let dir = TempDir::new().unwrap();
     drop(Metadata::open(dir.path(), Some(NodeId(3)), KEY).unwrap());
     let text = Metadata::open(dir.path(), Some(NodeId(4)), KEY).unwrap_err().to_string();
-    assert!(text.contains("node 3") && text.contains("node 4") && text.contains("set it to 3"), "{text}");
+    assert!(
+        text.contains("node 3") && text.contains("node 4") && text.contains("set node_id to 3"),
+        "{text}"
+    );
     let other = PublicKey([8; 32]);
     let text = Metadata::open(dir.path(), None, other).unwrap_err().to_string();
     assert!(text.contains(&KEY.to_string()) && text.contains(&other.to_string()), "{text}");
@@ -144,7 +147,7 @@ fn a_damaged_or_missing_value_is_refused_by_name() {
     let dir = TempDir::new().unwrap();
     tamper(dir.path(), |table| drop(table.remove(INCARNATION).unwrap()));
     let text = Metadata::open(dir.path(), None, KEY).unwrap_err().to_string();
-    assert!(text.contains("no incarnation") && text.contains("backup"), "{text}");
+    assert!(text.contains("no incarnation") && text.contains("aspen-node repair --data-dir "), "{text}");
 }
 
 /// Whether a value comes back as it was sealed.

@@ -152,17 +152,18 @@ pub(crate) fn former_members(tables: &Tables) -> Result<Vec<(PublicKey, FormerMe
 
 fn public_key(key: &[u8]) -> Result<PublicKey, StateError> {
     let public_key = key.get(1..).and_then(|public_key| public_key.try_into().ok());
-    public_key.map(PublicKey).ok_or_else(|| malformed(key, "the key holds no public key"))
+    public_key.map(PublicKey).ok_or_else(|| malformed(key, "the row key is not a valid public key"))
 }
 
 fn node_id(key: &[u8]) -> Result<NodeId, StateError> {
     let id = key.get(1..).and_then(|id| id.try_into().ok());
-    id.map(|id| NodeId(u64::from_be_bytes(id))).ok_or_else(|| malformed(key, "the key holds no node id"))
+    id.map(|id| NodeId(u64::from_be_bytes(id)))
+        .ok_or_else(|| malformed(key, "the row key is not a valid node ID"))
 }
 
 fn ticket_hash(key: &[u8]) -> Result<SecretHash, StateError> {
     let hash = key.get(1..).and_then(|hash| hash.try_into().ok());
-    hash.map(SecretHash).ok_or_else(|| malformed(key, "the key holds no hash"))
+    hash.map(SecretHash).ok_or_else(|| malformed(key, "the row key is not a valid ticket hash"))
 }
 
 fn malformed(key: &[u8], reason: &str) -> StateError {
@@ -187,6 +188,6 @@ pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
         Some(&VERSION) if key == VERSION_KEY => {
             encoding::unseal_open::<ClusterVersion>(Table::Admissions, key, sealed).map(drop)
         }
-        _ => Err(malformed(key, "the key is neither a ticket's nor a node's")),
+        _ => Err(malformed(key, "the row key identifies neither a ticket nor a node")),
     }
 }

@@ -51,8 +51,7 @@ impl RowOrder {
     pub(crate) fn next(&mut self, key: &[u8]) -> Result<(), StateError> {
         if self.last().is_some_and(|last| last >= key) {
             let last = self.last().unwrap_or_default().escape_ascii();
-            let reason =
-                format!("it comes after key \"{last}\" and is not above it: a page is in the wrong place");
+            let reason = format!("it is out of order after key \"{last}\": a page is misplaced");
             return Err(StateError::Malformed {
                 table: self.table,
                 key: Bytes::copy_from_slice(key),
@@ -91,11 +90,13 @@ pub(crate) fn check_row(
             check_versions(table, key, live)?;
             let length = read::ValueRow::find(tables, key, &live)?.verify(key, &live)?.len();
             if read::stored_value_length(tables, key, &live)?.is_some_and(|stored| stored != length) {
-                return Err(malformed(format!("its value has {length} bytes, and it names another length")));
+                return Err(malformed(format!(
+                    "its value has {length} bytes, which differs from the recorded length"
+                )));
             }
             let attached = [&lease_key(live.lease)[..], key].concat();
             if live.lease != 0 && tables.get(Table::LeaseKeys, &attached)?.is_none() {
-                return Err(malformed("its lease does not know it".to_owned()));
+                return Err(malformed("it is missing from the keys attached to its lease".to_owned()));
             }
         }
         Table::Tombstones => {
@@ -110,17 +111,17 @@ pub(crate) fn check_row(
             let (_, rest): (Answer, _) = encoding::open(table, key, reply)?;
             let ordered = tables.get(Table::SessionOrder, &session.stamp.to_be_bytes())?;
             if !rest.is_empty() || ordered.is_none_or(|id| *id != *key) {
-                return Err(malformed("its place in the order of use is another session's".to_owned()));
+                return Err(malformed("it does not match its entry in the session order".to_owned()));
             }
         }
         Table::SessionOrder => {
             let Some(sealed) = tables.get(Table::Sessions, value)? else {
-                return Err(malformed("the session that it names is not known".to_owned()));
+                return Err(malformed("it refers to a session that does not exist".to_owned()));
             };
             let (session, _): (SessionRow, _) = encoding::unseal_open(Table::Sessions, value, &sealed)?;
             let stamps = head.sessions.first_stamp..head.sessions.next_stamp;
             if session.stamp.to_be_bytes() != *key || !stamps.contains(&session.stamp) {
-                return Err(malformed("the session that it names was used at another time".to_owned()));
+                return Err(malformed("it does not match the last use of its session".to_owned()));
             }
         }
         Table::StagedKeys => {
@@ -141,7 +142,7 @@ pub(crate) fn check_row(
             let is_attached = read::live(tables, attached)?.is_some_and(|live| lease_key(live.lease) == *id);
             if !is_attached || tables.get(Table::Leases, id)?.is_none() {
                 return Err(malformed(
-                    "the key is not attached to the lease, or there is no such lease".to_owned(),
+                    "the key is not attached to the lease, or the lease does not exist".to_owned(),
                 ));
             }
         }
@@ -152,7 +153,7 @@ pub(crate) fn check_row(
     }
     match tables.get(table, key)? {
         Some(found) if *found == *value => Ok(()),
-        _ => Err(malformed("a look-up by its key does not find it".to_owned())),
+        _ => Err(malformed("a scan finds the row, but a lookup by its key does not".to_owned())),
     }
 }
 
@@ -161,7 +162,7 @@ fn check_versions(table: Table, row: &[u8], live: Live) -> Result<(), StateError
         return Ok(());
     }
     let reason = format!(
-        "version {} of a key that was created at revision {} cannot have been written at {}",
+        "version {} of a key created at revision {} cannot have been written at revision {}",
         live.version, live.create_revision, live.changed.revision
     );
     Err(StateError::Malformed { table, key: Bytes::copy_from_slice(row), reason })
@@ -182,13 +183,16 @@ fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Resu
     let (changed, _): (Changed<'_>, _) = encoding::unseal_open(table, key, value)?;
     let Revisions { current, compacted } = head.revisions;
     if at.revision > current || at.revision == Revision(0) {
-        let reason = format!("it is a change of revision {}, and the store is at {current}", at.revision);
+        let reason = format!(
+            "it records a change at revision {}, but the store is at revision {current}",
+            at.revision
+        );
         return Err(malformed(reason));
     }
     if let Some(live) = changed.live {
         check_versions(table, key, live)?;
         if live.changed != at {
-            return Err(malformed("it says that it is another change".to_owned()));
+            return Err(malformed("the change's recorded position does not match its row key".to_owned()));
         }
     }
     match changed.previous {

@@ -41,7 +41,7 @@ pub fn decode_request(proposal: &Proposal) -> Result<Request, DecodeRequestError
     if request.encoded_len() != bytes || !request.is_known() {
         return Err(DecodeRequestError {
             bytes,
-            reason: "it says something that this version does not know".to_owned(),
+            reason: "it has fields or values that this version does not support".to_owned(),
         });
     }
     Ok(request)
@@ -75,7 +75,7 @@ impl Change {
         let malformed = || StateError::Malformed {
             table: Table::Changes,
             key: Bytes::copy_from_slice(key),
-            reason: "the key has not 12 bytes".to_owned(),
+            reason: "the row key is not 12 bytes long".to_owned(),
         };
         let (revision, sub) = key.split_first_chunk().ok_or_else(malformed)?;
         let sub = sub.try_into().map_err(|_| malformed())?;
@@ -252,7 +252,7 @@ mod tests {
         inside.extend([0x98, 6, 1]);
         for unknown in [newer, only_new, inside, vec![], vec![1, 9, 9, 9]] {
             let error = decode_request(&Proposal(unknown.clone().into())).unwrap_err();
-            assert!(error.to_string().contains("a newer node wrote them"), "{unknown:?}: {error}");
+            assert!(error.to_string().contains("a newer node wrote it"), "{unknown:?}: {error}");
         }
     }
 

@@ -16,7 +16,7 @@ pub enum StateError {
     #[error("the state database failed: {0}")]
     Database(Box<redb::Error>),
     /// A stored value is not what was written.
-    #[error("the value of {key:?} in table '{table}' fails its checksum: the state on disk is damaged")]
+    #[error("the value of {key:?} in table '{table}' fails its checksum: the stored state is corrupt")]
     Checksum {
         /// Where it stands.
         table: Table,
@@ -34,7 +34,7 @@ pub enum StateError {
         reason: String,
     },
     /// A table holds other rows than it says.
-    #[error("table '{table}' says that it has {expected} rows and has {found}: the state on disk is damaged")]
+    #[error("table '{table}' has {found} rows, expected {expected}: the stored state is corrupt")]
     Rows {
         /// The table.
         table: Table,
@@ -44,7 +44,7 @@ pub enum StateError {
         found: u64,
     },
     /// A change that is not compacted is missing, or belongs to another key.
-    #[error("the history lacks change {sub} of revision {revision}, which key {key:?} needs")]
+    #[error("change {sub} of revision {revision} is missing from the history of key {key:?}")]
     BrokenHistory {
         /// The key whose history is broken.
         key: Bytes,
@@ -55,12 +55,12 @@ pub enum StateError {
     },
     /// A log entry cannot be applied.
     #[error(
-        "a log entry cannot be applied: {0}. If other nodes run a newer version, upgrade this one, and it continues where it stopped; otherwise replace it"
+        "a log entry cannot be applied: {0}. If other nodes run a newer version, upgrade this node and it continues where it stopped; otherwise replace the node"
     )]
     Request(#[from] DecodeRequestError),
     /// A newer Aspen wrote the file.
     #[error(
-        "the state has format {found}, and this program knows formats up to {known}. Start the node with the Aspen that wrote it, or a newer one"
+        "the state has format {found}, but this build reads only formats up to {known}. Start the node with the Aspen version that wrote it, or a newer one"
     )]
     NewerFormat {
         /// The file's format.
@@ -73,7 +73,7 @@ pub enum StateError {
     NotInMemory,
     /// The cluster logs requests that this program does not know.
     #[error(
-        "the cluster has version {version}, and this program supports versions up to {supports}: nothing was lost. Install the program that the other members run, and the node continues where it stopped"
+        "the cluster is at version {version}, but this build supports only versions up to {supports}. No data was lost: install the version that the other members run, and the node continues where it stopped"
     )]
     ClusterVersion {
         /// The cluster's.
@@ -108,7 +108,7 @@ impl StateError {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory => return None,
             Self::Database(error) if matches!(**error, redb::Error::DatabaseClosed) => return None,
             Self::Database(error) => return Some(Damage::of_database(file, Place::File, error)),
-            Self::Checksum { table, key } => (Place::row(table, key), "its checksum is wrong".to_owned()),
+            Self::Checksum { table, key } => (Place::row(table, key), "checksum mismatch".to_owned()),
             Self::Malformed { table, key, reason } => (Place::row(table, key), reason.clone()),
             Self::NewerFormat { .. } => {
                 return Some(Damage { kind: Kind::Newer, ..Damage::new(file, Place::File, self) });
@@ -122,9 +122,7 @@ impl StateError {
 
 /// A log entry that this version of Aspen cannot apply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{bytes} bytes hold no request that this version knows ({reason}): they are damaged, or a newer node wrote them"
-)]
+#[error("cannot decode a request of {bytes} bytes ({reason}): it is corrupt, or a newer node wrote it")]
 pub struct DecodeRequestError {
     /// Their number.
     pub bytes: usize,

@@ -32,7 +32,7 @@ pub(crate) fn lease_id(key: &[u8]) -> Result<i64, StateError> {
     let malformed = || StateError::Malformed {
         table: Table::Leases,
         key: Bytes::copy_from_slice(key),
-        reason: "the key has not 8 bytes".to_owned(),
+        reason: "the row key is not 8 bytes long".to_owned(),
     };
     Ok(i64::from_be_bytes(key.try_into().map_err(|_| malformed())?))
 }

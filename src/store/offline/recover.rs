@@ -22,11 +22,12 @@ use super::verify::{self, Report, Survey, VerifyError, state};
 use crate::corruption::Damage;
 use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::mvcc::encoding::encode_request;
-use crate::state::store::STATE_FILE;
+use crate::state::store::{SNAPSHOT_DIR, STATE_FILE};
 use crate::types::{LogId, Proposal, StoredMembership};
 use crate::wal::force_new_cluster::{Ends, append_sole_member};
 use crate::wal::verify::{LogFacts, LogSurvey};
 use crate::wal::{LOG_DIR, OpenLogError};
+use crate::{disk, suggest};
 
 /// Why a recovery did not come to its end.
 #[derive(Debug, thiserror::Error)]
@@ -35,25 +36,32 @@ pub enum RecoverError {
     #[error(transparent)]
     Verify(#[from] VerifyError),
     /// Something in the directory is damaged, or cannot be read.
-    #[error("{}. A cluster must not be made of what is not whole: {}", .0, way_out(.0))]
+    #[error("{}. Recovery needs an intact data directory: {}", .0, way_out(.0))]
     Damaged(Damage),
     /// The node belongs to no cluster.
-    #[error("the node belongs to no cluster, so there is nothing to recover: start it, and run `aspen init`")]
+    #[error(
+        "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
+    )]
     NoCluster,
     /// The metadata could not be changed.
-    #[error("{0}. Solve that, then run the recovery again: it goes on where it stopped")]
+    #[error("{0}. Fix the cause, then run this command again: it resumes where it stopped")]
     Metadata(#[from] MetadataError),
     /// The log could not be continued.
-    #[error("{0}. Solve that, then run the recovery again: it goes on where it stopped")]
+    #[error("{0}. Fix the cause, then run this command again: it resumes where it stopped")]
     Log(#[from] OpenLogError),
 }
 
-fn way_out(damage: &Damage) -> &'static str {
-    if damage.is_damage() {
-        "`aspen-node repair` makes a state anew; where the log is damaged, take another survivor, or restore a backup"
-    } else {
-        "see to the disk and to who may read the file, then run the recovery again"
+fn way_out(damage: &Damage) -> String {
+    if !damage.is_damage() {
+        return "check the disk and the file's permissions, then run this command again".to_owned();
     }
+    // The file is in the data directory, or in the directory of the log or of the snapshots.
+    let parent = disk::parent(&damage.file);
+    let is_below = parent.ends_with(LOG_DIR) || parent.ends_with(SNAPSHOT_DIR);
+    format!(
+        "`{}` can rebuild a corrupt state; if the log is corrupt, recover another surviving node, or restore a backup",
+        suggest::offline_command("repair", if is_below { disk::parent(parent) } else { parent })
+    )
 }
 
 impl RecoverError {

@@ -36,7 +36,7 @@ pub enum RepairError {
     #[error(transparent)]
     Verify(#[from] VerifyError),
     /// The operating system refused.
-    #[error("cannot {action} {}: {source}. Nothing was deleted: solve that, then run the repair again", path.display())]
+    #[error("cannot {action} {}: {source}. Nothing was deleted: fix the cause, then run this command again", path.display())]
     Io {
         /// What was tried.
         action: &'static str,
@@ -52,7 +52,7 @@ pub enum RepairError {
     #[error("{0}. Nothing was replaced")]
     Damage(Damage),
     /// Too many damaged files lie about.
-    #[error("{} damaged files are kept beside {} already. Move some of them away", REPAIR_KEPT_MAX_COUNT, path.display())]
+    #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
         /// The file that was to be moved out of the way.
         path: PathBuf,
@@ -145,12 +145,12 @@ fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
     let is_lost_for_good = |is_whole: bool, name: &str| !is_whole && !unreadable.contains(&Path::new(name));
     if is_lost_for_good(survey.metadata_is_whole, METADATA_FILE) {
         return rejoin(
-            "the metadata is damaged or missing: nothing says any more whose log and votes these are",
+            "the metadata is corrupt or missing, so it is unknown which node the log and the vote belong to",
         );
     }
     if is_lost_for_good(survey.log_is_whole, LOG_DIR) {
         return rejoin(
-            "the log is damaged or missing: entries that this node has acknowledged, or votes that it has given, may be lost",
+            "the log is corrupt or missing, so entries that this node acknowledged, or votes that it cast, may be lost",
         );
     }
     if !(survey.metadata_is_whole && survey.log_is_whole) {
@@ -165,7 +165,7 @@ fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
         return (Action::SetSnapshotsAside { files: damaged_snapshots }, None);
     }
     let Some(log) = &survey.log else {
-        return rejoin("there is no log to make the state from");
+        return rejoin("there is no log to rebuild the state from");
     };
     match base(log, &survey.snapshots) {
         Ok(base) => {
@@ -186,7 +186,7 @@ fn base(log: &LogSurvey, snapshots: &[SnapshotFacts]) -> Result<Option<SnapshotF
         return match purged {
             None => Ok(None),
             Some(purged) => Err(format!(
-                "the log begins behind entry {}, and no whole snapshot reaches as far: what came before is lost here",
+                "the log is purged up to entry {}, and no intact snapshot covers the purged entries",
                 purged.index
             )),
         };
@@ -195,7 +195,7 @@ fn base(log: &LogSurvey, snapshots: &[SnapshotFacts]) -> Result<Option<SnapshotF
     let in_log = log.id_at(last.index).map_err(|damage| damage.to_string())?;
     match in_log {
         Some(entry) if entry != last => Err(format!(
-            "the snapshot ends at {last}, and the log holds {entry} there: they are not of one history"
+            "the snapshot ends at {last}, but the log has {entry} at that index: their histories differ"
         )),
         _ => Ok(Some(newest.clone())),
     }
@@ -243,7 +243,7 @@ impl Plan {
         mut progress: impl FnMut(u64, u64),
     ) -> Result<PathBuf, RepairError> {
         let dir = &self.report.data_dir;
-        let failed = |source| RepairError::Io { action: "make", path: dir.join(NEW_STATE_FILE), source };
+        let failed = |source| RepairError::Io { action: "create", path: dir.join(NEW_STATE_FILE), source };
         let base = self.base.as_ref().map(open_base).transpose()?;
         let mut rebuild =
             Rebuild::begin(dir, base.as_ref().map(|(meta, data)| (meta, data))).map_err(failed)?;

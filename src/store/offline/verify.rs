@@ -18,6 +18,7 @@ use crate::integrity::foreign_state::KnownKeys;
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::state::store::{NEW_STATE_FILE, SHRUNK_STATE_FILE, SNAPSHOT_DIR, STATE_FILE};
+use crate::suggest;
 use crate::types::LogId;
 use crate::wal::verify::LogSurvey;
 use crate::wal::{self, LOG_DIR};
@@ -37,11 +38,11 @@ pub enum VerifyError {
     #[error(transparent)]
     NewerFormat(MetadataError),
     /// A newer Aspen wrote a part of it.
-    #[error("{0}. Nothing was checked beyond that, or changed")]
+    #[error("{0}. The check stopped there, and nothing was changed")]
     NewerRecord(Damage),
     /// There is nothing to check.
     #[error(
-        "the directory holds no data of an Aspen node: none of metadata.redb, raft-log and state.redb is there. Give the data directory of a node"
+        "not an Aspen data directory: it has none of metadata.redb, raft-log and state.redb. Set --data-dir to the data directory of a node"
     )]
     NoStore,
     /// The operating system refused.
@@ -236,8 +237,9 @@ impl Survey {
                 self.public_key = Some(metadata.public_key());
                 self.recovery = metadata.recovery();
                 if self.recovery.is_some() {
-                    let sentence = "a recovery was cut short; `aspen-node recover` completes it";
-                    self.report.notes.push(sentence.to_owned());
+                    let command = suggest::offline_command("recover", dir);
+                    let note = format!("a recovery was interrupted; `{command} --yes` completes it");
+                    self.report.notes.push(note);
                 }
                 self.report.add(&path, HOLDS, metadata.record_count(), Outcome::Whole);
             }
@@ -308,12 +310,12 @@ impl Survey {
         let states = there([NEW_STATE_FILE, SHRUNK_STATE_FILE].map(|name| dir.join(name)));
         let segments = wal::unfinished(&RealDisk, &dir.join(LOG_DIR));
         for path in found.unfinished.into_iter().chain(states).chain(segments) {
-            self.report.notes.push(format!("{} is unfinished; the next start removes it", path.display()));
+            self.report.notes.push(format!("{} is incomplete; the next start removes it", path.display()));
         }
         // It is made once, and removed only when it is made again.
         let metadata = Some(db::unfinished(&dir.join(METADATA_FILE))).filter(|path| path.exists());
         if let Some(path) = metadata {
-            self.report.notes.push(format!("{} is unfinished, and nothing needs it", path.display()));
+            self.report.notes.push(format!("{} is incomplete and unused", path.display()));
         }
         Ok(())
     }
@@ -336,22 +338,26 @@ impl Survey {
             return self.log_behind_state(dir, facts.last, applied);
         }
         let problem = if is_foreign {
-            Some("it is the state of another cluster".to_owned())
+            Some("the state belongs to another cluster".to_owned())
         } else if applied.map(|id| id.index) < facts.purged.map(|id| id.index) && snapshot < facts.purged {
-            Some(format!("it ends at {}, and the log begins behind {}", show(applied), show(facts.purged)))
+            Some(format!(
+                "the state ends at {}, but the log is purged up to {}",
+                show(applied),
+                show(facts.purged)
+            ))
         } else {
             let same = applied.filter(|id| Some(id.index) > facts.purged.map(|purged| purged.index));
             let entry = same.and_then(|id| log.id_at(id.index).ok().flatten());
-            entry
-                .filter(|entry| Some(*entry) != applied)
-                .map(|entry| format!("it ends at {}, and the log holds {entry} there", show(applied)))
+            entry.filter(|entry| Some(*entry) != applied).map(|entry| {
+                format!("the state ends at {}, but the log has {entry} at that index", show(applied))
+            })
         };
         let applied = applied.map_or(0, |id| id.index + 1);
         if problem.is_none()
             && let Some(committed) = facts.committed.filter(|committed| committed.index >= applied)
         {
             let sentence = format!(
-                "the state on disk ends before the log entry {applied}; the next start applies those up to {}",
+                "committed log entries {applied} to {} are not in state.redb yet; the next start applies them",
                 committed.index
             );
             self.report.notes.push(sentence);
@@ -365,17 +371,15 @@ impl Survey {
     /// The state has writes that the log has lost, so a repair must not make it anew from the log.
     fn log_behind_state(&mut self, dir: &Path, last: Option<LogId>, applied: Option<LogId>) {
         let is_wiped = self.log.as_ref().is_some_and(|log| log.unmarked_end.is_some());
-        let ends = format!("at {}, before the state at {}", show(last), show(applied));
+        let ends = format!("at {}, but the state is at {}", show(last), show(applied));
         let can_start = last < applied && last.map(|id| id.index) < applied.map(|id| id.index);
         if is_wiped && can_start {
-            self.report
-                .notes
-                .push(format!("the log ends {ends}; the next start keeps the writes in between"));
+            self.report.notes.push(format!("the log ends {ends}; the next start keeps the later writes"));
             return;
         }
         let mut problem = format!("it ends {ends}: it may be an older copy");
         if can_start {
-            problem += ". If this is the only node of its cluster, it needs no backup: start it, and it keeps the later writes";
+            problem += ". If this is the cluster's only node, it needs no backup: start it, and it keeps the later writes";
         }
         self.mark_damaged(dir, LOG_DIR, Place::File, problem);
         self.log_is_whole = false;

@@ -37,14 +37,14 @@ impl SnapshotDir {
     /// snapshot.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Self, StorageError> {
         let io = |action| StorageError::io(action, &path);
-        disk.create_dir_all(&path).map_err(io("make the directory of snapshots"))?;
+        disk.create_dir_all(&path).map_err(io("create the snapshot directory"))?;
         // A snapshot whose rename was not synced would be found now, and be gone after a power cut.
-        disk.sync_dir(&path).map_err(io("sync the directory of snapshots"))?;
+        disk.sync_dir(&path).map_err(io("sync the snapshot directory"))?;
         let mut finished = Vec::new();
-        for file in disk.list(&path).map_err(io("list the directory of snapshots"))? {
+        for file in disk.list(&path).map_err(io("list the snapshot directory"))? {
             match file.extension().and_then(|extension| extension.to_str()) {
                 Some(TEMPORARY) => {
-                    disk.remove(&file).map_err(StorageError::io("remove the leftover", &file))?;
+                    disk.remove(&file).map_err(StorageError::io("remove the leftover file", &file))?;
                 }
                 Some(FINISHED) => finished.push(file),
                 _ => {}
@@ -60,7 +60,7 @@ impl SnapshotDir {
                     break;
                 }
                 // The log and the state do not need it, and the next one replaces it.
-                Err(error) => warn!(file = %file.display(), %error, "a snapshot is damaged and not used"),
+                Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
             }
         }
         Ok(Self { disk, path, current: Mutex::new(current), keeping: Mutex::default() })
@@ -135,7 +135,7 @@ impl SnapshotDir {
                 && file != kept
                 && let Err(error) = self.disk.remove(&file)
             {
-                warn!(file = %file.display(), %error, "an old snapshot could not be removed");
+                warn!(file = %file.display(), %error, "cannot remove an old snapshot");
             }
         }
     }

@@ -35,7 +35,7 @@ pub enum SnapshotError {
     #[error("{}", .0.of("snapshot"))]
     Blocks(BlockError),
     /// The content is that of another state.
-    #[error("the snapshot holds the state at {found}, but it was announced as that at {announced}")]
+    #[error("the snapshot ends at {found}, but its sender announced {announced}")]
     OtherState {
         /// The state found.
         found: Box<SnapshotMeta>,
@@ -190,7 +190,7 @@ pub(crate) type Row<'c> = (Table, &'c [u8], &'c [u8]);
 pub(crate) fn take_row<'c>(rest: &mut &'c [u8]) -> Result<Row<'c>, String> {
     let (&table, behind) = rest.split_first().ok_or("a row is cut off")?;
     *rest = behind;
-    let table = Table::from_id(table).ok_or_else(|| format!("table {table} is not known here"))?;
+    let table = Table::from_id(table).ok_or_else(|| format!("unknown table {table}"))?;
     Ok((table, blocks::take_bytes(rest)?, blocks::take_bytes(rest)?))
 }
 

@@ -70,9 +70,9 @@ impl Pressure {
         match saved.await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                tracing::warn!("the state was not saved to learn how full the disk is: {error}");
+                tracing::warn!("the checkpoint to measure free space failed: {error}");
             }
-            Err(error) => tracing::error!("saving the state ended early: {error}"),
+            Err(error) => tracing::error!("the checkpoint was interrupted: {error}"),
         }
     }
 

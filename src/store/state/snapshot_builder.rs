@@ -99,8 +99,7 @@ fn needed_to_start(full: &io::Error) -> io::Error {
     io::Error::new(
         io::ErrorKind::StorageFull,
         format!(
-            "the log lacks entries that are in no whole snapshot, and there is no room to make one: {full}. Make \
-             room on the disk, or lower disk_reserve_bytes, then start the node again"
+            "no intact snapshot covers the entries that the log lacks, and there is not enough space to create one: {full}. Free some space, or lower storage_options.disk_reserve_bytes, then restart the node"
         ),
     )
 }
@@ -127,7 +126,7 @@ fn fits_on_disk(state: &DiskState, space: &Space) -> io::Result<()> {
         io::Error::new(
             io::ErrorKind::StorageFull,
             format!(
-                "it takes up to {}, and of the {} that are free {} must stay free",
+                "it needs up to {}, with {} free and {} reserved",
                 ByteSize(no_room.needed_bytes),
                 ByteSize(no_room.free_bytes),
                 ByteSize(no_room.kept_bytes)
@@ -151,14 +150,14 @@ pub(crate) fn make_anew(
     }
     let file = snapshots.path_of(meta);
     metrics::counter!("aspen_snapshot_damaged_total").increment(1);
-    warn!(file = %file.display(), "a snapshot is damaged and is made anew: {problem}");
+    warn!(file = %file.display(), "rebuilding a corrupt snapshot: {problem}");
     match fits_on_disk(state, space).and_then(|()| state.build_snapshot()) {
-        Ok((meta, _)) => info!(file = %snapshots.path_of(&meta).display(), "the snapshot was made anew"),
-        Err(error) => error!(file = %file.display(), %error, "the snapshot could not be made anew"),
+        Ok((meta, _)) => info!(file = %snapshots.path_of(&meta).display(), "rebuilt the snapshot"),
+        Err(error) => error!(file = %file.display(), %error, "cannot rebuild the snapshot"),
     }
 }
 
 pub(super) fn put_off(reason: &io::Error) {
     metrics::counter!("aspen_storage_snapshots_put_off_total").increment(1);
-    warn!("a snapshot is put off: {reason}");
+    warn!("snapshot deferred: {reason}");
 }

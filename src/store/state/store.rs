@@ -175,25 +175,25 @@ impl DiskState {
         whole_check_max_bytes: u64,
     ) -> Result<Self, StorageError> {
         let store = Arc::new(Store::open(disk, dir, options, progress, whole_check_max_bytes)?);
-        store.file_bytes().map_err(StorageError::io("look at the length of", &store.path))?;
+        store.file_bytes().map_err(StorageError::io("get the size of", &store.path))?;
         store.keep_spare_room();
         caught(|| store.sweep_if_due()).map_err(|error| content(&store.path, &store.handle().file, error))?;
         let save = |store: &Store| {
             match store.save(Duration::from_millis(SAVE_LOG_WAIT_MS)) {
                 Ok(true) => {}
-                Ok(false) => warn!("the log is not on disk as far as the state, so the state was not saved"),
+                Ok(false) => warn!("checkpoint deferred: the log is not yet synced up to the applied index"),
                 // The alarm, which ends the node, is raised already.
-                Err(error) => error!(%error, "the state could not be saved"),
+                Err(error) => error!(%error, "checkpoint failed"),
             }
             store.keep_spare_room();
             store.sweep();
         };
         let interval = options.checkpoint_interval;
         let saver = start_periodic(&store, "state-save", store.trigger.clone(), interval, save)
-            .map_err(StorageError::io("start the saving thread for", &store.path))?;
+            .map_err(StorageError::io("start the checkpoint thread for", &store.path))?;
         let interval = Duration::from_millis(SHRINK_CHECK_INTERVAL_MS);
         let shrinker = start_periodic(&store, "state-shrink", Arc::default(), interval, Store::shrink_if_due)
-            .map_err(StorageError::io("start the copying thread for", &store.path))?;
+            .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
         Ok(Self { saver: Some(saver), shrinker: Some(shrinker), store, reads: Reads::default() })
     }
 
@@ -353,7 +353,7 @@ impl Drop for DiskState {
         drop(self.saver.take());
         // The next start has less to apply again.
         if let Err(error) = self.store.save(Duration::ZERO) {
-            warn!(%error, "the state is closed without what was applied last");
+            warn!(%error, "the final checkpoint failed; the next start replays the missing entries from the log");
         }
     }
 }
@@ -366,7 +366,7 @@ impl Store {
         progress: Arc<Progress>,
         whole_check_max_bytes: u64,
     ) -> Result<Self, StorageError> {
-        disk.create_dir_all(dir).map_err(StorageError::io("make the data directory", dir))?;
+        disk.create_dir_all(dir).map_err(StorageError::io("create the data directory", dir))?;
         remove_leftover(&*disk, &dir.join(NEW_STATE_FILE))?;
         remove_leftover(&*disk, &dir.join(SHRUNK_STATE_FILE))?;
         let snapshots = SnapshotDir::open(disk.clone(), dir.join(SNAPSHOT_DIR))?;
@@ -499,7 +499,7 @@ impl Store {
     fn keep_spare_room(&self) {
         let dir = disk::parent(&self.path);
         if let Err(error) = self.disk.keep_spare_room(dir) {
-            warn!(dir = %dir.display(), %error, "no spare room is kept for when the disk is full");
+            warn!(dir = %dir.display(), %error, "cannot allocate the emergency reserve for a full disk");
         }
     }
 }

@@ -160,7 +160,7 @@ async fn command_that_cannot_be_decoded_stops_the_node_before_anything_is_applie
     let newer = crate::types::Proposal(bytes::Bytes::from_static(&[2, 1]));
     let entries = [entry(1, &put("k", "1")), Entry::new(log_id(2), EntryPayload::Normal(newer))];
     let error = state.apply(stream::iter(entries.map(|entry| Ok((entry, None))))).await.unwrap_err();
-    assert!(error.to_string().contains("upgrade this one"), "{error}");
+    assert!(error.to_string().contains("upgrade this node"), "{error}");
     assert_eq!(state.reader().applied_index(), None);
 }
 
@@ -404,7 +404,7 @@ async fn foreign_empty_and_truncated_files_are_refused_with_a_sentence() {
     transaction.commit().unwrap();
     drop(other);
     let error = disk.try_open().err().unwrap().to_string();
-    assert!(error.contains("does not hold Aspen's state"), "{error}");
+    assert!(error.contains("does not hold a valid Aspen state"), "{error}");
 }
 
 #[tokio::test]

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::corruption::{Damage, WHAT_TO_DO};
+use crate::corruption::{self, Damage};
+use crate::disk;
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -31,5 +32,10 @@ pub enum OpenLogError {
 }
 
 fn what_to_do(damage: &Damage) -> String {
-    if damage.is_damage() { format!(". {WHAT_TO_DO}") } else { String::new() }
+    if !damage.is_damage() {
+        return String::new();
+    }
+    // The file is a segment, or the log's directory itself, which has no extension.
+    let log_dir = if damage.file.extension().is_some() { disk::parent(&damage.file) } else { &damage.file };
+    format!(". {}", corruption::what_to_do(disk::parent(log_dir)))
 }

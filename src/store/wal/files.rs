@@ -117,7 +117,7 @@ impl Files {
         unfinished.iter().try_for_each(|path| disk.remove(path)).map_err(failed)?;
         if segments.is_empty() {
             create(&**disk, dir).map_err(failed)?;
-            info!(path = %dir.display(), "made a new log");
+            info!(path = %dir.display(), "created a new log");
         }
         // The last process may have died before these names were durable.
         disk.sync_dir(dir).and_then(|()| disk.sync_dir(disk::parent(dir))).map_err(failed)?;
@@ -136,7 +136,7 @@ impl Files {
         }
         for file in &unfit {
             let aside = file.file.with_extension("damaged");
-            warn!("{file}. The log is whole without it, and it is kept as {}", aside.display());
+            warn!("{file}. The log is complete without this file, which is kept as {}", aside.display());
             disk.rename(&file.file, &aside).map_err(failed)?;
         }
         let (current, at) = (catalog.last_segment(), catalog.end);

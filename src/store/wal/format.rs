@@ -157,13 +157,12 @@ impl Header {
 /// Why a file is no segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HeaderProblem {
-    #[error("its first bytes are not those of a log. It is damaged, or no file of Aspen's")]
+    #[error("it does not start with a log segment header, so it may not be an Aspen file")]
     Foreign,
-    #[error("it has {is} bytes, and was made with {was}")]
+    #[error("it has {is} bytes, but was created with {was}")]
     Length { is: u64, was: u64 },
     #[error(
-        "it was written by a newer Aspen, in format {0}, and this program knows format {FORMAT}. Start the node with \
-         the Aspen that wrote it, or a newer one"
+        "it was written by a newer Aspen in format {0}, but this build reads format {FORMAT}. Start the node with the version that wrote it, or a newer one"
     )]
     Newer(u32),
 }
@@ -286,17 +285,19 @@ pub(super) fn entry_at(location: Location, bytes: &[u8]) -> Result<Entry, Record
     let (kind, content) = framed(bytes, location.seed, u64::from(location.offset))?;
     match decode(kind, content)? {
         Record::Entry(entry) => Ok(entry),
-        _ => Err(RecordProblem::Content(SealProblem::Misplaced("no entry".to_owned()))),
+        _ => {
+            Err(RecordProblem::Content(SealProblem::Misplaced("a record that is not a log entry".to_owned())))
+        }
     }
 }
 
 /// Why bytes are no record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecordProblem {
-    #[error("no whole record is there")]
+    #[error("the record is incomplete or fails its checksum")]
     Checksum,
     #[error(
-        "a newer Aspen wrote it, as a record of kind {0}. Start the node with that Aspen, or a newer one"
+        "a newer Aspen wrote a record of unknown kind {0}. Start the node with that version, or a newer one"
     )]
     Newer(u8),
     #[error(transparent)]

@@ -33,7 +33,7 @@ pub(super) struct Replayed {
 /// The log ends without a mark. A write that was cut short looks the same as an end that was wiped together with its mark.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log ends abruptly after entry {0}. A crash or a power cut during a write leaves it so, and loses nothing. Otherwise its end was overwritten, and the last writes may be lost here: check the disk"
+    "the log ends abruptly after entry {0}. After a crash or power failure during a write this is expected, and no acknowledged write is lost. Otherwise the end of the log was overwritten, and this node may have lost its last writes: check the disk"
 )]
 pub(crate) struct UnmarkedEnd(u64);
 
@@ -63,7 +63,8 @@ pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<
             Ok(unused) if unused.number == Header::UNUSED => left_over.push(Arc::new(unused)),
             Ok(segment) => {
                 if let Some(twin) = segments.insert(segment.number, Arc::new(segment)) {
-                    let problem = format!("another file is segment {} of the log as well", twin.number);
+                    let problem =
+                        format!("another file also claims to be segment {} of the log", twin.number);
                     return Err(vec![Damage::new(&twin.path, Place::File, problem)]);
                 }
             }
@@ -176,7 +177,7 @@ impl Replay<'_> {
             Record::Entry(entry) => {
                 let (index, next) = (entry.log_id.index, catalog.start.next);
                 if !catalog.append(index, location) {
-                    let problem = format!("it holds entry {index}, and entry {next} must follow");
+                    let problem = format!("found entry {index} where entry {next} was expected");
                     self.damage.push(Damage::new(
                         &segment.path,
                         Place::Offset(location.range().start),
@@ -195,12 +196,14 @@ impl Replay<'_> {
         let Catalog { start, committed, .. } = &self.catalog;
         let (first, expected) = (self.catalog.first(), start.purged.map_or(0, |purged| purged.index + 1));
         if self.last.is_none() {
-            self.miss("the log has no beginning");
+            self.miss("the log's first segment is missing");
         } else if first != expected {
-            self.miss(&format!("the log begins at entry {first} and must begin at {expected}"));
+            self.miss(&format!("the log starts at entry {first}, expected {expected}"));
         } else if let Some(committed) = committed.filter(|committed| committed.index >= start.next) {
-            let problem =
-                format!("entry {} is committed, and the log ends before {}", committed.index, start.next);
+            let problem = format!(
+                "entry {} is committed, but the log ends before entry {}",
+                committed.index, start.next
+            );
             self.damage.push(Damage::new(self.dir, Place::File, problem));
         }
     }

@@ -209,7 +209,7 @@ async fn a_failed_write_reaches_all_who_wait_and_all_who_come() {
     disk.fail_syncs(LOG_DIR);
     for on_flush in waiting {
         let error = on_flush.await.unwrap().unwrap_err().to_string();
-        assert!(error.contains("input/output error") && error.contains("start the node again"), "{error}");
+        assert!(error.contains("input/output error") && error.contains("restart the node"), "{error}");
     }
 
     disk.release_syncs();

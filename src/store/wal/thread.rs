@@ -55,7 +55,7 @@ impl Running {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that writes the log panicked. Its message is above");
+            tracing::error!("the log writer thread panicked; see its message above");
         }
     }
 }

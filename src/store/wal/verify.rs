@@ -82,7 +82,7 @@ impl LogSurvey {
         while next < self.catalog.start.next {
             for entry in self.entries(next..u64::MAX)? {
                 if let Some(before) = before.filter(|before| entry.log_id <= *before) {
-                    problems.push(format!("entry {} does not come after {before}", entry.log_id));
+                    problems.push(format!("entry {} is out of order after {before}", entry.log_id));
                 }
                 before = Some(entry.log_id);
                 next += 1;
@@ -91,11 +91,14 @@ impl LogSurvey {
         if let Some(committed) = committed.filter(|committed| Some(*committed) > purged)
             && self.id_at(committed.index)? != Some(committed)
         {
-            problems.push(format!("entry {committed} is committed, and another one is there"));
+            problems.push(format!(
+                "entry {committed} is committed, but the log has a different entry at that index"
+            ));
         }
         let term = vote.map_or(0, |vote| vote.leader_id.term());
         if let Some(last) = last.filter(|last| last.leader_id.term > term) {
-            problems.push(format!("the vote is of term {term}, and the last entry is {last}"));
+            problems
+                .push(format!("the stored vote has term {term}, which is older than the last entry {last}"));
         }
         problems.truncate(VERIFY_FINDINGS_MAX_COUNT);
         Ok(problems.into_iter().map(|problem| Damage::new(&self.path, Place::File, problem)).collect())

@@ -29,9 +29,7 @@ const _: () = assert!(limits::STREAM_IDLE_MS * 2 < PURGED_READ_WAIT_MS);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
     /// An append that would leave a hole, or overwrite.
-    #[error(
-        "entry {index} cannot be appended to a log whose next index is {next}: the log must have no hole"
-    )]
+    #[error("cannot append entry {index}: the log's next index is {next}, and the log must have no gaps")]
     Gap {
         /// Of the entry.
         index: u64,
@@ -39,7 +37,7 @@ pub enum LogError {
         next: u64,
     },
     /// A truncation of what was committed.
-    #[error("the log cannot be cut back to {next}: entry {committed} is committed")]
+    #[error("cannot truncate the log at {next}: entry {committed} is committed")]
     TruncatesCommitted {
         /// First index that would go.
         next: u64,
@@ -48,7 +46,7 @@ pub enum LogError {
     },
     /// A purge of the whole log ahead of the state.
     #[error(
-        "the log, which ends before {next}, cannot be purged up to {index}: the state on disk reaches {}",
+        "cannot purge the log up to {index}: it ends before {next}, and the last checkpoint covers {}",
         durable.map_or("nothing".to_owned(), |index| index.to_string())
     )]
     PurgesUnsavedState {
@@ -60,7 +58,7 @@ pub enum LogError {
         durable: Option<u64>,
     },
     /// The requested entries have been purged.
-    #[error("entry {index} was purged from the log, which begins at {first}")]
+    #[error("entry {index} was purged from the log, which starts at {first}")]
     Purged {
         /// First index asked for.
         index: u64,
@@ -75,7 +73,7 @@ pub enum LogError {
     Disk(#[from] Damage),
     /// An earlier write failed. Since then it is unknown what is on disk, so nothing is written any more.
     #[error(
-        "the log takes no more writes since one failed: {0}. Put the disk in order, then start the node again"
+        "the log accepts no more writes after a failed one: {0}. Fix the storage problem, then restart the node"
     )]
     Failed(Arc<str>),
 }
@@ -285,7 +283,7 @@ impl LogView {
 /// until the network has ended the idle stream. The next stream begins with the snapshot.
 pub(crate) async fn refuse_purged(index: u64, first: u64) -> io::Error {
     let error = LogError::Purged { index, first };
-    info!("replication to a follower waits for the end of its stream: {error}");
+    info!("replication to a follower pauses until its stream restarts with a snapshot: {error}");
     tokio::time::sleep(Duration::from_millis(PURGED_READ_WAIT_MS)).await;
     error.into()
 }

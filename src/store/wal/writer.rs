@@ -189,7 +189,7 @@ impl Writer {
     /// Answers the batch, all queued changes and all later ones with the failure.
     fn fail(&self, batch: Vec<Queued>, changes: &mut Changes, failure: &io::Error) {
         let failure: Arc<str> = format!("{}: {failure}", self.shared.path.display()).into();
-        error!(%failure, "a write to the log failed: it takes no more");
+        error!(%failure, "a write to the log failed; the log accepts no more writes");
         // Nothing is queued after the failure is set, so the queue is empty for good once it is drained below.
         self.shared.lock().failure = Some(Arc::clone(&failure));
         self.shared.drained.notify_waiters();

@@ -93,6 +93,28 @@ fn reports_on_intact_and_corrupt_directories_match_their_snapshots() {
     }
 }
 
+#[test]
+fn the_repair_command_in_a_startup_error_works_in_another_directory() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, base.path(), &[]);
+    node.dir = base.path().join("it's $HOME");
+    node.start_serving();
+    node.put("key", "value");
+    assert!(node.terminate().success());
+    damage(&node.dir.join("state.redb"));
+    node.spawn();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+
+    let log = node.last_log();
+    let command = log.split('`').find(|part| part.starts_with("aspen-node repair")).expect(&log);
+    let programs = Path::new(env!("CARGO_BIN_EXE_aspen-node")).parent().unwrap();
+    let mut shell = Command::new("/bin/sh");
+    let output = shell.args(["-c", command]).env("PATH", programs).current_dir("/").output().unwrap();
+    assert!(output.status.success(), "{command}: {}", text(&output));
+    node.start_serving();
+    assert_eq!(node.value("key").as_deref(), Some("value"));
+}
+
 /// Masks cluster IDs, and the numbers in lines about log entries: a cluster logs some entries at times of its own.
 fn masked(line: &str) -> String {
     let words = line.split(' ').map(|word| {

@@ -9,7 +9,7 @@ use aspen_model::json::{ErrorBody, FormError};
 /// Why a client could not be built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    #[error("no address of a node was given")]
+    #[error("no node address was given")]
     NoAddress,
 }
 
@@ -94,12 +94,14 @@ impl ClientError {
             }
             (None, Self::Refused { error, .. }) => &error.action,
             (None, Self::OtherCluster { .. }) => aspen_model::json::OTHER_CLUSTER_ACTION,
-            (None, Self::Unreachable { .. }) => "check that the nodes run and that their addresses are right",
+            (None, Self::Unreachable { .. }) => {
+                "check that the nodes are running and that their addresses are correct"
+            }
             (None, Self::NotUnderstood { .. }) => {
-                "check that the address is that of an Aspen node's HTTP API"
+                "check that the address points to the HTTP API of an Aspen node"
             }
             (None, Self::Busy { .. }) => "send fewer writes at a time, or wait longer",
-            (None, Self::BrokenOff { .. }) => "run it again; the node's log says what happened there",
+            (None, Self::BrokenOff { .. }) => "try again; the node's log has details",
             (None, Self::Form(error)) => error.action(),
         }
     }

@@ -88,7 +88,7 @@ impl KvError {
             None if *self == Self::NotOverIroh => {
                 "restore over HTTP: `aspen --addr http://HOST:PORT restore FILE`"
             }
-            None => "do what the message says",
+            None => "follow the advice in the message",
         }
     }
 

@@ -95,7 +95,7 @@ impl KeyRange {
     /// A read of this range. In etcd's message a limit of 0 would mean no limit.
     pub(super) fn read(self, limit: Option<u64>, keys_only: bool) -> Result<RangeRequest, FormError> {
         if limit == Some(0) {
-            let problem = "is 0: name 1 or more, or leave it out";
+            let problem = "is 0: use 1 or more, or omit it";
             return Err(FormError::Field { field: "range.limit".to_owned(), problem });
         }
         Ok(RangeRequest {

@@ -77,7 +77,7 @@ fn every_truncation_and_every_addition_is_noticed() {
     }
     let mut longer = whole.clone();
     longer.push(0);
-    assert!(error(&longer).to_string().contains("bytes follow"), "in one piece");
+    assert!(error(&longer).to_string().contains("unexpected data follows"), "in one piece");
     assert!(decode([&whole[..], &[0]]).is_err(), "in a piece of its own");
 }
 
@@ -205,7 +205,7 @@ fn header_of_a_revision_that_no_store_comes_to_is_refused() {
     assert!(of_revision(limits::BACKUP_REVISION_MAX).is_ok());
     for revision in [limits::BACKUP_REVISION_MAX + 1, u64::MAX] {
         let error = of_revision(revision).unwrap_err();
-        assert!(error.to_string().contains(&format!("of revision {revision}")), "{error}");
+        assert!(error.to_string().contains(&format!("revision {revision} exceeds")), "{error}");
     }
 }
 

@@ -12,7 +12,7 @@ fn a_page_in_the_wrong_place_is_noticed_by_the_order_of_its_rows() {
     }
     for key in [b"d", b"c"] {
         let error = order.next(key).unwrap_err().to_string();
-        assert!(error.contains("is not above it: a page is in the wrong place"), "{error}");
+        assert!(error.contains("it is out of order after key"), "{error}");
     }
 }
 
@@ -23,7 +23,7 @@ fn a_row_that_a_look_up_does_not_find_is_damage() {
     let head =
         Head { revisions: Revisions { current: Revision(2), compacted: Revision(2) }, ..Head::default() };
     let error = check_row(&tables, &head, Table::Tombstones, b"key", &row).unwrap_err().to_string();
-    assert!(error.contains("a look-up by its key does not find it"), "{error}");
+    assert!(error.contains("a lookup by its key does not"), "{error}");
     tables.put(Table::Tombstones, b"key", row.clone());
     check_row(&tables, &head, Table::Tombstones, b"key", &row).unwrap();
 }

@@ -108,16 +108,16 @@ fn look(path: &Path, tables: &Tables, damage: &mut Vec<Damage>) -> Result<StateF
         }
     }
     if facts.keys != head.keys {
-        let problem = format!("{} keys are counted, and {} are there", head.keys, facts.keys);
+        let problem = format!("the key count is {}, but {} keys are stored", head.keys, facts.keys);
         damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     if leases != head.leases {
-        let problem = format!("{} leases are counted, and {leases} are there", head.leases);
+        let problem = format!("the lease count is {}, but {leases} leases are stored", head.leases);
         damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     if sessions != [head.sessions.count; 2] {
         let problem = format!(
-            "{} sessions are counted, {} are there, and {} are in the order of use",
+            "the session count is {}, but {} sessions are stored and {} are in the session order",
             head.sessions.count, sessions[0], sessions[1]
         );
         damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
@@ -125,12 +125,14 @@ fn look(path: &Path, tables: &Tables, damage: &mut Vec<Damage>) -> Result<StateF
     let counted = restoring.map_or(0, |restoring| restoring.staged.keys);
     if staged != [counted; 2] {
         let problem =
-            format!("{counted} keys of a restore are counted, and {} are there", staged[0].min(staged[1]));
+            format!("the restore's key count is {counted}, but {} keys are staged", staged[0].min(staged[1]));
         damage.push(Damage::new(path, Place::row(Table::Meta, b"restoring"), problem));
     }
     if facts.compacted > facts.revision {
-        let problem =
-            format!("revision {} is compacted, and the newest is {}", facts.compacted, facts.revision);
+        let problem = format!(
+            "the compacted revision {} is above the current revision {}",
+            facts.compacted, facts.revision
+        );
         damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     Ok(facts)

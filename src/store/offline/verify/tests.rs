@@ -81,7 +81,7 @@ fn a_flipped_page_is_found_with_its_offset() {
 fn a_directory_without_a_store_and_one_of_a_newer_format_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let error = verify(dir.path()).unwrap_err();
-    assert!(error.to_string().contains("holds no data of an Aspen node"), "{error}");
+    assert!(error.to_string().contains("not an Aspen data directory"), "{error}");
 
     let store = Store::written(Closed::Cleanly);
     store.claim_format(3);
@@ -97,7 +97,7 @@ fn a_record_of_a_newer_aspen_is_refused_and_is_no_damage() {
     let error = verify(store.dir()).unwrap_err();
     assert!(matches!(error, VerifyError::NewerRecord(_)), "{error}");
     assert!(
-        error.to_string().contains("cannot be read by this program: it was written by a newer Aspen"),
+        error.to_string().contains("cannot be read by this build: it was written by a newer Aspen"),
         "{error}"
     );
     assert!(repair::plan(store.dir()).is_err());
@@ -122,7 +122,7 @@ fn what_the_disk_does_not_give_is_told_apart_from_damage() {
     store.make_unreadable(&store.dir().join(LOG));
     store.flip_in_a_record("metadata.redb");
     let plan = repair::plan(store.dir()).unwrap();
-    assert!(matches!(&plan.action, Action::Rejoin { reason } if reason.contains("the metadata is damaged")));
+    assert!(matches!(&plan.action, Action::Rejoin { reason } if reason.contains("the metadata is corrupt")));
 
     // What can be made anew is.
     let store = Store::written(Closed::Cleanly);
@@ -170,7 +170,7 @@ fn everything_that_a_crash_leaves_unfinished_is_a_note() {
     let report = verify(store.dir()).unwrap();
     assert_eq!(report.damage, []);
     for file in leftovers {
-        let noted = report.notes.iter().any(|note| note.contains(&format!("{file} is unfinished")));
+        let noted = report.notes.iter().any(|note| note.contains(&format!("{file} is incomplete")));
         assert!(noted, "{file}: {:?}", report.notes);
     }
 }
@@ -182,7 +182,7 @@ fn a_state_that_the_log_does_not_lead_to_is_damage() {
     fs::remove_dir_all(one.dir().join("snapshots")).unwrap();
     let report = verify(one.dir()).unwrap();
     assert_eq!(report.damage.len(), 1, "{:?}", report.damage);
-    assert!(report.damage[0].problem.contains("the log begins behind"), "{}", report.damage[0]);
+    assert!(report.damage[0].problem.contains("the log is purged up to"), "{}", report.damage[0]);
 }
 
 #[test]
@@ -256,18 +256,18 @@ fn a_damaged_snapshot_alone_is_set_aside() {
 fn what_cannot_be_made_anew_is_left_alone() {
     type Harm = fn(&Store);
     let harms: [(&str, Harm); 5] = [
-        ("the log is damaged", |store| {
+        ("the log is corrupt", |store| {
             store.flip_in_a_record(LOG);
         }),
-        ("the log is damaged or missing", |store| fs::remove_dir_all(store.dir().join(LOG_DIR)).unwrap()),
-        ("the metadata is damaged", |store| {
+        ("the log is corrupt or missing", |store| fs::remove_dir_all(store.dir().join(LOG_DIR)).unwrap()),
+        ("the metadata is corrupt", |store| {
             store.flip_in_a_record("metadata.redb");
         }),
-        ("no whole snapshot reaches as far", |store| {
+        ("no intact snapshot covers", |store| {
             store.flip_in_a_record("state.redb");
             store.flip(&store.snapshot(), 40);
         }),
-        ("no whole snapshot reaches as far", |store| {
+        ("no intact snapshot covers", |store| {
             fs::remove_file(store.dir().join("state.redb")).unwrap();
             fs::remove_dir_all(store.dir().join("snapshots")).unwrap();
         }),

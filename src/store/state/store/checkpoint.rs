@@ -119,7 +119,7 @@ impl Store {
         self.progress.count_save();
         self.move_views()?;
         if let Err(error) = self.file_bytes() {
-            warn!(%error, "the length of the state's file is not known");
+            warn!(%error, "cannot determine the size of state.redb");
         }
         Ok(true)
     }
@@ -184,14 +184,14 @@ impl Store {
                 return Ok(Tables::on(self.handle().tables()?));
             }
             if saving.has_ended {
-                return Err(io::Error::other("the state takes no more: see the errors above"));
+                return Err(io::Error::other("the state no longer accepts writes: see the errors above"));
             }
             drop(saving);
             if Instant::now() >= deadline {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
                     format!(
-                        "the log was not on disk as far as the state for {SNAPSHOT_LOG_WAIT_MS} ms, so no snapshot was made: the disk is too slow or stuck"
+                        "no snapshot was created: the log was not synced up to the applied index within {SNAPSHOT_LOG_WAIT_MS} ms. Storage is too slow or stalled"
                     ),
                 ));
             }
@@ -229,7 +229,7 @@ impl Store {
                 }
                 Ok(false) => return,
                 // The alarm, which ends the node, is raised already.
-                Err(error) => return error!(%error, "what a restore had replaced could not be removed"),
+                Err(error) => return error!(%error, "cannot remove the data that a restore replaced"),
             }
         }
     }

@@ -66,11 +66,11 @@ pub struct Shrunk {
 #[derive(Debug, thiserror::Error)]
 pub enum ShrinkError {
     /// Another one is under way.
-    #[error("the state is being copied already")]
+    #[error("defragmentation is already in progress")]
     Busy,
     /// There is no room for a second file.
     #[error(
-        "a copy needs {} and the disk has {} free: make room on it",
+        "defragmentation needs {}, but only {} is free: free some space",
         ByteSize(*needed_bytes),
         ByteSize(*free_bytes)
     )]
@@ -81,10 +81,10 @@ pub enum ShrinkError {
         free_bytes: u64,
     },
     /// The state was replaced, or the store is being closed.
-    #[error("the state that was being copied is not the current one any more")]
+    #[error("the state was replaced or closed during defragmentation")]
     Superseded,
     /// The copy does not catch up.
-    #[error("the state changes faster than it can be copied")]
+    #[error("the state changes faster than defragmentation can copy it")]
     TooFarBehind,
     /// A database failed, or a row is damaged.
     #[error(transparent)]
@@ -93,10 +93,12 @@ pub enum ShrinkError {
     #[error(transparent)]
     Open(#[from] StorageError),
     /// The operating system refused.
-    #[error("the files of the state could not be exchanged: {0}")]
+    #[error("cannot replace state.redb with its defragmented copy: {0}")]
     Io(#[from] io::Error),
     /// They were exchanged, and a power cut may undo that. The node must start again.
-    #[error("the files of the state were exchanged, and that could not be made durable: {0}. The node ends")]
+    #[error(
+        "state.redb was replaced with its defragmented copy, but the rename could not be synced: {0}. The node exits"
+    )]
     NotDurable(io::Error),
 }
 
@@ -144,16 +146,18 @@ impl Store {
             Ok(None) => return,
             Err(_) if self.closing.load(Ordering::Relaxed) => return,
             Err(error) => {
-                return warn!(%error, "the state's file could not be measured; it is tried again later");
+                return warn!(%error, "cannot measure the fragmentation of state.redb; will retry later");
             }
         };
         match self.ensure_room(rows_bytes).and_then(|()| self.shrink()) {
             Ok(_) => {}
-            Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => debug!(%error, "no copy was made"),
-            Err(error) if self.alarm.get().is_some() => {
-                error!(%error, "the state's file was not made smaller");
+            Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => {
+                debug!(%error, "skipped defragmentation")
             }
-            Err(error) => warn!(%error, "the state's file was not made smaller; it is tried again later"),
+            Err(error) if self.alarm.get().is_some() => {
+                error!(%error, "cannot defragment state.redb");
+            }
+            Err(error) => warn!(%error, "cannot defragment state.redb; will retry later"),
         }
     }
 
@@ -203,12 +207,7 @@ impl Store {
         }
         let after_bytes = self.file_bytes()?;
         metrics::counter!("aspen_state_shrinks_total").increment(1);
-        info!(
-            before_bytes,
-            after_bytes,
-            took_ms = started.elapsed().as_millis(),
-            "the state was copied into a smaller file"
-        );
+        info!(before_bytes, after_bytes, took_ms = started.elapsed().as_millis(), "defragmented state.redb");
         Ok(Shrunk { before_bytes, after_bytes })
     }
 

@@ -59,7 +59,7 @@ impl Handle {
 }
 
 pub(super) fn remove_leftover(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-    disk::remove_if_there(disk, path).map_err(StorageError::io("remove the leftover", path))
+    disk::remove_if_there(disk, path).map_err(StorageError::io("remove the leftover file", path))
 }
 
 /// Makes a database with empty tables. It gets its name when it is whole, so that an unfinished one is

@@ -137,14 +137,15 @@ fn ensure_same_way_back(
         let (key, _) = row?;
         back += 1;
         if back > forth {
-            let reason = "a scan up to it leaves it out: a page is in the wrong place".to_owned();
+            let reason = "a range scan skips it: a page is misplaced".to_owned();
             return Err(StateError::Malformed { table, key: Bytes::copy_from_slice(&key), reason });
         }
     }
     if back == forth {
         return Ok(());
     }
-    let problem = format!("table '{table}' has {forth} rows in one direction and {back} in the other");
+    let problem =
+        format!("table '{table}' has {forth} rows in a forward scan, but {back} in a backward scan");
     Err(StateError::database(redb::Error::Corrupted(problem)))
 }
 

@@ -79,9 +79,7 @@ async fn a_start_that_needs_a_snapshot_and_has_no_room_for_it_says_so_and_does_n
     let mut builder = state.try_create_snapshot_builder(true).await.expect("Raft asks for no reason");
     let error = builder.build_snapshot().await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-    assert!(
-        error.to_string().contains("of the 0 B that are free") && error.to_string().contains("Make room")
-    );
+    assert!(error.to_string().contains("with 0 B free") && error.to_string().contains("Free some space"));
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ async fn log_whose_sync_failed_never_writes_again_though_later_syncs_would_work(
     store.log.blocking_append([entry(0, 0)]).await.unwrap();
     disk.fail_syncs(LOG_DIR);
     let error = store.log.blocking_append([entry(1, 0)]).await.unwrap_err().to_string();
-    assert!(error.contains("input/output error") && error.contains("start the node again"), "{error}");
+    assert!(error.contains("input/output error") && error.contains("restart the node"), "{error}");
     disk.release_syncs();
     let operations = disk.operations();
     assert!(store.log.blocking_append([entry(2, 0)]).await.is_err());
@@ -226,7 +226,7 @@ async fn full_disk_is_an_error_at_any_point_and_loses_nothing_that_was_acknowled
         if let Some(error) = failure {
             failures += 1;
             assert!(error.contains("storage") || error.contains("space"), "{error}");
-            assert!(!error.contains("damaged"), "{error}");
+            assert!(!error.contains("corrupt"), "{error}");
         }
         let state = store.state.on_disk();
         if let Some(last_line) = state.alarm().get() {

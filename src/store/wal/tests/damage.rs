@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::corruption::WHAT_TO_DO;
+use crate::corruption::what_to_do;
 use crate::wal::verify::LogSurvey;
 
 /// Twenty entries, each in a write of its own, in one segment.
@@ -37,7 +37,10 @@ fn flip(path: &Path, at: u64) {
 
 fn refusal(dir: &Dir) -> String {
     let error = open_at(&dir.path(), Arc::default()).unwrap_err().to_string();
-    assert!(error.contains("raft-log") && error.ends_with(WHAT_TO_DO), "{error}");
+    assert!(
+        error.contains("raft-log") && error.ends_with(&what_to_do(dir.path().parent().unwrap())),
+        "{error}"
+    );
     error
 }
 
@@ -56,7 +59,7 @@ async fn a_flipped_bit_in_any_entry_is_noticed_at_open_also_in_the_last() {
         let at = location(&dir, index);
         flip(&first_segment(&dir), at + 50);
         let error = refusal(&dir);
-        assert!(error.contains(&format!("1.segment, offset {at}, is damaged")), "{error}");
+        assert!(error.contains(&format!("1.segment, offset {at}, is corrupt")), "{error}");
         assert_eq!(findings(&dir).lines().count(), 1, "{}", findings(&dir));
     }
 }
@@ -70,7 +73,7 @@ async fn a_flipped_bit_is_noticed_when_an_entry_is_read() {
     let mut reader = log.reader();
     assert_eq!(reader.try_get_log_entries(0..7).await.unwrap().len(), 7);
     let error = reader.try_get_log_entries(0..12).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("1.segment, offset {at}, is damaged")), "{error}");
+    assert!(error.contains(&format!("1.segment, offset {at}, is corrupt")), "{error}");
     assert!(log.alarm().get().unwrap().is_damage());
     let streamed: Result<Vec<Entry>, _> = reader.entries_stream(..).await.try_collect().await;
     assert!(streamed.is_err());
@@ -116,7 +119,7 @@ async fn a_segment_that_is_missing_or_no_segment_any_more_is_noticed() {
         for (number, harm) in harms.into_iter().enumerate() {
             harm();
             let error = refusal(&dir);
-            let names = if number == 0 { "raft-log is damaged" } else { &*path.to_string_lossy() };
+            let names = if number == 0 { "raft-log is corrupt" } else { &*path.to_string_lossy() };
             assert!(error.contains(names), "{number}, {}: {error}", path.display());
             assert!(!findings(&dir).is_empty());
             fs::write(path, &whole).unwrap();
@@ -173,7 +176,7 @@ async fn a_log_that_a_newer_aspen_wrote_to_is_refused_and_not_called_damaged() {
     fs::write(&path, bytes).unwrap();
     let error = open_at(&dir.path(), Arc::default()).unwrap_err().to_string();
     assert!(error.contains("1.segment") && error.contains("written by a newer Aspen"), "{error}");
-    assert!(!error.contains("is damaged"), "{error}");
+    assert!(!error.contains("is corrupt"), "{error}");
 }
 
 /// The last write may have reached the disk in parts. What is left of it must never be taken for a part of the next one,

@@ -53,7 +53,7 @@ fn rows_that_are_fewer_than_their_table_says_are_found_and_no_snapshot_is_made()
             bytes[at..at + 8].copy_from_slice(&(rows + 1).to_le_bytes());
         }
     });
-    let says = format!("table 'keys' says that it has {} rows and has {rows}", rows + 1);
+    let says = format!("table 'keys' has {rows} rows, expected {}", rows + 1);
 
     let open = Open::unchecked(store.dir()).unwrap();
     let damage = pass(&scrubber(&open)).unwrap_err();

@@ -298,7 +298,7 @@ fn a_table_that_has_not_the_rows_that_it_says_raises_the_alarm() {
     let store = damaged();
     let rows = StateError::Rows { table: Table::Keys, expected: 10, found: 9 };
     let error = store.state().store.noticed_in_copy(rows.into());
-    assert!(error.to_string().contains("says that it has 10 rows and has 9"), "{error}");
+    assert!(error.to_string().contains("has 9 rows, expected 10"), "{error}");
     assert_eq!(alarmed(&store), Place::File);
 }
 
@@ -314,6 +314,6 @@ fn work_beside_the_state_that_panics_raises_the_alarm() {
     let alarm = store.state().alarm().clone();
     let raised = async { tokio::time::timeout(Duration::from_secs(10), alarm.raised()).await };
     let damage = runtime.block_on(raised).expect("the alarm was raised");
-    assert!(damage.to_string().ends_with("state.redb is damaged: no such page"), "{damage}");
+    assert!(damage.to_string().ends_with("state.redb is corrupt: no such page"), "{damage}");
     drop(periodic);
 }
