@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::Deserialize;
 use tracing::Subscriber;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
 use tracing_subscriber::layer::{Layered, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
@@ -50,7 +51,7 @@ pub enum LogFormat {
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The filter makes no sense.
-    #[error("the log filter '{filter}' is refused: {source}")]
+    #[error("invalid log filter '{filter}': {source}")]
     Filter {
         /// The filter.
         filter: String,
@@ -58,10 +59,10 @@ pub enum TelemetryError {
         source: ParseError,
     },
     /// The system gives no thread.
-    #[error("the thread that writes the log cannot be started: {0}")]
+    #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
     /// The process has a log already.
-    #[error("logs are set up already: {0}")]
+    #[error("logging is already initialized: {0}")]
     AlreadyInstalled(#[from] TryInitError),
     /// The log that the filter belonged to is gone.
     #[error("the log filter cannot be changed: {0}")]
@@ -140,12 +141,35 @@ impl LogControl {
     }
 }
 
-/// Reads a filter, such as `info,aspen_node::transport=debug`. It may use the targets of earlier releases.
+/// Reads a filter, such as `info,aspen_transport=debug`. It may use the targets of earlier releases.
 ///
 /// # Errors
 /// [`ParseError`], which says what makes no sense.
 pub fn parse_filter(filter: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::builder().parse(renamed::translate(filter))
+    let translated = renamed::translate(filter);
+    let directives: Vec<&str> = [&*translated].into_iter().chain(library_defaults(filter)).collect();
+    EnvFilter::builder().parse(directives.join(","))
+}
+
+/// The directives of [`DEFAULT_FILTER`] that keep libraries quiet under a filter's bare level. Without them, `info` would
+/// log every step of each election. A bare level of `debug` or `trace` gets none, and neither does a library that the
+/// filter names.
+fn library_defaults(filter: &str) -> Vec<&'static str> {
+    let directives = || filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+    let bare_level = directives().filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
+    if !bare_level.is_some_and(|level| (LevelFilter::ERROR..=LevelFilter::INFO).contains(&level)) {
+        return Vec::new();
+    }
+    let is_named = |target: &str| {
+        directives().any(|directive| {
+            target.starts_with(directive.split_once('=').map_or(directive, |(named, _)| named))
+        })
+    };
+    let is_kept = |target: &str| !target.starts_with("aspen") && !is_named(target);
+    DEFAULT_FILTER
+        .split(',')
+        .filter(|default| default.split_once('=').is_some_and(|(target, _)| is_kept(target)))
+        .collect()
 }
 
 fn filter_of(filter: &str) -> Result<EnvFilter, TelemetryError> {
@@ -220,13 +244,34 @@ fn names(journal_stream: &str, device: u64, inode: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tracing::level_filters::LevelFilter;
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
 
     use super::*;
 
     #[test]
     fn the_default_filter_is_one() {
         assert!(parse_filter(DEFAULT_FILTER).is_ok());
+    }
+
+    #[test]
+    fn a_bare_level_keeps_libraries_quiet_unless_the_filter_asks_for_them() {
+        for (filter, target, level, is_logged) in [
+            ("info,aspen_transport=debug", "openraft::engine", Level::INFO, false),
+            ("info,aspen_transport=debug", "openraft::engine", Level::ERROR, true),
+            ("info,aspen_transport=debug", "aspen_transport", Level::DEBUG, true),
+            ("warn", "aspen_node", Level::INFO, false),
+            ("info,openraft=info", "openraft::raft", Level::INFO, true),
+            ("info,openraft=info", "iroh", Level::INFO, false),
+            ("info,openraft::replication=debug", "openraft::replication", Level::DEBUG, true),
+            ("info,openraft::replication=debug", "openraft::engine", Level::INFO, false),
+            ("debug", "openraft::engine", Level::DEBUG, true),
+            ("off", "openraft::engine", Level::ERROR, false),
+            ("aspen=info", "openraft::engine", Level::ERROR, false),
+        ] {
+            let targets: Targets = parse_filter(filter).unwrap().to_string().parse().unwrap();
+            assert_eq!(targets.would_enable(target, &level), is_logged, "{target} at {level} under {filter}");
+        }
     }
 
     #[test]
