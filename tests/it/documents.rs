@@ -229,3 +229,31 @@ fn commands_with_a_mistake_are_found() {
     assert!(mistake("aspen-node --dir x").unwrap().contains("--dir"));
     assert_eq!(shown_commands("```sh\n$ aspen put \\\n  a b\nls\n```"), [["aspen", "put", "a", "b"]]);
 }
+
+#[test]
+fn rust_code_in_the_client_documents_is_that_of_the_tested_examples() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
+    let examples = read("examples/hello.rs") + &read("examples/recipes.rs");
+    for document in ["docs/client.md", "src/client/README.md"] {
+        let text = read(document);
+        let blocks: Vec<_> = text.split("```rust\n").skip(1).collect();
+        assert!(!blocks.is_empty(), "{document} shows no Rust code");
+        for block in blocks {
+            let (code, _) = block.split_once("```").expect("the block is closed");
+            assert!(examples.contains(code), "{document} shows code that is in no example:\n{code}");
+        }
+    }
+}
+
+#[test]
+fn readme_links_to_every_page() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let readme = prose(&fs::read_to_string(root.join("README.md")).unwrap());
+    let linked: Vec<_> = links(&readme).into_iter().map(|(file, _)| root.join(file)).collect();
+    let mut pages = documents(root);
+    // The decision records have an index of their own.
+    pages.retain(|page| page.starts_with(root.join("docs")) && !page.starts_with(root.join("docs/adr")));
+    pages.retain(|page| !linked.contains(page));
+    assert!(pages.is_empty(), "README.md does not link to {pages:?}");
+}
