@@ -26,6 +26,12 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     let rows = overview.nodes.iter().map(|view| {
         let path = paths.iter().find(|path| path.node_id == view.node_id).map_or(NONE.to_owned(), path_cell);
         match &view.report {
+            // The answering node's status is newer than its report by the time that it waited for the others.
+            Some(report) if view.node_id == overview.status.node_id => reachable_row(
+                view.node_id,
+                &NodeReport { state: overview.status.state, ..report.clone() },
+                path,
+            ),
             Some(report) => reachable_row(view.node_id, report, path),
             None => unreachable_row(view, role_of(view.node_id), path),
         }
