@@ -25,25 +25,25 @@ pub struct AllowedHost(String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseClientUrlError {
     /// It has no scheme, or another one.
-    #[error("a URL does not begin with http:// or https://")]
+    #[error("the URL must begin with http:// or https://")]
     Scheme,
     /// Its host is malformed.
-    #[error("a URL has no valid host name or IP address")]
+    #[error("the URL must have a valid host name or IP address")]
     Host,
     /// Clients of gRPC do not agree on a default port.
-    #[error("a URL has no port from 1 to 65535")]
+    #[error("the URL must have a port from 1 to 65535")]
     Port,
     /// Its host is 0.0.0.0 or `[::]`.
-    #[error("a URL has a wildcard address, which no client can connect to")]
+    #[error("the URL has a wildcard address, which no client can connect to")]
     Wildcard,
     /// It has more than clients of etcd accept.
-    #[error("a URL has a user, a path, a query or a fragment")]
+    #[error("the URL must not have a user, a path, a query or a fragment")]
     Excess,
 }
 
 /// Text that is no [`AllowedHost`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no host name: write each name in full, without a wildcard, a scheme or a port")]
+#[error("'{0}' is not a valid host name: write it in full, without a wildcard, a scheme or a port")]
 pub struct ParseAllowedHostError(String);
 
 impl ClientUrl {

@@ -112,7 +112,7 @@ impl ClientUrls {
                 let path = path.clone();
                 match tokio::task::spawn_blocking(move || save(&path, &urls).map(|()| urls)).await? {
                     Ok(urls) => saved = urls,
-                    Err(error) => tracing::debug!("{FILE_NAME} was not written, and is tried again: {error}"),
+                    Err(error) => tracing::debug!("cannot write {FILE_NAME}, retrying: {error}"),
                 }
             }
             tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;

@@ -31,51 +31,51 @@ pub(crate) enum ApiError {
     BadNodeId(#[from] ParseNodeIdError),
     #[error(transparent)]
     BadTicketId(#[from] ParseTicketIdError),
-    #[error("the path {path} is not understood: {reason}")]
+    #[error("invalid URL {path}: {reason}")]
     BadPath { path: String, reason: String },
-    #[error("the change names neither voters nor members to remove")]
+    #[error("the membership change is empty")]
     NoChange,
-    #[error("{name} is {given}, and must be from 1 to {max}")]
+    #[error("{name} must be from 1 to {max}, but is {given}")]
     OutOfBounds { name: &'static str, given: u64, max: u64 },
-    #[error("the body is not the JSON that this path takes: {0}")]
+    #[error("invalid JSON in the request body: {0}")]
     BadJson(#[from] serde_json::Error),
-    #[error("the body broke off: {reason}")]
+    #[error("cannot read the request body: {reason}")]
     BrokenBody { reason: String },
-    #[error("the body has more than the {} that a request may have", ByteSize(*max_bytes as u64))]
+    #[error("the request body exceeds the limit of {}", ByteSize(*max_bytes as u64))]
     BodyTooLarge { max_bytes: usize },
-    #[error("the request's content type is {given}, and this path takes application/json only")]
+    #[error("the content type must be application/json, but is {given}")]
     WrongContentType { given: String },
-    #[error("there is no path {path}")]
+    #[error("unknown path {path}")]
     UnknownPath { path: String },
-    #[error("the path {path} takes no {method}")]
+    #[error("the method {method} is not allowed for {path}")]
     WrongMethod { path: String, method: Method },
     #[error("{problem}")]
     Unauthorized { problem: &'static str },
-    #[error("the header 'aspen-cluster-id' is '{given}', which is no cluster id")]
+    #[error("invalid cluster ID '{given}' in the header 'aspen-cluster-id'")]
     BadClusterId { given: String },
-    #[error("this node belongs to cluster {own}, and the request is meant for cluster {asked}")]
+    #[error("this node belongs to cluster {own}, but the request is for cluster {asked}")]
     OtherCluster { own: ClusterId, asked: ClusterId },
-    #[error("a page of another site sent this request, as its header '{header}' says")]
+    #[error("cross-site request refused: the header '{header}' shows that another site sent it")]
     FromPage { header: &'static str },
-    #[error("the request is for '{host}', which is no name of this node: a web page may have made it up")]
+    #[error("the host name '{host}' is not allowed on this node, which protects against DNS rebinding")]
     ForeignHost { host: String },
-    #[error("only root and the user who runs this node may do this, and the request comes from user {user}")]
+    #[error("only root and the user who runs this node may do this, but the request comes from uid {user}")]
     NotOperator { user: u32 },
     #[error(
-        "only root and the user who runs this node may do this, and who sent the request is not known: {reason}"
+        "only root and the user who runs this node may do this, but the caller cannot be identified: {reason}"
     )]
     OperatorUnknown { reason: String },
     #[error(
-        "the node has all the connections open that it takes, {max_count} in all, and answers only probes on further ones"
+        "the node has reached its limit of {max_count} connections, and serves only probes and metrics on new ones"
     )]
     ConnectionsFull { max_count: usize },
     #[error("the node has reached its limit of {max_count} {what}")]
     TooMany { what: &'static str, max_count: usize },
-    #[error("the node holds {} of request bodies, the most it takes", ByteSize(*max_bytes as u64))]
+    #[error("the node has reached its memory limit of {} for request bodies", ByteSize(*max_bytes as u64))]
     BodiesFull { max_bytes: usize },
-    #[error("the request took longer than {waited_ms} ms; if it was a write, it may or may not take effect")]
+    #[error("the request timed out after {waited_ms} ms; if it was a write, it may or may not take effect")]
     Timeout { waited_ms: u64 },
-    #[error("a part of the node panicked on this request; its log says where")]
+    #[error("internal error: the request handler panicked")]
     Panicked,
 }
 
@@ -122,52 +122,59 @@ impl ApiError {
             Self::Form(error) => (error.code(), error.action()),
             Self::Peer(error) => (error.code(), error.action()),
             Self::Agent(error) => (error.code(), error.action()),
-            Self::BadNodeId(_) => ("bad_request", "name a member by its id; GET /cluster lists them"),
-            Self::BadTicketId(_) => ("bad_request", "name a ticket by its id; GET /tickets lists them"),
-            Self::BadPath { .. } => ("bad_request", "write its names as UTF-8, percent-encoded"),
-            Self::BadJson(_) => ("bad_json", "correct the body; docs/http-api.md shows its form"),
+            Self::BadNodeId(_) => ("bad_request", "use a node ID that GET /cluster lists"),
+            Self::BadTicketId(_) => ("bad_request", "use a ticket ID that GET /tickets lists"),
+            Self::BadPath { .. } => (
+                "bad_request",
+                "correct the path and the query, which must be percent-encoded UTF-8; GET /openapi.json describes them",
+            ),
+            Self::BadJson(_) => {
+                ("bad_json", "correct the body; docs/http-api.md and GET /openapi.json describe it")
+            }
             Self::NoChange => ("bad_request", "send at least one of \"voters\", \"promote\" and \"remove\""),
-            Self::OutOfBounds { .. } => ("bad_request", "send a number within the bounds"),
+            Self::OutOfBounds { .. } => ("bad_request", "send a number in that range"),
             Self::BrokenBody { .. } => ("broken_body", "send the request again"),
             Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
             Self::WrongContentType { .. } => {
                 ("wrong_content_type", "send the header 'content-type: application/json'")
             }
-            Self::UnknownPath { .. } => ("unknown_path", "see docs/http-api.md for the paths there are"),
-            Self::WrongMethod { .. } => ("wrong_method", "use the method that the header 'allow' names"),
+            Self::UnknownPath { .. } => {
+                ("unknown_path", "see docs/http-api.md or GET /openapi.json for the valid paths")
+            }
+            Self::WrongMethod { .. } => {
+                ("wrong_method", "use a method that the response header 'allow' lists")
+            }
             Self::Unauthorized { .. } => {
                 ("unauthorized", "send the header 'authorization: Bearer TOKEN' with the node's token")
             }
             Self::BadClusterId { .. } => {
-                ("bad_request", "send the id that GET /cluster shows, or leave the header out")
+                ("bad_request", "send the ID that GET /cluster shows, or omit the header")
             }
             Self::OtherCluster { .. } => (OTHER_CLUSTER, OTHER_CLUSTER_ACTION),
             Self::FromPage { .. } => (
                 "not_from_pages",
-                "send it with a program such as curl, or give the node an http_token_file and send the token",
+                "use a client such as curl, or set http_token_file on the node and send the token",
             ),
             Self::ForeignHost { .. } => (
                 "not_from_pages",
-                "name the node by its IP address or as localhost, add the name to allowed_hosts, or give the node an http_token_file and send the token",
+                "use the node's IP address or localhost, add the name to allowed_hosts, or set http_token_file on the node and send the token",
             ),
             Self::NotOperator { .. } => (
                 "not_operator",
-                "run the command as root, as with sudo; or give the node an http_token_file and send the token",
+                "run the command with sudo, or set http_token_file on the node and send the token",
             ),
             Self::OperatorUnknown { .. } => (
                 "not_operator",
-                "ask the node directly and on its own machine, or give it an http_token_file and send the token",
+                "connect directly from the node's own machine, or set http_token_file on the node and send the token",
             ),
-            Self::TooMany { .. } => ("overloaded", "try again when some have ended, or use another member"),
-            Self::ConnectionsFull { .. } => {
-                ("overloaded", "close connections that are not used, and try again in a moment")
-            }
-            Self::BodiesFull { .. } => ("overloaded", "try again in a moment"),
+            Self::TooMany { .. } => ("overloaded", "retry later, or use another member"),
+            Self::ConnectionsFull { .. } => ("overloaded", "close idle connections, then retry"),
+            Self::BodiesFull { .. } => ("overloaded", "retry in a moment"),
             Self::Timeout { .. } => (
                 "timeout",
-                "send it again, a write with the same session and sequence; or read to see what is there",
+                "retry; for a write, use the same session and sequence, or first read the keys to check its outcome",
             ),
-            Self::Panicked => ("internal", "read the node's log, and report what it says"),
+            Self::Panicked => ("internal", "report this bug, and include the node's log"),
         };
         ErrorBody { details: self.details(), ..ErrorBody::new(code, self.to_string(), action) }
     }
@@ -412,19 +419,19 @@ impl IntoResponse for ApiError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// A string that is no ticket, or one of a node that cannot be a peer here.
-    #[error("the ticket cannot be used: {reason}")]
+    #[error("invalid ticket: {reason}")]
     BadTicket {
         /// What is wrong with it.
         reason: String,
     },
     /// The peers could not be written down.
-    #[error("the peers could not be saved: {reason}")]
+    #[error("cannot save the peers: {reason}")]
     NotSaved {
         /// What failed.
         reason: String,
     },
     /// The chosen control backend knows no peers beside its members.
-    #[error("the control backend '{backend}' has no peers beside its members")]
+    #[error("the backend '{backend}' does not support peers that are not members")]
     UnsupportedByBackend {
         /// The backend.
         backend: String,
@@ -443,10 +450,10 @@ impl PeerError {
     pub(crate) fn action(&self) -> &'static str {
         match self {
             Self::BadTicket { .. } => {
-                "copy the other node's ticket anew: `aspen ticket` there, or the file 'endpoint' in its data directory. A new node needs a `--node-id` that no member has or had"
+                "run `aspen ticket` on the other node, or copy the file 'endpoint' from its data directory. A new node needs a `--node-id` that no current or past member has used"
             }
-            Self::NotSaved { .. } => "look at the node's log and its disk",
-            Self::UnsupportedByBackend { .. } => "add it as a learner, or use the control backend 'raft'",
+            Self::NotSaved { .. } => "check the node's log and its disk",
+            Self::UnsupportedByBackend { .. } => "add the node as a learner, or use the backend 'raft'",
         }
     }
 }

@@ -66,7 +66,7 @@ impl Deref for Etcd {
 impl Shared {
     /// The service of this node. A backend without one serves nothing of this API.
     pub(crate) fn service(&self) -> Result<&KvService, Refusal> {
-        self.service_for("API of etcd")
+        self.service_for("the etcd API")
     }
 
     /// The service of this node, for something that the backend hiqlite lacks.
@@ -85,7 +85,7 @@ impl Etcd {
         let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
         while credentials.needs_leader && !self.service()?.has_leader() {
             if Instant::now() >= until {
-                let reason = "this node hears no leader".to_owned();
+                let reason = "this node has no contact with a leader".to_owned();
                 return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());
             }
             tokio::time::sleep(Duration::from_millis(LEADER_POLL_INTERVAL_MS)).await;

@@ -50,7 +50,7 @@ pub async fn serve_metrics(listener: TcpListener, api: Api) {
         let (stream, addr) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection on the metrics port, trying again");
+                tracing::debug!(%error, "cannot accept a connection on the metrics port, retrying");
                 tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
                 continue;
             }

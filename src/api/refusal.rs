@@ -32,7 +32,7 @@ pub(crate) enum Refusal {
 impl Refusal {
     /// The node was told to stop. The client goes on at another member.
     pub(crate) fn stopping() -> Self {
-        Self::Kv(KvError::Stopping { reason: "it was told to".to_owned() })
+        Self::Kv(KvError::Stopping { reason: "shutdown was requested".to_owned() })
     }
 
     /// Whether the request can be sent again because users or roles were changed meanwhile.

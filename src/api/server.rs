@@ -151,7 +151,7 @@ pub async fn serve(
             Ok(accepted) => accepted,
             Err(error) => {
                 if !is_connection_error(&error) {
-                    tracing::warn!(%error, "cannot accept an HTTP connection, trying again");
+                    tracing::warn!(%error, "cannot accept an HTTP connection, retrying");
                     tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
                 }
                 continue;
@@ -169,7 +169,7 @@ pub async fn serve(
             connections.spawn(serve_in(place, stream, server.clone()));
         } else if let Some(count) = closed.note(Instant::now()) {
             tracing::warn!(
-                "one address has more HTTP connections without a token than the {HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} that it may have: {count} more were closed, the last one from {addr}"
+                "connection limit reached ({HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
             );
         }
     }
@@ -259,7 +259,7 @@ async fn serve_socket(stream: TcpStream, known: Connection, server: &Server) {
     let Channel::Tls(Some(certificate)) = &known.channel else { return served.await };
     tokio::select! {
         biased;
-        () = tls.withdrawn(certificate) => tracing::debug!("a connection ends, whose certificate is no longer admitted"),
+        () = tls.withdrawn(certificate) => tracing::debug!("closing a connection whose client certificate is no longer accepted"),
         () = served => {}
     }
 }
@@ -341,14 +341,14 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         while known.untaken.next_turn(server.api.is_short_of_reply_memory()) {
             tokio::time::sleep(write_timeout).await;
         }
-        tracing::debug!("an HTTP/2 connection ends, whose client leaves a reply untaken");
+        tracing::debug!("closing an HTTP/2 connection whose client does not read a response");
         ending.cancel();
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = finish(connection, &ending) => {}
         () = replies_are_taken => {}
-        () = let_in => tracing::debug!("an HTTP/2 connection was closed, on which no request was let in"),
+        () = let_in => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
     }
 }
 

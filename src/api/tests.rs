@@ -363,7 +363,7 @@ async fn request_that_gets_no_turn_or_no_memory_in_time_is_refused_as_overloaded
     let body = format!(r#"{{"put":{{"key":"a","value":"{}"}}}}"#, "v".repeat(40));
     for (bounds, cause) in [
         (Bounds { bodies_max_bytes: 100, ..Bounds::default() }, "request bodies"),
-        (Bounds { requests_max_count: 1, ..Bounds::default() }, "requests in work"),
+        (Bounds { requests_max_count: 1, ..Bounds::default() }, "requests in flight"),
     ] {
         let store = FakeStore::hanging();
         let started = store.started.clone();

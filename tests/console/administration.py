@@ -20,7 +20,7 @@ def ticket_is_created_copied_and_revoked(person, node, *_):
     assert ticket["uses_left"] == 3
     person.click(f"Revoke {ticket['id']}")
     person.answer("Revoke")
-    person.see("There are no open tickets")
+    person.see("There are no active tickets")
     assert not node.call("/tickets")["tickets"]
 
 

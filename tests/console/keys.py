@@ -20,6 +20,7 @@ EXAMPLES = {
 def keys_change_live_and_have_a_history(person, node, other, _):
     person.open(node.url, "#keys")
     person.see("There are no keys here")
+    person.see(f"aspen --addr {node.url} put greeting hello")
     for key, value in EXAMPLES.items():
         other.put(key, value)
     person.see("services/api/paris 10.0.2.7:8080", ".keys")
@@ -87,7 +88,7 @@ def conflicting_edit_overwrites_nothing(person, node, other, _):
     person.answer("Cancel")
     person.click("New key")
     person.fill("Key", "motd" + Keys.ENTER)
-    person.see("exists already", "dialog")
+    person.see("already exists", "dialog")
     assert node.get("motd") == b"still needed"
     person.answer("Cancel")
     person.fill("Value", "unwanted")

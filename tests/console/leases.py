@@ -26,7 +26,7 @@ def large_lease_ids_stay_exact(person, node, *_):
     person.click(f"{LEASE:x}")
     person.click(f"Revoke {LEASE:x}")
     person.answer("Revoke")
-    person.see("No lease has this id")
+    person.see("No lease has this ID")
     assert node.get("workers/1") is None
 
 

@@ -220,9 +220,9 @@ impl Shared {
     /// authentication is off, a node without a token also accepts its machine's operators.
     pub(crate) async fn ensure_administrator(&self, caller: &Caller) -> Result<(), ApiError> {
         match caller.who {
-            Who::Anyone if self.api.access.needs_token() => {
-                Err(ApiError::Unauthorized { problem: "a certificate alone does not allow administration" })
-            }
+            Who::Anyone if self.api.access.needs_token() => Err(ApiError::Unauthorized {
+                problem: "a client certificate alone does not authorize administrative requests",
+            }),
             Who::Anyone => self.ensure_operator(caller.credentials()).await,
             _ => Ok(caller.ensure_root()?),
         }
@@ -231,7 +231,7 @@ impl Shared {
     /// Refuses a request whose sender is neither the user who runs the node nor root.
     pub(crate) async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
         if let Some(header) = credentials.proxy {
-            let reason = format!("a proxy passed it on, as its header '{header}' says");
+            let reason = format!("the header '{header}' shows that a proxy forwarded the request");
             return Err(ApiError::OperatorUnknown { reason });
         }
         let _turn = self.caller_lookups.lock().await;

@@ -26,7 +26,7 @@ export function activityPlots(signal) {
     const samples = combine(replies.map((reply) => reply?.samples).filter((ofNode) => ofNode?.length));
     plots.forEach(({ show }) => show(samples));
     const missing = members.filter((_, index) => !replies[index]).map(({ node_id }) => `node ${node_id}`);
-    update(caption, missing.length > 0 && `The plots lack the activity of ${new Intl.ListFormat("en").format(missing)}.`);
+    update(caption, missing.length > 0 && `The plots do not include ${new Intl.ListFormat("en").format(missing)}.`);
   }
   return { view: h("div", { class: "plots" }, plots.map(({ view }) => view), caption), refresh };
 }

@@ -17,7 +17,7 @@ export const token = {
 /** An error of Aspen's API or of etcd's gateway. The status is 0 if no answer came. */
 export class ApiError extends Error {
   constructor(status, body) {
-    const { code, message = `the node answered with status ${status}`, action } = body.error?.code ? body.error : body;
+    const { code, message = `the node returned status ${status}`, action } = body.error?.code ? body.error : body;
     super(message.replace("etcdserver: ", ""));
     // etcd reports a missing token as an invalid argument.
     Object.assign(this, { code, action, status: this.message === "user name is empty" ? 401 : status });
@@ -40,8 +40,8 @@ export async function request(path, options = {}) {
   if (secret) headers.set("authorization", `Bearer ${secret}`);
   const sent = fetch(`.${path}`, { method, headers, signal, body: body && stringify(body), cache: "no-store" });
   const response = await sent.catch(() => {
-    const action = "check that it runs, or open the console of another member";
-    throw new ApiError(0, { message: "the node does not answer", action });
+    const action = "check that it is running, or open the console of another member";
+    throw new ApiError(0, { message: "the node is not responding", action });
   });
   if (response.ok) return response;
   const error = new ApiError(response.status, await response.json().catch(() => ({})));

@@ -24,7 +24,7 @@ export function auditPage({ signal }) {
     return [
       !is_current && notice("warn", "The newest records may be missing,", "because this node has no quorum."),
       card(
-        table(["Time", "User", "Action", "Detail", "Node", "Outcome"], rows, "No record was found."),
+        table(["Time", "User", "Action", "Detail", "Node", "Outcome"], rows, "No records found."),
         h("footer", {}, muted(`${count(rows.length)} of the newest ${plural(records.length, "record")}`),
           records.length === limit && limit < RECORDS_MAX_COUNT && button("Show older records", showMore)),
       ),

@@ -3,15 +3,18 @@
 import { ApiError, chunks } from "./api.js";
 import { h, update } from "./dom.js";
 import { size } from "./format.js";
-import { card, cardTitle, code, copyable, heading, muted, notice, primaryButton, problem, row } from "./widgets.js";
+import { aspenCommand, card, cardTitle, code, copyable, heading, muted, notice, primaryButton, problem, row } from "./widgets.js";
 
 /** A node begins to answer within 35 s. */
 const SILENCE_MS = 40_000;
 
-const BROKEN = { message: "the download broke off, and no file was saved", action: "try again, or use `aspen backup`" };
+const BROKEN = {
+  message: "the download was interrupted, and no file was saved",
+  action: `try again, or run \`${aspenCommand("backup backup.aspen")}\``,
+};
 
 export function backupPage({ signal }) {
-  const [status, commands] = [h("div"), h("div", { class: "padded stack" }, nextSteps("FILE"))];
+  const [status, commands] = [h("div"), h("div", { class: "padded stack" }, nextSteps("backup.aspen"))];
 
   async function download({ target }) {
     target.disabled = true;
@@ -22,7 +25,7 @@ export function backupPage({ signal }) {
       const href = URL.createObjectURL(file);
       signal.addEventListener("abort", () => URL.revokeObjectURL(href));
       h("a", { href, download: name }).click();
-      update(status, notice("good", "The backup is complete.", code(name), ` has ${size(file.size)}.`));
+      update(status, notice("good", "The backup is complete.", code(name), ` (${size(file.size)})`));
       update(commands, nextSteps(name));
     } catch (error) {
       update(status, problem(error instanceof ApiError ? error : BROKEN));
@@ -33,7 +36,7 @@ export function backupPage({ signal }) {
   return [
     heading("Backup", "Save all keys as of one revision, while the cluster keeps serving."),
     card(h("div", { class: "padded stack" },
-      h("p", {}, "The file is not encrypted. It holds neither the history of keys, nor clients, nor the audit log."),
+      h("p", {}, "The file is not encrypted. It does not contain key history, clients or the audit log."),
       row(primaryButton("Download backup", download)), status)),
     card(cardTitle("Check and restore"), commands),
   ];
@@ -51,6 +54,6 @@ async function receive(signal, onProgress) {
 }
 
 const nextSteps = (name) => [
-  h("p", {}, "Check every byte of the file:"), copyable(`aspen backup --check ${name}`),
+  h("p", {}, "Verify the file's checksums:"), copyable(`aspen backup --check ${name}`),
   h("p", {}, "Restore it into an empty cluster:"), copyable(`aspen restore ${name}`),
 ];

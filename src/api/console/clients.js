@@ -17,9 +17,9 @@ export function clientsPage({ signal }) {
       ...clients.map((it) => [...cells(it), rowButton("Revoke", it.name, () => revoke(it.name, refresh), "danger")]),
       ...configured.map((it) => [...cells(it), muted("in the node's settings")]),
     ];
-    return card(table(["Client", "Rights", "Admitted by", ""], rows, "There are no clients."));
+    return card(table(["Client", "Permissions", "Credential", ""], rows, "There are no clients."));
   });
-  const about = "Give each program or machine its own credentials and rights.";
+  const about = "Give each program or machine its own credentials and permissions.";
   return [heading("Clients", about, primaryButton("New client", () => create(refresh))), view];
 }
 
@@ -43,25 +43,25 @@ function credential({ public_key, ticket_expires_at_ms: expiry }) {
 function create(refresh) {
   const fields = [
     field("Name", "name"),
-    choice("Admitted by", "by", [["ticket", "a ticket for aspen connect"], ["token", "a token"]]),
-    field("Prefix", "prefix", { required: false, hint: "A client without a prefix and a role may use all keys." }),
-    field("Role", "role", { required: false, hint: "The role root may administer the cluster." }),
+    choice("Credential", "by", [["ticket", "a ticket for aspen connect"], ["token", "a token"]]),
+    field("Prefix", "prefix", { required: false, hint: "A client with neither a prefix nor a role can access all keys." }),
+    field("Role", "role", { required: false, hint: "The role root can administer the cluster." }),
     checkbox("Read-only", { name: "readOnly" }),
   ];
   ask("New client", fields, "Create", async ({ name, by, prefix: typed, role, readOnly }) => {
     const prefix = decode(unescaped(typed));
-    if (prefix === null) throw new Error("A client's prefix must be UTF-8. Grant other bytes through a role.");
+    if (prefix === null) throw new Error("A client's prefix must be UTF-8. Use a role to grant access to a binary prefix.");
     const rights = { prefixes: prefix ? [prefix] : [], roles: role ? [role] : [], read_only: Boolean(readOnly) };
     const { token, ticket } = await post("/clients", { name, rights, token: by === "token" });
     const advice = token ? "Give this token to the program." : "Run this on the client's machine within an hour.";
-    inform(`Client ${name} is admitted`, h("p", {}, `${advice} It is a secret, and is shown only once.`),
+    inform(`Client ${name} was created`, h("p", {}, `${advice} It is a secret, and is shown only once.`),
       copyable(token ?? `aspen connect ${ticket}`));
     refresh();
   });
 }
 
 function revoke(name, refresh) {
-  confirm("Revoke this client?", [code(name), " loses its access, and its connections end."], "Revoke", async () => {
+  confirm("Revoke this client?", [code(name), " loses its access, and its connections are closed."], "Revoke", async () => {
     await remove(`/clients/${encodeURIComponent(name)}`);
     toast("Client revoked");
     await refresh();

@@ -4,7 +4,7 @@ import { activityPlots } from "./activity.js";
 import { diagram, pathLabel } from "./diagram.js";
 import { h, update } from "./dom.js";
 import { count, dateTime, duration, plural, size, words } from "./format.js";
-import { badge, card, cardTitle, code, empty, heading, muted, table } from "./widgets.js";
+import { aspenCommand, badge, card, cardTitle, code, empty, heading, muted, table } from "./widgets.js";
 
 export function clusterPage({ signal, onCluster }) {
   const [id, health, figures] = [h("span", {}, "Loading…"), h("span"), h("dl", { class: "figures" })];
@@ -23,7 +23,7 @@ export function clusterPage({ signal, onCluster }) {
     update(list, cardTitle("Members"), table(
       ["Node", "State", "Lag", "Data", "Disk", "Connections", "Version"],
       members.map(memberRow),
-      "This node belongs to no cluster. `aspen init` founds one.",
+      `This node is not in a cluster yet. To bootstrap one, run \`${aspenCommand("init")}\`.`,
     ));
     activity.refresh(members);
   });

@@ -69,7 +69,7 @@ function box({ node_id, role, reachable, report, x, y }) {
   return svg("g", { class: `member ${state}`, transform: `translate(${x - BOX.width / 2} ${y - BOX.height / 2})` },
     svg("rect", { ...BOX, rx: 10 }),
     svg("text", { class: "name", x: left, y: 23 }, `Node ${node_id}`),
-    svg("text", { class: "role", x: right, y: 23 }, reachable === false ? "no answer" : role),
+    svg("text", { class: "role", x: right, y: 23 }, reachable === false ? "unreachable" : role),
     (report ? facts(report) : [["Last role", role]]).map(([name, value], index) => [
       svg("text", { x: left, y: 45 + 17 * index }, name),
       svg("text", { class: "value", x: right, y: 45 + 17 * index }, value),

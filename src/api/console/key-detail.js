@@ -50,7 +50,7 @@ export function keyDetail(key, signal, onClose) {
 
   function confirmDiscard(action) {
     if (editor.holds(base?.value ?? "") || (loaded !== undefined && editor.holds(loaded))) action();
-    else confirm("Discard your edit?", ["Your change to ", code(escaped(key)), " is not saved."], "Discard", action);
+    else confirm("Discard your edit?", ["Your change to ", code(escaped(key)), " has not been saved."], "Discard", action);
   }
 
   async function load() {
@@ -94,8 +94,8 @@ const conflictNotice = (kv, takeTheirs, keepMine) =>
     row(button("Discard my edit", takeTheirs), button("Keep my edit", keepMine)));
 
 function askToDelete(kv) {
-  confirm("Delete this key?", [code(escaped(kv.key)), " is deleted for all clients."], "Delete", async () => {
-    if (!(await deleteIfUnchanged(kv))) throw new Error("The key has changed, so it was not deleted. Look at it again.");
+  confirm("Delete this key?", [code(escaped(kv.key)), " will be deleted for all clients."], "Delete", async () => {
+    if (!(await deleteIfUnchanged(kv))) throw new Error("The key has changed, so it was not deleted. Review its new value first.");
     toast("Deleted");
   });
 }

@@ -4,7 +4,7 @@ import { escaped, preview } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { count, plural, time } from "./format.js";
 import { follow, readPrefix } from "./store.js";
-import { badge, button, card, cardTitle, code, empty, muted, pager, problem } from "./widgets.js";
+import { aspenCommand, badge, button, card, cardTitle, code, empty, muted, pager, problem } from "./widgets.js";
 
 const PAGE_MAX_KEYS = 50;
 const FEED_MAX_COUNT = 12;
@@ -116,7 +116,7 @@ export class KeyList {
 
   #draw() {
     update(this.view, this.#page ? this.#keys() : this.#placeholder());
-    const waiting = empty("Changes appear here. Try ", code("aspen put greeting hello"), " in a terminal.");
+    const waiting = empty("Changes appear here. Try ", code(aspenCommand("put greeting hello")), " in a terminal.");
     update(this.feed, cardTitle("Latest changes"),
       this.#changes.length ? h("ul", { class: "events" }, this.#changes.map(feedEntry)) : waiting);
     if (this.#page?.kvs.some(isFresh)) this.#drawSoon();
@@ -124,7 +124,7 @@ export class KeyList {
 
   #placeholder() {
     if (!this.#error) return empty("Loading…");
-    return [problem(this.#error), this.#error.status === 403 && empty("Enter a prefix that you may read.")];
+    return [problem(this.#error), this.#error.status === 403 && empty("Enter a prefix that you have permission to read.")];
   }
 
   #state() {

@@ -110,7 +110,7 @@ function create(prefix, onCreated) {
   ask("New key", [name, editor.view], "Create", async (fields) => {
     const key = unescaped(fields.name);
     const isCreated = await putIfUnchanged(key, undefined, editor.get());
-    if (!isCreated) throw new Error("This key exists already. Choose another name, or open the key to edit it.");
+    if (!isCreated) throw new Error("This key already exists. Choose another name, or open the key to edit it.");
     onCreated(key);
   });
   name.control.selectionStart = name.control.value.length;

@@ -5,7 +5,7 @@ import { confirm } from "./dialogs.js";
 import { h } from "./dom.js";
 import { count, duration, leaseId, plural } from "./format.js";
 import { polled } from "./poll.js";
-import { card, code, heading, keyLink, muted, pager, row, rowButton, searchBox, table, toast } from "./widgets.js";
+import { aspenCommand, card, code, heading, keyLink, muted, pager, row, rowButton, searchBox, table, toast } from "./widgets.js";
 
 /** Each lease on a page takes a request. */
 const PAGE_MAX_COUNT = 20;
@@ -34,10 +34,12 @@ export function leasesPage({ signal, parameters }) {
     const last = Math.max(0, Math.ceil(ids.length / PAGE_MAX_COUNT) - 1);
     const shown = Math.min(page, last);
     const leases = await readLeases(ids.slice(shown * PAGE_MAX_COUNT, (shown + 1) * PAGE_MAX_COUNT));
-    const none = searched ? "No lease has this id." : "There are no leases. `aspen lease grant` makes one.";
+    const none = searched
+      ? "No lease has this ID."
+      : `There are no leases. To create one, run \`${aspenCommand("lease grant 60")}\`.`;
     return card(
       table(["Lease", "Time left", "Keys", ""], leases.map((lease) => leaseRow(lease, refresh)), none),
-      leases.length > 0 && pager(`Page ${count(shown + 1)} · ${plural(ids.length, "lease")} in all`,
+      leases.length > 0 && pager(`Page ${count(shown + 1)} · ${plural(ids.length, "lease")} in total`,
         shown > 0 && (() => turnTo(shown - 1)), shown < last && (() => turnTo(shown + 1))),
     );
   }
@@ -48,15 +50,15 @@ export function leasesPage({ signal, parameters }) {
   }
 
   const { view, refresh } = polled(signal, render);
-  const search = searchBox("Lease id", searched, (text) => {
+  const search = searchBox("Lease ID", searched, (text) => {
     searched = text.trim();
     turnTo(0);
   });
-  return [heading("Leases", "A lease deletes its keys when nobody renews it."), row(search), view];
+  return [heading("Leases", "A lease expires unless it is renewed. Its keys are then deleted."), row(search), view];
 }
 
 function leaseRow({ id, left, ttl, keys }, refresh) {
-  const consequence = ["Lease ", code(leaseId(id)), ` ends, which deletes ${plural(keys.length, "key")}.`];
+  const consequence = ["Lease ", code(leaseId(id)), ` will be revoked, which deletes ${plural(keys.length, "key")}.`];
   const revoke = () => confirm("Revoke this lease?", consequence, "Revoke", async () => {
     await remove(`/leases/${id}`);
     toast("Lease revoked");

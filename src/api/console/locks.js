@@ -9,13 +9,16 @@ import { leaseIds, readLeases } from "./leases.js";
 import { polled } from "./poll.js";
 import { readPrefix } from "./store.js";
 import {
-  badge, card, cardTitle, code, empty, heading, leaseLink, muted, notice, pager, prose, row, rowButton, searchBox, table, toast,
+  aspenCommand, badge, card, cardTitle, code, empty, heading, leaseLink, muted, notice, pager, prose, row, rowButton,
+  searchBox, table, toast,
 } from "./widgets.js";
 
 /** Up to this many leases are asked for their keys. With more of them, reading the keys takes fewer requests. */
 const LEASES_MAX_COUNT = 100;
 const QUEUES_MAX_COUNT = 30;
 const SHOWN_PLACES_MAX_COUNT = 10;
+
+const NONE_FOUND = `No locks or elections found. To take a lock, run \`${aspenCommand("lock demo -- sleep 60")}\`.`;
 
 const isQueued = ({ key, lease }) => lease !== 0n && key.endsWith(`/${leaseId(lease)}`);
 const queueName = ({ key }) => key.slice(0, key.lastIndexOf("/"));
@@ -45,14 +48,14 @@ export function locksPage({ signal }) {
     return [
       isPartial && notice("warn", "This list may be incomplete.", "Enter a longer prefix to search fewer keys."),
       queues.filter(({ places }) => places.length).map((queue) => queueCard(queue, refresh)),
-      !names.length && card(empty(prose("No lock or election was found. `aspen lock` and `aspen elect` start one."))),
+      !names.length && card(empty(prose(NONE_FOUND))),
     ];
   });
   const search = searchBox("Prefix", "", (text) => {
     prefix = unescaped(text);
     refresh();
   });
-  return [heading("Locks and elections", "See who holds a lock or leads, and who is next."), row(search), view];
+  return [heading("Locks and elections", "See who holds each lock, who leads each election, and who is waiting."), row(search), view];
 }
 
 const blockingRow = ({ key, lease, value, create_revision }) => [
@@ -76,7 +79,7 @@ function queueCard({ name, places }, refresh) {
     .map((place, index) => (place.isParticipant ? participantRow(place, index) : blockingRow(place)));
   const section = card(
     cardTitle(code(escaped(name)), badge(isElection ? "Election" : "Lock")),
-    table(["Place", "Lease", "Value", "Queued at", ""], rows),
+    table(["Position", "Lease", "Value", "Queued at", ""], rows),
     places.length > rows.length && pager(`${count(places.length - rows.length)} more are waiting`),
   );
   section.classList.add("queue");
@@ -86,8 +89,8 @@ function queueCard({ name, places }, refresh) {
 /** Revokes the lease and not only the key, because programs notice the loss when they renew their lease. */
 function evict(name, lease, refresh) {
   const consequence = [
-    "Lease ", code(leaseId(lease)), " is revoked with all of its keys, and loses its place in ", code(escaped(name)),
-    ". Its program may keep working until it notices.",
+    "Lease ", code(leaseId(lease)), " will be revoked. All of its keys are deleted, which removes it from ", code(escaped(name)),
+    ". Its owner may keep running until it notices.",
   ];
   confirm("Evict this participant?", consequence, "Evict", async () => {
     await remove(`/leases/${lease}`);

@@ -37,7 +37,7 @@ function roleRow({ role, perm = [] }, change) {
       confirm("Revoke this permission?", [code(role), ` loses the permission to ${text}.`], "Revoke",
         () => change("role/revoke", { role, key, range_end })));
   };
-  const drop = () => confirm("Delete this role?", ["Users and clients lose the rights of ", code(role), "."], "Delete",
+  const drop = () => confirm("Delete this role?", ["Users and clients lose the permissions of ", code(role), "."], "Delete",
     () => change("role/delete", { role }));
   return [
     h("strong", {}, role),

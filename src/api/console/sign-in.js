@@ -16,7 +16,7 @@ async function checked(secret) {
 const tokenFields = () => [
   field("Token", "secret", {
     type: "password",
-    hint: prose("Paste the content of the node's `http_token_file`, or the token of a client."),
+    hint: prose("Paste the content of the node's `http_token_file`, or a client token."),
   }),
 ];
 
@@ -45,6 +45,6 @@ export function signInPage(refusal, onSignedIn) {
     h("div", {}, h("h1", {}, "Sign in to Aspen"), h("p", { class: "muted" }, location.host)),
     refusal && notice("warn", "You were signed out.", sentence(refusal.message)),
     !isSecureContext && notice("warn", "This connection is not encrypted.",
-      prose("Use TLS or `aspen connect` if others can read this network.")),
+      prose("On an untrusted network, use TLS or the tunnel of `aspen connect`.")),
     form([fields, checkbox("Stay signed in on this device", { name: "remember" })], buttons, submit));
 }

@@ -14,9 +14,9 @@ export function ticketsPage({ signal }) {
     const rows = (await get("/tickets")).tickets.map(({ id, expires_at_ms, uses_left }) => [
       code(id), dateTime(expires_at_ms), count(uses_left), rowButton("Revoke", id, () => revoke(id, refresh), "danger"),
     ]);
-    return card(table(["Ticket", "Expires", "Uses left", ""], rows, "There are no open tickets."));
+    return card(table(["Ticket", "Expires", "Uses left", ""], rows, "There are no active tickets."));
   });
-  const about = "A new node joins with a ticket, and gets a vote once it has caught up.";
+  const about = "A new node joins with a ticket, and becomes a voter once it has caught up.";
   return [heading("Join tickets", about, primaryButton("New ticket", () => create(refresh))), view];
 }
 
@@ -28,15 +28,15 @@ function create(refresh) {
   ask("New join ticket", fields, "Create", async ({ ttl, uses }) => {
     const { ticket } = await post("/tickets", { ttl_s: Number(ttl), uses: Number(uses) });
     inform("Run this on the new machine",
-      h("p", {}, "The ticket is shown only once. Keep it secret: whoever has it can join and read all keys."),
+      h("p", {}, "The ticket is shown only once. Keep it secret: anyone who has it can join and read all keys."),
       copyable(`aspen-node --join ${ticket}`),
-      h("p", { class: "muted small" }, "On a shared machine, pass it by ", code("--join-ticket-file"), " instead."));
+      h("p", { class: "muted small" }, "On a shared machine, pass it with ", code("--join-ticket-file"), " instead."));
     refresh();
   });
 }
 
 function revoke(id, refresh) {
-  const consequence = ["No further node can join with ", code(id), ". Nodes that have joined stay."];
+  const consequence = ["No more nodes can join with ", code(id), ". Nodes that have already joined remain members."];
   confirm("Revoke this ticket?", consequence, "Revoke", async () => {
     await remove(`/tickets/${id}`);
     toast("Ticket revoked");

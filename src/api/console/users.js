@@ -22,17 +22,17 @@ export function usersPage({ signal }) {
     const withPermissions = await mapLimited(roles, async (role) => ({ role, ...(await auth("role/get", { role })) }));
     return [switchCard(enabled, change), usersCard(withRoles, roles, change), rolesCard(withPermissions, change)];
   });
-  return [heading("Users and roles", "Users sign in with a password. Their roles say which keys they may use."), view];
+  return [heading("Users and roles", "Users sign in with a password. Their roles determine which keys they can access."), view];
 }
 
 function switchCard(isEnabled, change) {
   const [verb, method, consequence] = isEnabled
-    ? ["Turn off", "disable", "Users can no longer sign in, and nodes without a token let every local program use all keys."]
-    : ["Turn on", "enable", "Programs that send neither a password nor a token are refused from then on."];
+    ? ["Turn off", "disable", "Users can no longer sign in, and nodes without a token let every local program access all keys."]
+    : ["Turn on", "enable", "Requests without a password or a token will be refused."];
   const toggle = button(verb, () => confirm(`${verb} authentication?`, consequence, verb, () => change(method)));
   return card(
     cardTitle(["Authentication ", isEnabled ? badge("on", "good") : badge("off")], toggle),
-    !isEnabled && h("p", { class: "padded muted" }, "Users cannot sign in yet. Authentication needs a user root with the role root."),
+    !isEnabled && h("p", { class: "padded muted" }, "Users cannot sign in yet. To turn authentication on, first create a user named root with the role root."),
   );
 }
 
@@ -49,7 +49,7 @@ function userRow({ name, roles = [] }, allRoles, change) {
   const offered = [...new Set([...allRoles, "root"])].filter((role) => !roles.includes(role)).map((role) => [role, role]);
   const grant = () => ask(`Grant a role to ${name}`, choice("Role", "role", offered), "Grant",
     ({ role }) => change("user/grant", { user: name, role }));
-  const revoke = (role) => confirm("Revoke this role?", [code(name), " loses the rights of ", code(role), "."], "Revoke",
+  const revoke = (role) => confirm("Revoke this role?", [code(name), " loses the permissions of ", code(role), "."], "Revoke",
     () => change("user/revoke", { name, role }));
   const setPassword = () => ask(`New password for ${name}`, [passwordField(), muted("The user is signed out everywhere.")],
     "Change", ({ password }) => change("user/changepw", { name, password }));

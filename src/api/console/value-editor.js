@@ -22,7 +22,7 @@ export function valueEditor() {
     const wasHex = isHex;
     try {
       set(get());
-      if (wasHex && isHex) throw new Error("These bytes are not plain text, so they stay hexadecimal.");
+      if (wasHex && isHex) throw new Error("This value is not plain text, so it can only be edited in hexadecimal.");
     } catch (error) {
       mode.control.checked = isHex;
       update(errors, problem(error));

@@ -6,6 +6,9 @@ import { leaseId, sentence } from "./format.js";
 
 const TOAST_MS = 4_000;
 
+/** The address that `aspen` uses without `--addr`. */
+const DEFAULT_ORIGIN = "http://127.0.0.1:4600";
+
 export const row = (...children) => h("div", { class: "row" }, children);
 export const muted = (...children) => h("span", { class: "muted" }, children);
 export const code = (text) => h("code", {}, text);
@@ -19,6 +22,10 @@ export const notice = (tone, title, ...children) =>
 
 /** Shows text in backticks as code. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? code(part) : part));
+
+/** An `aspen` command line for the node that served this page. */
+export const aspenCommand = (words) =>
+  location.origin === DEFAULT_ORIGIN ? `aspen ${words}` : `aspen --addr ${location.origin} ${words}`;
 
 export const problem = ({ status, message, action }) =>
   notice(status === 403 ? "warn" : "bad", sentence(message), action && prose(sentence(action)));

@@ -56,11 +56,13 @@ async fn hashing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 /// The hash of a new password. Clients may not send one: it could be of a kind that is easily guessed.
 async fn hash(password: String, hashed: &str) -> Result<String, Refusal> {
     if !hashed.is_empty() {
-        return Err(Status::invalid_argument("a hashed password is not taken: send the password").into());
+        return Err(
+            Status::invalid_argument("hashed passwords are not supported: send the plain password").into()
+        );
     }
     if password.len() > PASSWORD_MAX_BYTES {
         return Err(Status::invalid_argument(format!(
-            "the password has more than {PASSWORD_MAX_BYTES} bytes"
+            "the password is longer than {PASSWORD_MAX_BYTES} bytes"
         ))
         .into());
     }

@@ -87,7 +87,7 @@ pub(super) async fn add(
 ) -> Result<MemberAddResponse, Refusal> {
     etcd.ensure_administrator(&caller).await?;
     Err(Status::unimplemented(
-        "a node joins Aspen with a ticket, and needs no address: run `aspen ticket new` on a member, and `aspen-node --join TICKET` on the new node",
+        "Aspen adds members by join ticket, not by peer URL: run `aspen ticket new` on a member, then `aspen-node --join TICKET` on the new node",
     ).into())
 }
 
@@ -97,8 +97,10 @@ pub(super) async fn update(
     _: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Refusal> {
     etcd.ensure_administrator(&caller).await?;
-    Err(Status::unimplemented("members of Aspen tell each other their addresses: there is nothing to update")
-        .into())
+    Err(Status::unimplemented(
+        "Aspen has no peer URLs to update: members exchange their addresses automatically",
+    )
+    .into())
 }
 
 pub(super) async fn remove(

@@ -161,7 +161,7 @@ impl Observer {
 
     fn compacted(&self) -> Refusal {
         let name = self.name.escape_ascii();
-        Status::unavailable(format!("the history of election {name} is compacted: observe it again")).into()
+        Status::unavailable(format!("the history of election {name} was compacted: observe it again")).into()
     }
 
     /// Has the client told who leads, unless it knows.

@@ -58,7 +58,7 @@ async fn answer(
                 Answered::Whole(answer, share) => (answer, share),
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
-                        .inspect_err(|error| tracing::warn!("a reply in JSON was broken off: {error}"));
+                        .inspect_err(|error| tracing::warn!("aborted a JSON response: {error}"));
                     // Each chunk holds its own memory.
                     return Ok(
                         (JSON, Extension(ReplyShare::default()), Body::from_stream(chunks)).into_response()

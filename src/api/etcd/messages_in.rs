@@ -59,8 +59,7 @@ impl Reader {
         match tokio::time::timeout(self.etcd.bounds.request_timeout, self.fill(bytes)).await {
             Ok(is_filled) => is_filled?.then_some(()).ok_or_else(cut_off),
             Err(_) => {
-                Err(Status::deadline_exceeded("a message of the stream began, and did not end in time")
-                    .into())
+                Err(Status::deadline_exceeded("timed out waiting for the rest of a stream message").into())
             }
         }
     }

@@ -195,9 +195,7 @@ impl Session {
         let bytes = u32::try_from(range.key.len() + range.range_end.len()).unwrap_or(u32::MAX);
         self.etcd.watch_keys.clone().try_acquire_many_owned(bytes).map_err(|_| {
             let max_mib = crate::WATCH_KEYS_MAX_BYTES >> 20;
-            format!(
-                "the keys of this node's watches take {max_mib} MiB, which is the limit: use another member"
-            )
+            format!("this node has reached its limit of {max_mib} MiB of watched keys: use another member")
         })
     }
 
@@ -215,10 +213,10 @@ impl Session {
             "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
         } else if self.watches.len() >= STREAM_WATCHES_MAX_COUNT {
             format!(
-                "this stream has {STREAM_WATCHES_MAX_COUNT} watches, which is the limit: open another stream"
+                "this stream has reached its limit of {STREAM_WATCHES_MAX_COUNT} watches: open another stream"
             )
         } else if self.etcd.service()?.reader().watch_count() >= NODE_WATCHES_MAX_COUNT {
-            format!("this node has {NODE_WATCHES_MAX_COUNT} watches, which is the limit: use another member")
+            format!("this node has reached its limit of {NODE_WATCHES_MAX_COUNT} watches: use another member")
         } else {
             return Ok(None);
         };
@@ -323,7 +321,7 @@ impl Session {
         match response::unfragmented(head, chunks).await {
             Ok(long) if long.encoded_len() > RESPONSE_MAX_BYTES => {
                 let cancel_reason = format!(
-                    "the events of revision {revision} take {} bytes, and a response holds 2 GiB: watch with fragment=true, or without prev_kv",
+                    "the events of revision {revision} take {} bytes, but a response is limited to 2 GiB: watch with fragment=true, or without prev_kv",
                     long.encoded_len()
                 );
                 self.end(WatchResponse { watch_id, cancel_reason, ..Default::default() })

@@ -28,7 +28,7 @@ pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
     Asked(query): Asked<Query>,
 ) -> Result<Json<AuditForm>, ApiError> {
-    let service = shared.service_for("audit log")?;
+    let service = shared.service_for("the audit log")?;
     let caught_up = tokio::time::timeout(Duration::from_millis(QUORUM_WAIT_MS), service.catch_up()).await;
     let records = service.audit_log(query.limit.unwrap_or(RECORDS_DEFAULT_COUNT)).await?;
     let records = records.into_iter().map(Into::into).collect();

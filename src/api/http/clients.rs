@@ -50,7 +50,7 @@ pub(crate) async fn add(
             client.token_hash = hash;
             NewClient::Token(token)
         }
-        _ => return bad("public_key, token and ttl_s exclude each other"),
+        _ => return bad("public_key, token and ttl_s are mutually exclusive"),
     };
     client.validate()?;
     ensure_not_configured(&shared, |known| {

@@ -118,7 +118,7 @@ async fn ask<T>(
     let reply = shared.api.agents.ask(node_id, request).await?;
     let taken = take(reply).map_err(|_| AgentError::AnswerNotUnderstood {
         node_id,
-        reason: "it belongs to another request".to_owned(),
+        reason: "the response is for a different kind of request".to_owned(),
     })?;
     Ok(Json(taken))
 }

@@ -116,14 +116,14 @@ fn after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, KvError> {
     let Some(sent) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let seen = sent.to_str().ok().and_then(|id| id.parse::<u64>().ok());
     let next = seen.and_then(|seen| seen.checked_add(1)).map(Revision);
-    let reason = || format!("the header '{LAST_EVENT_ID}' is {sent:?}, which is the id of no event");
+    let reason = || format!("invalid event ID {sent:?} in the header '{LAST_EVENT_ID}'");
     next.map(Some).ok_or_else(|| KvError::BadRequest { reason: reason() })
 }
 
 /// The revision with which a client wants to begin.
 fn first_revision(from: Option<u64>) -> Result<Option<Revision>, KvError> {
     if from == Some(0) {
-        let reason = "'from' is 0, and the first revision is 1; leave it out to begin with the next change";
+        let reason = "'from' must be 1 or greater; omit it to start with the next change";
         return Err(KvError::BadRequest { reason: reason.to_owned() });
     }
     Ok(from.map(Revision))

@@ -172,7 +172,7 @@ async fn read(
     match bytes.len() {
         length if length > max_bytes => Err(ApiError::BodyTooLarge { max_bytes }),
         length if length > needed => {
-            Err(ApiError::BrokenBody { reason: "it is longer than it says".to_owned() })
+            Err(ApiError::BrokenBody { reason: "it is longer than its declared length".to_owned() })
         }
         _ => Ok(RawBody { bytes, held }),
     }

@@ -34,7 +34,7 @@ impl Shared {
         async move {
             match stopping.run_until_cancelled(revoked).await {
                 Some(()) => AuthError::NotAdmitted.into(),
-                None => KvError::Stopping { reason: "it was told to".to_owned() },
+                None => KvError::Stopping { reason: "shutdown was requested".to_owned() },
             }
         }
     }

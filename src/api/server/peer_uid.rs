@@ -79,7 +79,7 @@ impl SocketOwner {
         let look_up = async {
             let ends = self.ends.ok_or(io::ErrorKind::NotConnected)?;
             if !ends.other.0.is_loopback() && ends.other.0 != ends.own.0 {
-                return Err(io::Error::other("it comes from another machine"));
+                return Err(io::Error::other("the connection comes from another machine"));
             }
             // The table may have thousands of rows.
             tokio::task::spawn_blocking(move || ends.find_user()).await?
@@ -112,10 +112,7 @@ impl Ends {
             }
             last = seen;
         }
-        Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the system's table of sockets does not show the connection",
-        ))
+        Err(io::Error::new(io::ErrorKind::NotFound, "the connection is not in the kernel's socket table"))
     }
 
     /// The socket at the other end, if the connection is open.

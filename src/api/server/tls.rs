@@ -34,7 +34,7 @@ const EXPIRY_CHECK_INTERVAL_MS: u64 = 30_000;
 /// The first byte of every TLS handshake.
 const HANDSHAKE: u8 = 0x16;
 
-const PLAIN_REFUSAL: &str = r#"{"error":{"code":"tls_required","message":"this node speaks TLS, and the request came without","action":"begin the address with https://"}}"#;
+const PLAIN_REFUSAL: &str = r#"{"error":{"code":"tls_required","message":"this node requires TLS, but the request is plain HTTP","action":"use an address that begins with https://"}}"#;
 
 /// The PEM files of a node.
 #[derive(Clone, Debug)]
@@ -109,20 +109,18 @@ impl Tls {
     }
 
     fn refresh(&self) -> Result<(), String> {
-        const KEPT: &str = "The previous certificate stays in use until the files are put right";
+        const KEPT: &str = "The previous certificate stays in use until the files are fixed";
         let Inner { paths, in_force, .. } = &*self.0;
         let new = Loaded::read(paths).map_err(|error| format!("{error}. {KEPT}"))?;
         let (path, Validity { not_before, not_after }) = (paths.certificate.display(), new.validity.clone());
         let invalid = (!new.validity.is_valid())
-            .then(|| format!("the certificate in {path} has expired or is not valid yet: it is for {not_before} to {not_after}"));
+            .then(|| format!("the certificate in {path} has expired or is not valid yet: it is valid from {not_before} to {not_after}"));
         if let Some(invalid) = invalid.as_ref().filter(|_| in_force.borrow().validity.is_valid()) {
             return Err(format!("{invalid}. {KEPT}"));
         }
         if new.certificates != in_force.borrow().certificates {
             in_force.send_replace(new);
-            tracing::info!(
-                "the TLS files were read again; the certificate in {path} is valid until {not_after}"
-            );
+            tracing::info!("reloaded the TLS files; the certificate in {path} is valid until {not_after}");
         }
         invalid.map_or(Ok(()), |invalid| Err(format!("{invalid}. Clients refuse it; replace the file")))
     }
