@@ -60,6 +60,7 @@ pub(crate) async fn file(uri: Uri) -> Result<Response, ApiError> {
     Ok(respond(file.content_type, file.content))
 }
 
-fn respond(content_type: &'static str, content: &'static str) -> Response {
+/// A file that is compiled into the binary.
+pub(crate) fn respond(content_type: &'static str, content: &'static str) -> Response {
     (HEADERS, [(header::CONTENT_TYPE, content_type)], content).into_response()
 }

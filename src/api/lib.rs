@@ -29,6 +29,7 @@ mod http;
 pub mod metrics;
 mod metrics_port;
 mod middleware;
+mod openapi;
 mod refusal;
 pub(crate) mod rope;
 mod server;
@@ -266,7 +267,7 @@ fn probes() -> Router<Arc<Shared>> {
         .route("/readyz/{check}", get(http::health::ready_check))
 }
 
-/// Aspen's own routes.
+/// Aspen's own routes. `openapi.json` describes each of them.
 fn routes(shared: Arc<Shared>) -> Router {
     let probes = probes()
         .route("/activity", get(http::health::activity))
@@ -306,6 +307,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .merge(counted)
         .route("/", get(console::page))
         .route("/console/{file}", get(console::file))
+        .route("/openapi.json", get(openapi::description))
         .fallback(middleware::unknown_path)
         .method_not_allowed_fallback(middleware::wrong_method)
         // One layer: each costs a copy of all that is inside it, for every request.

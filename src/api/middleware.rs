@@ -32,10 +32,18 @@ use crate::auth::authenticate::{Credentials, Who};
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
-/// Paths that answer without a token: a probe says only that the node lives, or that it serves, and the console's
-/// files are the same on every node.
-const OPEN_PATHS: [&str; 7] =
-    ["/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/", "/console/{file}"];
+/// Paths that need no token. A probe reveals only whether the node is alive or ready, and the console's files and the
+/// OpenAPI description are the same on every node.
+const OPEN_PATHS: [&str; 8] = [
+    "/livez",
+    "/livez/{check}",
+    "/readyz",
+    "/readyz/{check}",
+    "/version",
+    "/",
+    "/console/{file}",
+    "/openapi.json",
+];
 
 /// Paths that answer when there is too much to do: the probes and figures of [`super::routes`].
 const UNCOUNTED_PATHS: [&str; 7] =
@@ -119,11 +127,7 @@ fn note(
     let request_id = sent_id.or_else(|| is_error.then(RequestId::new));
     let id = request_id.as_ref().map(RequestId::as_str);
     if let Some(OwnFault(reason)) = response.extensions_mut().remove() {
-        tracing::error!(
-            request_id = id,
-            route,
-            "an HTTP request failed for a reason that lies in this node: {reason}"
-        );
+        tracing::error!(request_id = id, route, "an HTTP request failed with an internal error: {reason}");
     }
     tracing::debug!(
         request_id = id,
@@ -220,7 +224,7 @@ async fn authorize(
     match (&caller.who, credentials.token()) {
         (Who::Nobody(_), None) if needs_token => {
             return Err(ApiError::Unauthorized {
-                problem: "the request bears no token, and this node asks for one",
+                problem: "this node requires a token, but the request has none",
             });
         }
         // Clients of etcd log in again when they get this error.
@@ -229,7 +233,7 @@ async fn authorize(
         }
         (Who::Nobody(_), Some(token)) if needs_token && !looks_like_client_token(token) => {
             return Err(ApiError::Unauthorized {
-                problem: "the request bears another token than this node's",
+                problem: "the token in the request is not valid for this node",
             });
         }
         (Who::Nobody(AuthError::NotAdmitted), _) => return Err(AuthError::NotAdmitted.into()),
