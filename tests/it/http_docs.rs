@@ -1,4 +1,7 @@
-//! Runs every example of docs/http-api.md, in order, against a node that has just been started.
+//! Checks the documentation of the HTTP API against a node: the examples of docs/http-api.md, which run in order,
+//! and the routes of the OpenAPI description.
+
+mod openapi;
 
 use std::process::Command;
 
@@ -57,14 +60,26 @@ pub fn matches(documented: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
+/// The flags with which a document tells its reader to start the node.
+fn node_flags(document: &str) -> Vec<&str> {
+    let (_, rest) = document.split_once("```sh\naspen-node").expect("the document starts a node");
+    rest.lines().next().unwrap_or_default().split_whitespace().collect()
+}
+
 /// Runs the examples of a document in order on a new node, and returns each with the node's reply.
 pub fn replay(document: &str) -> Vec<(Example, String)> {
     let examples = examples(document);
     assert!(examples.len() >= 30, "only {} examples were found", examples.len());
 
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, dir.path(), &["--bootstrap", "manual"]);
-    node.start();
+    let flags = node_flags(document);
+    let mut node = Node::new(1, dir.path(), &flags);
+    if flags.is_empty() {
+        node.start_serving();
+    } else {
+        // The documents of earlier releases begin with `POST /init`.
+        node.start();
+    }
     let addr = node.http().to_string();
     let run = |example: Example| {
         let command = example.command.replace(DOCUMENTED, &addr);

@@ -1,0 +1,64 @@
+//! The OpenAPI description and the router have the same routes. `scripts/test-openapi.sh` checks the schemas.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use crate::support::http::request;
+use crate::support::node::Node;
+
+/// Adds the paths that the sources in `dir` pass to `Router::route`. axum cannot list the routes of a router.
+fn add_routed_paths(dir: &Path, paths: &mut BTreeSet<String>) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let file = entry.unwrap().path();
+        if file.file_stem().is_some_and(|name| name == "tests" || name == "fakes") {
+            continue;
+        }
+        if file.is_dir() {
+            add_routed_paths(&file, paths);
+        } else if file.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&file).unwrap();
+            let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            for arguments in product.split(".route(").skip(1) {
+                let literal = arguments.trim_start().strip_prefix('"').and_then(|rest| rest.split_once('"'));
+                let (path, _) =
+                    literal.unwrap_or_else(|| panic!("{}: a path is not a literal", file.display()));
+                paths.insert(path.to_owned());
+            }
+        }
+    }
+}
+
+/// The methods that the node allows for a path. No route allows OPTIONS, so no handler runs.
+fn allowed_methods(node: &Node, path: &str) -> Vec<String> {
+    let answer = request(node.http(), "OPTIONS", &path.replace(['{', '}'], ""), "", b"");
+    assert_eq!(answer.status, 405, "OPTIONS {path}");
+    let allowed = answer.head.lines().find_map(|header| header.strip_prefix("allow: ")).unwrap();
+    // axum adds HEAD to every GET.
+    allowed.split(',').map(|method| method.trim().to_lowercase()).filter(|method| method != "head").collect()
+}
+
+#[test]
+fn openapi_description_has_exactly_the_routes_of_the_router() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    node.start_serving();
+
+    let mut paths = BTreeSet::new();
+    add_routed_paths(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api"), &mut paths);
+    let mut routed = BTreeSet::new();
+    for path in &paths {
+        routed.extend(allowed_methods(&node, path).iter().map(|method| format!("{method} {path}")));
+    }
+
+    let description = node.get("/openapi.json").json();
+    let mut described = BTreeSet::new();
+    for (path, operations) in description["paths"].as_object().unwrap() {
+        described.extend(operations.as_object().unwrap().keys().map(|method| format!("{method} {path}")));
+    }
+
+    let undescribed: Vec<_> = routed.difference(&described).collect();
+    assert!(undescribed.is_empty(), "src/api/openapi.json lacks {undescribed:?}");
+    let unrouted: Vec<_> = described.difference(&routed).collect();
+    assert!(unrouted.is_empty(), "the router lacks {unrouted:?}");
+}
