@@ -19,7 +19,7 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use self::query::{Found, Query};
-use self::store::{DiskState, ShrinkError, Shrunk, Turn, View};
+use self::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
 use self::watch::{WatchStream, WatchedState};
 use super::apply;
 use super::backup::BackupPieces;
@@ -60,7 +60,7 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The replicated state.
 pub struct StateMachine {
-    state: Arc<DiskState>,
+    state: Arc<OpenStore>,
     watched: Arc<WatchedState>,
     space: Arc<Space>,
     /// The newest cluster version whose requests may be applied here.
@@ -68,7 +68,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    pub(crate) fn new(state: DiskState) -> Self {
+    pub(crate) fn new(state: OpenStore) -> Self {
         let state = Arc::new(state);
         let watched = Arc::new(WatchedState::new(state.clone()));
         Self { state, watched, space: Arc::new(Space::endless()), supports: ClusterVersion::NEWEST }
@@ -106,7 +106,7 @@ impl StateMachine {
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
     }
 
-    pub(crate) fn on_disk(&self) -> Arc<DiskState> {
+    pub(crate) fn on_disk(&self) -> Arc<OpenStore> {
         self.state.clone()
     }
 
@@ -150,7 +150,7 @@ impl StateMachine {
 /// Reads the state. A clone reads the same one. It keeps the store open.
 #[derive(Clone)]
 pub struct StateReader {
-    state: Arc<DiskState>,
+    state: Arc<OpenStore>,
     watched: Arc<WatchedState>,
     space: Arc<Space>,
 }
@@ -422,7 +422,7 @@ impl StateReader {
     /// # Errors
     /// Those of the storage engine.
     pub fn save(&self) -> Result<bool, StateError> {
-        self.state.save()
+        self.state.checkpoint()
     }
 
     /// Copies the state into a new file, which has no free pages, and goes on with that. It blocks, while

@@ -26,7 +26,7 @@ use crate::limits::SCRUB_STEP_MAX_BYTES;
 use crate::mvcc::table::Table;
 use crate::snapshot::format::SnapshotCheck;
 use crate::snapshot::{SnapshotBytes, SnapshotData, SnapshotError};
-use crate::state::store::{DiskState, TableScrub};
+use crate::state::store::{OpenStore, TableScrub};
 use crate::state::{self, StateMachine};
 use crate::types::SnapshotMeta;
 use crate::wal::{DiskLog, LogScrub, ScrubPosition};
@@ -35,7 +35,7 @@ use crate::wal::{DiskLog, LogScrub, ScrubPosition};
 #[derive(Clone)]
 pub struct Scrubber {
     log: LogScrub,
-    state: Arc<DiskState>,
+    state: Arc<OpenStore>,
     space: Arc<Space>,
 }
 

@@ -16,7 +16,7 @@ use openraft::storage::RaftSnapshotBuilder;
 use tracing::{error, info, warn};
 
 use super::Snapshot;
-use super::store::{DiskState, UNSAVED_MAX_BYTES};
+use super::store::{OpenStore, UNSAVED_MAX_BYTES};
 use crate::disk_space::Space;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
@@ -30,7 +30,7 @@ const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 
 /// Makes a snapshot of the state as it is when it begins, while entries are applied.
 pub struct SnapshotBuilder {
-    state: Arc<DiskState>,
+    state: Arc<OpenStore>,
     space: Arc<Space>,
     need: Need,
 }
@@ -45,7 +45,7 @@ pub(super) enum Need {
 }
 
 impl SnapshotBuilder {
-    pub(super) fn new(state: Arc<DiskState>, space: Arc<Space>, need: Need) -> Self {
+    pub(super) fn new(state: Arc<OpenStore>, space: Arc<Space>, need: Need) -> Self {
         Self { state, space, need }
     }
 }
@@ -87,7 +87,7 @@ impl SnapshotBuilder {
     }
 }
 
-async fn build(state: &Arc<DiskState>) -> io::Result<(SnapshotMeta, SnapshotData)> {
+async fn build(state: &Arc<OpenStore>) -> io::Result<(SnapshotMeta, SnapshotData)> {
     // In the simulation a thread cannot wait.
     #[cfg(madsim)]
     state.log_catches_up().await;
@@ -105,17 +105,17 @@ fn needed_to_start(full: &io::Error) -> io::Error {
 }
 
 /// Whether a snapshot fits onto the disk.
-pub(super) async fn fits(state: &Arc<DiskState>, space: &Arc<Space>) -> io::Result<()> {
+pub(super) async fn fits(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
     let (state, space) = (state.clone(), space.clone());
     runtime::blocking(move || fits_on_disk(&state, &space)).await?
 }
 
-fn fits_on_disk(state: &DiskState, space: &Space) -> io::Result<()> {
+fn fits_on_disk(state: &OpenStore, space: &Space) -> io::Result<()> {
     // Raft applies nothing while it waits for this answer, so a disk with ample room is not made to save first.
     if space.fits_now(state.file_bytes()? + UNSAVED_ROOM_BYTES).is_ok() {
         return Ok(());
     }
-    state.save()?;
+    state.checkpoint()?;
     let most = state.file_bytes()?;
     if space.fits_now(most).is_ok() {
         return Ok(());
@@ -138,7 +138,7 @@ fn fits_on_disk(state: &DiskState, space: &Space) -> io::Result<()> {
 /// Makes a damaged snapshot anew, unless another one is the current one by now. It blocks for as long as a
 /// snapshot takes.
 pub(crate) fn make_anew(
-    state: &DiskState,
+    state: &OpenStore,
     space: &Space,
     meta: &SnapshotMeta,
     damaged: &SnapshotData,

@@ -55,6 +55,7 @@ use self::read_pool::Reads;
 pub(crate) use self::read_pool::Turn;
 pub(crate) use rebuild::Rebuild;
 pub(crate) use scrub::TableScrub;
+use std::ops::Deref;
 pub use views::View;
 use views::Views;
 
@@ -101,7 +102,7 @@ pub fn open_on(
     options: StorageOptions,
     progress: Arc<Progress>,
 ) -> Result<StateMachine, StorageError> {
-    DiskState::open(disk, dir, options, progress, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
+    OpenStore::open(disk, dir, options, progress, STATE_CHECK_AT_OPEN_MAX_BYTES).map(StateMachine::new)
 }
 
 /// An empty state on a disk in memory, which ends with it.
@@ -119,11 +120,11 @@ pub(crate) fn open_unchecked(
     options: StorageOptions,
     progress: Arc<Progress>,
 ) -> Result<StateMachine, StorageError> {
-    DiskState::open(Arc::new(RealDisk), dir, options, progress, 0).map(StateMachine::new)
+    OpenStore::open(Arc::new(RealDisk), dir, options, progress, 0).map(StateMachine::new)
 }
 
-/// The state, and the threads that look after it.
-pub(crate) struct DiskState {
+/// The store with the threads that work on it. They hold the store too, so it is closed when this is dropped.
+pub(crate) struct OpenStore {
     // Both end before the store is closed.
     saver: Option<PeriodicWork>,
     shrinker: Option<PeriodicWork>,
@@ -131,7 +132,8 @@ pub(crate) struct DiskState {
     reads: Reads,
 }
 
-struct Store {
+/// The tables, their file and their snapshots.
+pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     options: StorageOptions,
@@ -165,7 +167,7 @@ struct Store {
     applied_bytes: AtomicU64,
 }
 
-impl DiskState {
+impl OpenStore {
     /// Opens the state. A file of up to `whole_check_max_bytes` is checked whole.
     fn open(
         disk: Arc<dyn Disk>,
@@ -196,157 +198,17 @@ impl DiskState {
             .map_err(StorageError::io("start the defragmentation thread for", &store.path))?;
         Ok(Self { saver: Some(saver), shrinker: Some(shrinker), store, reads: Reads::default() })
     }
+}
 
-    pub(crate) fn snapshots(&self) -> &Arc<SnapshotDir> {
-        &self.store.snapshots
-    }
+impl Deref for OpenStore {
+    type Target = Arc<Store>;
 
-    pub(crate) fn marks(&self) -> &PublishedMarks {
-        &self.store.marks
-    }
-
-    pub(crate) fn position(&self) -> Result<(Option<LogId>, StoredMembership), StateError> {
-        self.store.watched(|| {
-            let tables = self.store.tables();
-            Ok((head::load_applied(&tables)?, head::load_membership(&tables)?))
-        })
-    }
-
-    /// Reads the newest tables. It takes as long as the disk.
-    pub(crate) fn look<T>(
-        &self,
-        read: impl FnOnce(&Tables) -> Result<T, StateError>,
-    ) -> Result<T, StateError> {
-        self.store.watched(|| read(&self.store.tables()))
-    }
-
-    /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
-    pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
-        self.store.views.open(self.store.tables(), oldest)
-    }
-
-    pub(crate) fn leases(&self) -> &Arc<LeaseClock> {
-        &self.store.leases
-    }
-
-    /// Bytes of requests applied since the store was opened.
-    pub(crate) fn applied_bytes(&self) -> u64 {
-        self.store.applied_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Counts bytes of requests that are applied.
-    pub(crate) fn count_applied(&self, bytes: usize) {
-        self.store.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// Applies entries, the first one at least, and returns their results. It waits for the disk.
-    pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
-        self.store.watched(|| {
-            // More would not fit into memory if the disk is too slow.
-            self.store.make_room()?;
-            let mut writer = self.store.writer();
-            let unsaved_bytes = writer.unsaved_bytes();
-            let applied = batch::apply(&mut writer, entries)?;
-            if writer.unsaved_bytes() - unsaved_bytes >= UNSAVED_WANTED_BYTES {
-                writer.end_oversized_layer();
-            }
-            let entries = &entries[..applied.results.len()];
-            let may_admit = entries.iter().any(BatchEntry::may_admit);
-            let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
-            self.store.leases.follow(&applied.leases, &writer)?;
-            self.store.publish(&writer, applied.marks, admissions);
-            Ok(applied.results)
-        })
-    }
-
-    /// Applies as many of the entries as it can without waiting for the disk or for another thread.
-    pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
-        let Ok(mut writer) = self.store.writer.try_lock() else { return Ok(Vec::new()) };
-        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= UNSAVED_MAX_BYTES;
-        if is_long || entries.iter().any(BatchEntry::may_admit) {
-            return Ok(Vec::new());
-        }
-        self.store.watched(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
-            Err(StateError::NotInMemory) => Ok(Vec::new()),
-            applied => {
-                let applied = applied?;
-                self.store.leases.follow(&applied.leases, &writer)?;
-                self.store.publish(&writer, applied.marks, None);
-                Ok(applied.results)
-            }
-        })
-    }
-
-    /// Reads one page. It takes as long as the disk.
-    pub(crate) fn read(
-        &self,
-        request: &RangeRequest,
-    ) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
-        self.look(|tables| crate::mvcc::listing::read(tables, request))
-    }
-
-    /// Who may join the cluster, and who may not.
-    pub(crate) fn admissions(&self) -> Tables {
-        self.store.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Writes the applied state to disk, if the log is there as far as that. Returns whether all of it is.
-    pub(crate) fn save(&self) -> Result<bool, StateError> {
-        self.store.save(Duration::from_millis(SAVE_LOG_WAIT_MS))
-    }
-
-    /// Waits until the log is on disk as far as the state, without blocking, but no longer than a
-    /// snapshot may.
-    #[cfg(madsim)]
-    pub(crate) async fn log_catches_up(&self) {
-        self.store.log_catches_up().await;
-    }
-
-    /// What the file took up at the last look, without another one.
-    pub(crate) fn last_file_bytes(&self) -> u64 {
-        self.store.file_bytes.load(Ordering::Relaxed)
-    }
-
-    /// What the file takes up on disk, which a snapshot does not exceed.
-    pub(crate) fn file_bytes(&self) -> io::Result<u64> {
-        self.store.file_bytes()
-    }
-
-    pub(crate) fn is_on_disk(&self, index: u64) -> bool {
-        self.store.progress.flushed().max(self.store.progress.durable()) >= Some(index)
-    }
-
-    #[cfg(any(test, feature = "simulated-disk"))]
-    pub(crate) fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
-        crate::testing::digest::digest(&self.store.tables())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn dump(&self) -> Vec<crate::mvcc::tables::Row> {
-        crate::mvcc::tables::dump(&self.store.tables())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn has_discarded(&self) -> bool {
-        self.store.handle().has_discarded().unwrap()
-    }
-
-    /// A read of everything that has begun; calling it ends it.
-    #[cfg(test)]
-    pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
-        let tables = self.store.tables();
-        let request = aspen_model::KeyRange::all().into();
-        move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
-    }
-
-    /// Leaves the disk as a crash would now.
-    #[cfg(test)]
-    pub(crate) fn cut_power(&self) {
-        self.store.saving().ends();
+    fn deref(&self) -> &Arc<Store> {
+        &self.store
     }
 }
 
-impl Drop for DiskState {
+impl Drop for OpenStore {
     fn drop(&mut self) {
         self.store.closing.store(true, Ordering::Relaxed);
         drop(self.shrinker.take());
@@ -416,6 +278,142 @@ impl Store {
             closing: AtomicBool::default(),
             applied_bytes: AtomicU64::default(),
         })
+    }
+
+    pub(crate) fn snapshots(&self) -> &Arc<SnapshotDir> {
+        &self.snapshots
+    }
+
+    pub(crate) fn marks(&self) -> &PublishedMarks {
+        &self.marks
+    }
+
+    pub(crate) fn position(&self) -> Result<(Option<LogId>, StoredMembership), StateError> {
+        self.watched(|| {
+            let tables = self.tables();
+            Ok((head::load_applied(&tables)?, head::load_membership(&tables)?))
+        })
+    }
+
+    /// Reads the newest tables. It takes as long as the disk.
+    pub(crate) fn look<T>(
+        &self,
+        read: impl FnOnce(&Tables) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        self.watched(|| read(&self.tables()))
+    }
+
+    /// A view of the newest state that keeps the history from `oldest` on readable, as far as it is readable now.
+    pub(crate) fn view(&self, oldest: aspen_model::Revision) -> View {
+        self.views.open(self.tables(), oldest)
+    }
+
+    pub(crate) fn leases(&self) -> &Arc<LeaseClock> {
+        &self.leases
+    }
+
+    /// Bytes of requests applied since the store was opened.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts bytes of requests that are applied.
+    pub(crate) fn count_applied(&self, bytes: usize) {
+        self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Applies entries, the first one at least, and returns their results. It waits for the disk.
+    pub(crate) fn apply(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
+        self.watched(|| {
+            // More would not fit into memory if the disk is too slow.
+            self.make_room()?;
+            let mut writer = self.writer();
+            let unsaved_bytes = writer.unsaved_bytes();
+            let applied = batch::apply(&mut writer, entries)?;
+            if writer.unsaved_bytes() - unsaved_bytes >= UNSAVED_WANTED_BYTES {
+                writer.end_oversized_layer();
+            }
+            let entries = &entries[..applied.results.len()];
+            let may_admit = entries.iter().any(BatchEntry::may_admit);
+            let admissions = may_admit.then(|| admissions::copy(&writer)).transpose()?;
+            self.leases.follow(&applied.leases, &writer)?;
+            self.publish(&writer, applied.marks, admissions);
+            Ok(applied.results)
+        })
+    }
+
+    /// Applies as many of the entries as it can without waiting for the disk or for another thread.
+    pub(crate) fn apply_in_task(&self, entries: &[BatchEntry]) -> Result<Vec<Applied>, StateError> {
+        let Ok(mut writer) = self.writer.try_lock() else { return Ok(Vec::new()) };
+        let is_long = entries.len() > IN_TASK_MAX_ENTRIES || writer.backlog_bytes() >= UNSAVED_MAX_BYTES;
+        if is_long || entries.iter().any(BatchEntry::may_admit) {
+            return Ok(Vec::new());
+        }
+        self.watched(|| match writer.without_disk(|writer| batch::apply(writer, entries)) {
+            Err(StateError::NotInMemory) => Ok(Vec::new()),
+            applied => {
+                let applied = applied?;
+                self.leases.follow(&applied.leases, &writer)?;
+                self.publish(&writer, applied.marks, None);
+                Ok(applied.results)
+            }
+        })
+    }
+
+    /// Reads one page. It takes as long as the disk.
+    pub(crate) fn read(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<Result<(Revision, RangeResponse), KvError>, StateError> {
+        self.look(|tables| crate::mvcc::listing::read(tables, request))
+    }
+
+    /// Who may join the cluster, and who may not.
+    pub(crate) fn admissions(&self) -> Tables {
+        self.admissions.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Writes the applied state to disk, if the log is there as far as that. Returns whether all of it is.
+    pub(crate) fn checkpoint(&self) -> Result<bool, StateError> {
+        self.save(Duration::from_millis(SAVE_LOG_WAIT_MS))
+    }
+
+    /// What the file took up at the last look, without another one.
+    pub(crate) fn last_file_bytes(&self) -> u64 {
+        self.file_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_on_disk(&self, index: u64) -> bool {
+        self.progress.flushed().max(self.progress.durable()) >= Some(index)
+    }
+
+    #[cfg(any(test, feature = "simulated-disk"))]
+    pub(crate) fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
+        crate::testing::digest::digest(&self.tables())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn dump(&self) -> Vec<crate::mvcc::tables::Row> {
+        crate::mvcc::tables::dump(&self.tables())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_discarded(&self) -> bool {
+        self.handle().has_discarded().unwrap()
+    }
+
+    /// A read of everything that has begun; calling it ends it.
+    #[cfg(test)]
+    pub(crate) fn begin_read_for_test(&self) -> impl FnOnce() -> (Revision, RangeResponse) + use<> {
+        let tables = self.tables();
+        let request = aspen_model::KeyRange::all().into();
+        move || crate::mvcc::listing::read(&tables, &request).unwrap().unwrap()
+    }
+
+    /// Leaves the disk as a crash would now.
+    #[cfg(test)]
+    pub(crate) fn cut_power(&self) {
+        self.saving().ends();
     }
 
     /// Does work on the state, and raises the alarm where it meets damage, which may show as a panic of

@@ -34,7 +34,7 @@ pub use self::large::{ChunkError, Chunks, LargeRevision};
 use self::retained::Retained;
 use self::shared::SharedBytes;
 pub use self::stream::WatchStream;
-use super::store::DiskState;
+use super::store::OpenStore;
 use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Tables;
 use crate::runtime;
@@ -86,12 +86,12 @@ pub enum News {
 
 /// A state with its watches.
 pub(crate) struct WatchedState {
-    state: Arc<DiskState>,
+    state: Arc<OpenStore>,
     watches: Watches,
 }
 
 impl WatchedState {
-    pub(crate) fn new(state: Arc<DiskState>) -> Self {
+    pub(crate) fn new(state: Arc<OpenStore>) -> Self {
         Self { state, watches: Watches::default() }
     }
 
@@ -101,7 +101,7 @@ impl WatchedState {
 }
 
 impl Deref for WatchedState {
-    type Target = Arc<DiskState>;
+    type Target = Arc<OpenStore>;
 
     fn deref(&self) -> &Self::Target {
         &self.state

@@ -4,21 +4,22 @@ use std::io::{self, BufWriter, Write};
 
 use aspen_model::BackupOrigin;
 
-use super::DiskState;
+use super::Store;
 use super::snapshots::Counted;
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
 use crate::backup::{self, BackupPieces};
+use std::sync::Arc;
 
-impl DiskState {
+impl Store {
     /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
     /// the disk needs; the second reads it meanwhile.
     pub(crate) fn begin_backup(
-        &self,
+        self: &Arc<Self>,
         origin: BackupOrigin,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        let (store, tables) = (self.store.clone(), self.store.tables());
-        let temporary = self.store.snapshots.create_temporary()?;
+        let (store, tables) = (self.clone(), self.tables());
+        let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
         let paced = PacedWriter::new(temporary.writer(), move || file.sync());
         let (published, pieces) = growing(temporary, paced);
@@ -34,9 +35,9 @@ impl DiskState {
 
     /// How long a backup would be now. It reads all of the state.
     pub(crate) fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
-        self.store.watched_io(|| {
+        self.watched_io(|| {
             let mut out = Counted(0);
-            backup::write(&self.store.tables(), origin, &mut out)?;
+            backup::write(&self.tables(), origin, &mut out)?;
             Ok(out.0)
         })
     }

@@ -155,7 +155,7 @@ impl Store {
     }
 
     #[cfg(madsim)]
-    pub(super) async fn log_catches_up(&self) {
+    pub(crate) async fn log_catches_up(&self) {
         let deadline = Instant::now() + Duration::from_millis(SNAPSHOT_LOG_WAIT_MS);
         while !self.log_reaches(self.marks.applied_index(), Duration::ZERO) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS)).await;

@@ -25,7 +25,7 @@ use super::behind::Behind;
 use super::checkpoint::Saving;
 use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
-use super::{DiskState, Store, caught};
+use super::{Store, caught};
 use crate::background::throttle::{COPY_STEP_BYTES, Pace, PacedWriter};
 use crate::corruption::{Damage, Place};
 use crate::disk_space::Space;
@@ -111,7 +111,7 @@ pub(super) struct LastCheck {
     rows_bytes: u64,
 }
 
-impl DiskState {
+impl Store {
     /// Copies the state into a smaller file, if there is room for it beside the last reserve, and if that gives so
     /// many bytes back. It reads all of the state first, to know how much there is to copy.
     pub(crate) fn shrink_within(
@@ -127,13 +127,11 @@ impl DiskState {
             needed_bytes: copy_bytes + no_room.kept_bytes,
             free_bytes: no_room.free_bytes,
         })?;
-        self.store.shrink().map(Some)
+        self.shrink().map(Some)
     }
-}
 
-impl Store {
     /// What the state's file takes up.
-    pub(super) fn file_bytes(&self) -> io::Result<u64> {
+    pub(crate) fn file_bytes(&self) -> io::Result<u64> {
         let bytes = self.disk.allocated_bytes(&self.path)?;
         self.file_bytes.store(bytes, Ordering::Relaxed);
         Ok(bytes)

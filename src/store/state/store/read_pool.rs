@@ -15,7 +15,7 @@ use std::time::Duration;
 use aspen_model::{KeyValue, KvError};
 use tokio::sync::oneshot;
 
-use super::{DiskState, READ_THREADS_MAX_COUNT, Store, View};
+use super::{OpenStore, READ_THREADS_MAX_COUNT, Store, View};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::listing::{Allowance, Listing, STEP_MAX_ROWS, Source};
@@ -48,7 +48,7 @@ pub(crate) enum Turn {
 struct Read {
     /// The task holds the other end for as long as it waits.
     task: Weak<()>,
-    answer: Box<dyn FnOnce(&DiskState) + Send>,
+    answer: Box<dyn FnOnce(&OpenStore) + Send>,
 }
 
 impl Read {
@@ -57,7 +57,7 @@ impl Read {
     }
 }
 
-impl DiskState {
+impl OpenStore {
     /// Does the first step of a query. There is a view if keys are missing. It takes as long as the disk, so the caller sets
     /// a limit.
     pub(crate) async fn find(

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::DiskState;
+use super::Store;
 use crate::corruption::{Damage, DamageAlarm, looking_at};
 use crate::db::checksummed_file::CheckedFile;
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
@@ -68,28 +68,28 @@ impl TableScrub {
     }
 }
 
-impl DiskState {
+impl Store {
     /// The file that is the state now; a snapshot from a peer replaces it.
     pub(crate) fn file(&self) -> CheckedFile {
-        self.store.handle().file.clone()
+        self.handle().file.clone()
     }
 
     pub(crate) fn alarm(&self) -> &DamageAlarm {
-        &self.store.alarm
+        &self.alarm
     }
 
     /// Checks the next rows of a table.
     pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, Damage> {
-        let path = &self.store.path;
+        let path = &self.path;
         let checked = looking_at(path, || {
-            let checked = self.store.handle().tables().and_then(|tables| check_rows(&tables, scrub));
+            let checked = self.handle().tables().and_then(|tables| check_rows(&tables, scrub));
             checked.or_else(|error| match error.damage_in(path) {
                 Some(damage) => Err(damage),
                 // The database is being closed under the scrub.
                 None => Ok(ScrubbedRows::default()),
             })
         });
-        checked.inspect_err(|damage| self.store.alarm.raise(damage.clone()))
+        checked.inspect_err(|damage| self.alarm.raise(damage.clone()))
     }
 }
 

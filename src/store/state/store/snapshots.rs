@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 
 use super::checkpoint::Saving;
 use super::file::{build_database, remove_leftover};
-use super::{DiskState, NEW_STATE_FILE, Store};
+use super::{NEW_STATE_FILE, Store};
 use crate::background::throttle::PacedWriter;
 use crate::batch::Marks;
 use crate::disk;
@@ -13,38 +13,32 @@ use crate::mvcc::tables::TableWriter;
 use crate::snapshot::{SnapshotData, format};
 use crate::types::SnapshotMeta;
 
-impl DiskState {
+impl Store {
     pub(crate) fn build_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
-        self.store.watched_io(|| {
-            let tables = self.store.saved_tables()?;
-            let file = self.store.snapshots.create_temporary()?;
+        self.watched_io(|| {
+            let tables = self.saved_tables()?;
+            let file = self.snapshots.create_temporary()?;
             let mut out = BufWriter::new(PacedWriter::new(file.writer(), || file.sync()));
             let meta = format::write(&tables, &mut out)?;
             out.flush()?;
             drop(out);
-            let kept = self.store.snapshots.keep(meta, &file.finish()?)?;
+            let kept = self.snapshots.keep(meta, &file.finish()?)?;
             // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
-            drop(self.store.saving());
+            drop(self.saving());
             Ok(kept)
         })
     }
 
     /// How long a snapshot would be now. It reads all of the state.
     pub(crate) fn measure_snapshot(&self) -> io::Result<u64> {
-        self.store.watched_io(|| {
+        self.watched_io(|| {
             let mut out = Counted(0);
-            format::write(&self.store.tables(), &mut out)?;
+            format::write(&self.tables(), &mut out)?;
             Ok(out.0)
         })
     }
 
     pub(crate) fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
-        self.store.install_snapshot(meta, data)
-    }
-}
-
-impl Store {
-    fn install_snapshot(&self, meta: &SnapshotMeta, data: &SnapshotData) -> io::Result<()> {
         // Every byte is checked on the way into the new file, which has no name before it is whole.
         let dir = disk::parent(&self.path);
         let new_path = dir.join(NEW_STATE_FILE);

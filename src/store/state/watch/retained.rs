@@ -10,7 +10,7 @@ use std::time::Duration;
 use aspen_model::Revision;
 
 use crate::mvcc::tables::Tables;
-use crate::state::store::{DiskState, View};
+use crate::state::store::{OpenStore, View};
 
 /// Time for which a revision is retained: enough for a gigabyte on a slow network. Its readers then go on in the newest
 /// state, which works unless the revision was compacted.
@@ -21,7 +21,7 @@ const RETAINED_MAX_MS: u64 = 120_000;
 pub(super) struct Retained(Arc<Mutex<Option<View>>>);
 
 impl Retained {
-    pub(super) fn new(state: &DiskState, revision: Revision) -> Self {
+    pub(super) fn new(state: &OpenStore, revision: Revision) -> Self {
         let view = Arc::new(Mutex::new(Some(state.view(Revision(revision.0 - 1)))));
         let unless_released = Arc::downgrade(&view);
         tokio::spawn(async move {

@@ -234,7 +234,7 @@ async fn full_disk_is_an_error_at_any_point_and_loses_nothing_that_was_acknowled
             assert!(!last_line.is_damage(), "{last_line}");
             assert!(last_line.to_string().contains("cannot be read or written"), "{last_line}");
             assert!(last_line.to_string().contains("no storage space"), "{last_line}");
-            if let Err(again) = state.save() {
+            if let Err(again) = state.checkpoint() {
                 assert!(again.to_string().contains("no storage space"), "the cause is kept: {again}");
             }
         }

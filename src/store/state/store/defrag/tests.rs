@@ -21,14 +21,14 @@ use crate::disk::{Disk, RealDisk};
 use crate::durability::watermarks::Progress;
 use crate::mvcc::tables::TableWriter;
 use crate::state::store::behind::SHRINK_BEHIND_MAX_BYTES;
-use crate::state::store::{DiskState, NEW_STATE_FILE, STATE_FILE, start_periodic};
+use crate::state::store::{NEW_STATE_FILE, OpenStore, STATE_FILE, start_periodic};
 use crate::types::{LogId, TypeConfig};
 
 const VALUE_BYTES: usize = 1_024;
 
 /// A store whose log is always on disk, and the index of its next entry.
 struct Store {
-    state: Option<DiskState>,
+    state: Option<OpenStore>,
     progress: Arc<Progress>,
     next: u64,
     dir: TempDir,
@@ -51,12 +51,12 @@ impl Store {
         let checkpoint_interval = Duration::from_secs(3_600);
         let options = StorageOptions { checkpoint_interval, ..StorageOptions::default() };
         let (disk, progress) = (Arc::new(RealDisk), self.progress.clone());
-        let state = DiskState::open(disk, self.dir.path(), options, progress, whole_check_max_bytes).unwrap();
+        let state = OpenStore::open(disk, self.dir.path(), options, progress, whole_check_max_bytes).unwrap();
         self.next = state.marks().applied_index().map_or(0, |index| index + 1);
         self.state = Some(state);
     }
 
-    fn state(&self) -> &DiskState {
+    fn state(&self) -> &OpenStore {
         self.state.as_ref().unwrap()
     }
 
@@ -75,7 +75,7 @@ impl Store {
         for from in (0..keys).step_by(1_000) {
             self.put(from..keys.min(from + 1_000));
             // Until then they are in memory, and take up nothing in the file.
-            assert!(self.state().save().unwrap());
+            assert!(self.state().checkpoint().unwrap());
         }
         let span = KeyRange::span(name(kept), None);
         self.apply(vec![Request::delete(span)]);
@@ -84,7 +84,7 @@ impl Store {
         let purges = std::iter::repeat_n(Request::new(HistoryPurge {}), steps);
         self.apply([Request::compact(revision)].into_iter().chain(purges).collect());
         assert_eq!(self.state().marks().compacted(), revision);
-        assert!(self.state().save().unwrap());
+        assert!(self.state().checkpoint().unwrap());
     }
 
     fn path(&self, file: &str) -> PathBuf {
@@ -92,7 +92,7 @@ impl Store {
     }
 }
 
-fn apply(state: &DiskState, first: u64, requests: Vec<Request>) {
+fn apply(state: &OpenStore, first: u64, requests: Vec<Request>) {
     let leader = openraft::alias::LeaderIdOf::<TypeConfig>::new(1, NodeId(1));
     let entry =
         |(index, request)| BatchEntry::awaited(LogId::new(leader, index), BatchPayload::Request(request));
@@ -125,7 +125,7 @@ fn an_old_snapshot_neither_causes_nor_prevents_a_copy() {
     store.put(0..1);
     store.state().build_snapshot().unwrap();
     store.apply((0..70).map(|number| Request::put(name(number), vec![7; 1_000_000])).collect());
-    assert!(store.state().save().unwrap());
+    assert!(store.state().checkpoint().unwrap());
     assert!(store.state().file_bytes().unwrap() > SHRINK_MIN_BYTES);
     assert_eq!(store.state().store.rows_bytes_if_due().unwrap(), None, "the file is full");
 
@@ -201,7 +201,7 @@ fn reads_and_writes_go_on_while_the_state_is_copied() {
 fn a_crash_before_the_exchange_leaves_the_old_file_and_after_it_the_new_one() {
     let mut store = Store::new();
     store.put_and_delete(2_000, 100);
-    assert!(store.state().save().unwrap());
+    assert!(store.state().checkpoint().unwrap());
     let rows = store.state().dump();
     // Cut off in the middle: half a copy lies beside the state.
     store.state().cut_power();
@@ -246,7 +246,7 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
 fn damaged() -> Store {
     let mut store = Store::new();
     store.put(0..10);
-    assert!(store.state().save().unwrap());
+    assert!(store.state().checkpoint().unwrap());
     let mut writer = TableWriter::default();
     writer.put(Table::Keys, &name(3), &b"anything"[..]);
     let changes = writer.set_apart().unwrap();
@@ -274,7 +274,7 @@ fn alarmed(store: &Store) -> Place {
 
 #[test]
 fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
-    type Work = fn(&DiskState, BackupOrigin) -> bool;
+    type Work = fn(&OpenStore, BackupOrigin) -> bool;
     let origin = BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
     let works: [(&str, Work); 4] = [
         ("a snapshot", |state, _| state.build_snapshot().is_err()),
