@@ -59,7 +59,7 @@ async fn a_single_node_that_is_killed_has_every_acknowledged_write_after_its_res
         let load = Load::start(&cluster.client());
         load.progress(100).await;
         cluster.nodes[0].kill();
-        let ledger = load.stop().await;
+        let ledger = load.abort().await;
         cluster.nodes[0].start();
         check(&ledger, &cluster.client(), "after the restart").await;
         let cleared = cluster.client().delete_prefix("load/").await;

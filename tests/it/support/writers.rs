@@ -72,6 +72,15 @@ impl Load {
         eventually("the writers get on", async || self.count() >= target).await;
     }
 
+    /// Stops them without waiting for the writes in flight, which stay in doubt.
+    pub async fn abort(self) -> Ledger {
+        for writer in self.writers {
+            writer.abort();
+            assert!(!writer.await.is_err_and(|error| error.is_panic()), "a writer panicked");
+        }
+        Arc::into_inner(self.ledger).expect("all writers have ended").into_inner().unwrap()
+    }
+
     /// Stops them.
     pub async fn stop(self) -> Ledger {
         self.stop.store(true, Ordering::SeqCst);
