@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use aspen_model::messages::etcdserverpb::{ResponseHeader, WatchResponse};
 use aspen_model::{DeleteRangeResponse, KvError, PutResponse, RangeResponse, Revision, TxnResponse};
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use tokio::time::Instant;
 
 pub(crate) use self::method::run;
@@ -65,12 +65,12 @@ impl Deref for Etcd {
 
 impl Shared {
     /// The service of this node. A backend without one serves nothing of this API.
-    pub(crate) fn service(&self) -> Result<&KvService, Refusal> {
+    pub(crate) fn service(&self) -> Result<&Services, Refusal> {
         self.service_for("the etcd API")
     }
 
     /// The service of this node, for something that the backend hiqlite lacks.
-    pub(crate) fn service_for(&self, operation: &str) -> Result<&KvService, Refusal> {
+    pub(crate) fn service_for(&self, operation: &str) -> Result<&Services, Refusal> {
         self.api.service.as_ref().ok_or_else(|| {
             let backend = "hiqlite".to_owned();
             KvError::UnsupportedByBackend { backend, operation: operation.to_owned() }.into()
@@ -83,7 +83,7 @@ impl Etcd {
     /// its leader in a moment, and some clients take a refusal for the end.
     async fn caller_with_leader(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let until = Instant::now() + Duration::from_millis(LEADER_WAIT_MS);
-        while credentials.needs_leader && !self.service()?.has_leader() {
+        while credentials.needs_leader && !self.service()?.replica.has_leader() {
             if Instant::now() >= until {
                 let reason = "this node has no contact with a leader".to_owned();
                 return Err(KvError::NoQuorum { waited_ms: LEADER_WAIT_MS, reason }.into());
@@ -95,19 +95,19 @@ impl Etcd {
 
     /// Waits until this node has applied what the others have.
     async fn catch_up(&self) -> Result<(), Refusal> {
-        Ok(self.service()?.catch_up().await?)
+        Ok(self.service()?.state.catch_up().await?)
     }
 
     /// The head of a response at a revision.
     fn header(&self, revision: impl Into<i64>) -> Result<Option<ResponseHeader>, Refusal> {
-        let (member_id, raft_term) = self.service()?.member_and_term();
+        let (member_id, raft_term) = self.service()?.replica.member_and_term();
         let cluster_id = self.own_cluster.number(&*self.api.cluster);
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
     /// The same at the newest revision that this node has applied.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
-        let revision: Revision = self.service()?.reader().revision();
+        let revision: Revision = self.service()?.replica.reader().revision();
         self.header(revision)
     }
 }

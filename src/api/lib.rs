@@ -71,7 +71,7 @@ use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
 use aspen_raft::backend::{ClusterController, KeyValueStore, NodeAgents};
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 
 /// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all strangers
 /// together take 32 MiB.
@@ -107,7 +107,7 @@ pub struct ApiState {
     /// Reads and writes.
     pub kv: Arc<dyn KeyValueStore>,
     /// What serves clients of etcd. The backend hiqlite has none.
-    pub service: Option<KvService>,
+    pub service: Option<Services>,
     /// The cluster and its members.
     pub cluster: Arc<dyn ClusterController>,
     /// Single nodes.
@@ -188,7 +188,7 @@ struct Shared {
 
 impl Shared {
     fn request_limits(&self) -> limits::RequestLimits {
-        self.api.service.as_ref().map(KvService::limits).unwrap_or_default()
+        self.api.service.as_ref().map(|services| services.kv.limits()).unwrap_or_default()
     }
 }
 
@@ -230,7 +230,7 @@ impl Api {
     }
 
     fn is_short_of_reply_memory(&self) -> bool {
-        self.shared.api.service.as_ref().is_some_and(KvService::is_short_of_reply_memory)
+        self.shared.api.service.as_ref().is_some_and(|services| services.kv.is_short_of_reply_memory())
     }
 
     /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.

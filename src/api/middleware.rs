@@ -271,7 +271,7 @@ async fn authorize_operation(
         head.method == Method::GET || head.uri.path() == "/peers" || head.uri.path().starts_with("/nodes/");
     if is_replicated && !needs_no_quorum && caller.ensure_root().is_ok() {
         // A node that lags behind a revocation must not pass a change on to the leader.
-        shared.service()?.catch_up().await?;
+        shared.service()?.state.catch_up().await?;
         caller = shared.caller(credentials)?;
     }
     let is_client =
@@ -291,7 +291,7 @@ pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
         && shared.api.access.client_with_token(token).is_none()
         && let Ok(_place) = shared.logins.try_acquire()
     {
-        tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.catch_up().boxed())
+        tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.state.catch_up().boxed())
             .await
             .ok();
     }

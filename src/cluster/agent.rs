@@ -5,26 +5,26 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{Activity, NodeId};
 use aspen_raft::RaftHandle;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::state::StateReader;
 use async_trait::async_trait;
 use serde_json::Value;
 
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 
 /// The agent of a node: it reports on the node, operates it, and serves the leader's control calls.
 pub struct Agent {
     /// The node's Raft.
     pub raft: RaftHandle,
     /// Its service.
-    pub service: KvService,
+    pub service: Services,
     /// Its state.
     pub reader: StateReader,
     /// Its view of the cluster.
     pub cluster: Arc<RaftCluster>,
     /// Its connections to other nodes.
-    pub transport: Transport,
+    pub dialer: Dialer,
     /// Its process.
     pub host: Box<dyn Host>,
     /// When the process started.
@@ -35,7 +35,7 @@ pub struct Agent {
 
 impl Agent {
     pub(crate) fn node_id(&self) -> NodeId {
-        self.transport.node_id()
+        self.dialer.node_id()
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) async fn of(parts: &Agent, bound: Duration) -> Value {
         "files": null,
         "recent_problems": host.recent_problems(),
         "metrics": host.metrics(),
-        "iroh_metrics": parts.transport.metrics_text().unwrap_or_default(),
+        "iroh_metrics": parts.dialer.endpoint.metrics_text().unwrap_or_default(),
     });
     match host.files(bound).await {
         Ok(files) => bundle["files"] = files,

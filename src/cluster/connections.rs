@@ -50,14 +50,14 @@ impl Connections {
 
     /// Keeps the sessions until it is dropped, which ends them.
     pub async fn run(self) {
-        let (transport, mut accepted) = (&self.cluster.transport, self.accepted.lock().await);
-        let mut changes = transport.book().changes();
+        let (dialer, mut accepted) = (&self.cluster.dialer, self.accepted.lock().await);
+        let mut changes = dialer.book().changes();
         let mut dialers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
         let mut served = JoinSet::new();
         loop {
-            let members = transport.book().members();
+            let members = dialer.book().members();
             dialers.retain(|peer, _| members.contains(peer));
-            for peer in members.into_iter().filter(|peer| *peer > transport.node_id()) {
+            for peer in members.into_iter().filter(|peer| *peer > dialer.node_id()) {
                 let dial = || AbortOnDropHandle::new(tokio::spawn(keep_dialing(self.cluster.clone(), peer)));
                 dialers.entry(peer).or_insert_with(dial);
             }
@@ -90,11 +90,11 @@ async fn keep_dialing(cluster: ActorCluster, peer: NodeId) {
 }
 
 async fn dial(cluster: &ActorCluster, peer: NodeId) -> Result<ControlConnection, String> {
-    let protocol = || match legacy::is_spoken_by(&cluster.transport, peer) {
+    let protocol = || match legacy::is_spoken_by(&cluster.dialer, peer) {
         true => ControlProtocol::Legacy,
         false => ControlProtocol::Actors,
     };
-    let dialed = cluster.transport.dial_control(peer, protocol()).await?;
+    let dialed = ControlConnection::dial(&cluster.dialer, peer, protocol()).await?;
     // The hello on this connection may be the first one of an upgraded member.
     if dialed.protocol != protocol() {
         return Err("it was restarted with another version".to_owned());
@@ -123,7 +123,7 @@ async fn serve(cluster: &ActorCluster, control: ControlConnection, side: Side) -
     let reason =
         connection.close_reason().map_or_else(|| "its session ended".to_owned(), |why| why.to_string());
     tracing::debug!(%peer, "the actor session with node {peer} has ended: {reason}");
-    cluster.members.note_end(peer, connection, cluster.transport.idle_timeout(), &reason);
+    cluster.members.note_end(peer, connection, cluster.dialer.idle_timeout(), &reason);
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use super::legacy;
 use super::messages::{AgentAnswer, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
 use super::reachability::{Lost, Reachability};
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 
 /// This node's part of the actor cluster. Clones share it.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct ActorCluster {
     pub own: ControlRef,
     /// This node's node server.
     pub server: NodeServerHandle,
-    pub(crate) transport: Transport,
+    pub(crate) dialer: Dialer,
     pub(crate) members: Arc<Reachability>,
 }
 
@@ -36,11 +36,11 @@ impl ActorCluster {
     ///
     /// # Errors
     /// If an actor cannot be started.
-    pub async fn start(transport: Transport) -> Result<(Self, HandlerSlot), SpawnErr> {
+    pub async fn start(dialer: Dialer) -> Result<(Self, HandlerSlot), SpawnErr> {
         // First, so that every session announces it before it is ready.
-        let (own, slot) = ControlRef::spawn(transport.node_id()).await?;
-        let server = start_on_own_thread(transport.node_id(), transport.boot()).await?;
-        Ok((Self { own, server, transport, members: Arc::default() }, slot))
+        let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
+        let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
+        Ok((Self { own, server, dialer, members: Arc::default() }, slot))
     }
 
     /// Asks a member, which may be this node, for a report or an operation.
@@ -79,7 +79,7 @@ impl ActorCluster {
     pub(crate) fn lost(&self, node_id: NodeId) -> Lost {
         let lost = self.members.lost(node_id);
         // The failure of Raft's connections is closer to the cause.
-        Lost { reason: self.transport.last_error(node_id).unwrap_or(lost.reason), ..lost }
+        Lost { reason: self.dialer.last_error(node_id).unwrap_or(lost.reason), ..lost }
     }
 
     fn control_actor_of(&self, node_id: NodeId) -> Option<ControlRef> {
@@ -124,8 +124,8 @@ impl ControlPlane for ActorCluster {
             let call = LeaderCall { from: Some(self.own.node_id()), request };
             return actor.lead(call, Duration::from_millis(timeout_ms)).await;
         }
-        if legacy::is_spoken_by(&self.transport, leader) {
-            return legacy::call_leader(&self.transport, leader, request, timeout_ms).await;
+        if legacy::is_spoken_by(&self.dialer, leader) {
+            return legacy::call_leader(&self.dialer, leader, request, timeout_ms).await;
         }
         let reason = format!("there is no actor session with it: {}", self.lost(leader).reason);
         Err(ForwardError::Unreachable { node_id: leader, reason })

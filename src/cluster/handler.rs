@@ -40,11 +40,11 @@ impl ControlHandler for Agent {
     }
 
     fn is_leader(&self) -> bool {
-        self.service.is_leader()
+        self.service.replica.is_leader()
     }
 
     async fn lead(&self, request: ForwardRequest) -> LeaderAnswer {
-        self.service.handle(request).await
+        self.service.forwarded.handle(request).await
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

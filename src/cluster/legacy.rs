@@ -13,7 +13,7 @@ use aspen_model::{
     AgentError, AgentRequest, ClusterError, ClusterVersion, JoinCall, KvError, NodeId, limits,
 };
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardRequest, Forwarder};
-use aspen_raft::service::KvService;
+use aspen_raft::service::forwarded::ForwardedRequests;
 use async_trait::async_trait;
 use bytesize::ByteSize;
 use iroh::endpoint::{Connection, ReadToEndError, RecvStream, SendStream};
@@ -23,8 +23,10 @@ use tokio::task::JoinSet;
 use super::control_actor::{ControlRef, not_understood};
 use super::handler::timeout_of;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, Json, LeaderAnswer, LeaderCall};
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 use aspen_transport::connection::control::ControlProtocol;
+use aspen_transport::raft::forward::Forwarding;
+use std::sync::Arc;
 
 /// Largest request to an agent. The longest one is a log filter.
 pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
@@ -33,8 +35,8 @@ pub const REQUEST_MAX_BYTES: usize = 16 * 1024;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a member lacks a node server. Every release that supports cluster version 2 has one.
-pub(crate) fn is_spoken_by(transport: &Transport, peer: NodeId) -> bool {
-    transport.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
+pub(crate) fn is_spoken_by(dialer: &Dialer, peer: NodeId) -> bool {
+    dialer.version_supported_by(peer).is_some_and(|supports| supports < ClusterVersion::SECOND)
 }
 
 /// Whether a control connection leads to such a member.
@@ -44,18 +46,18 @@ pub(crate) fn is_spoken_on(connection: &Connection) -> bool {
 
 /// Makes a control call to a leader without a control actor.
 pub(crate) async fn call_leader(
-    transport: &Transport,
+    dialer: &Dialer,
     leader: NodeId,
     request: ForwardRequest,
     timeout_ms: u64,
 ) -> Result<LeaderAnswer, ForwardError> {
-    transport.forward(leader, request, timeout_ms).await
+    Forwarding::new(dialer.clone()).forward(leader, request, timeout_ms).await
 }
 
 /// Serves what members forward, and diverts the control calls among it to the control actor.
 pub struct Forwarded {
     /// Serves reads, writes and leases.
-    pub service: KvService,
+    pub requests: Arc<ForwardedRequests>,
     /// This node's control actor.
     pub own: ControlRef,
 }
@@ -64,7 +66,7 @@ pub struct Forwarded {
 impl ForwardHandler for Forwarded {
     async fn handle(&self, request: ForwardRequest) -> LeaderAnswer {
         if !request.is_control_call() {
-            return self.service.handle(request).await;
+            return self.requests.handle(request).await;
         }
         let waited_ms = limits::MEMBERSHIP_TIMEOUT_MS;
         // Boxed, so that the future of each forwarded write stays small.
@@ -77,7 +79,7 @@ impl ForwardHandler for Forwarded {
     }
 
     async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
-        self.service.join(call).await
+        self.requests.join(call).await
     }
 }
 

@@ -4,7 +4,7 @@ use aspen_model::{NodeReport, PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
 
 use super::agent::Agent;
-use aspen_transport::{PeerConnection, Transport};
+use aspen_transport::{Dialer, PeerConnection};
 
 pub(crate) fn of(parts: &Agent) -> NodeReport {
     let status = parts.cluster.status();
@@ -25,7 +25,7 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
         disk: status.disk,
         state_bytes: Some(parts.reader.last_file_bytes()),
         log_filter: parts.host.log_filter(),
-        peers: paths(&parts.transport),
+        peers: paths(&parts.dialer),
         client_urls: parts.client_urls.clone(),
     };
     report.count_lag_from(report.committed_index);
@@ -33,10 +33,10 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
 }
 
 /// The ways to all known nodes.
-pub(crate) fn paths(transport: &Transport) -> Vec<PeerPath> {
+pub(crate) fn paths(dialer: &Dialer) -> Vec<PeerPath> {
     let path = |Peer { node_id, info }: Peer| {
         // One that was just set up may have no path yet. As long as one of them needs the relay, the way there does.
-        let connections = transport.connections_of(info.public_key).into_iter();
+        let connections = dialer.connections_of(info.public_key).into_iter();
         let used =
             connections.filter(|connection| connection.path.is_some()).max_by_key(|used| used.is_relayed);
         let path_type = |used: &PeerConnection| match used.is_relayed {
@@ -48,8 +48,8 @@ pub(crate) fn paths(transport: &Transport) -> Vec<PeerPath> {
             path_type: used.as_ref().map(path_type),
             rtt_us: used.as_ref().and_then(|used| u64::try_from(used.rtt?.as_micros()).ok()),
             path: used.and_then(|used| used.path),
-            last_error: transport.last_error(node_id),
+            last_error: dialer.last_error(node_id),
         }
     };
-    transport.book().all().into_iter().map(path).collect()
+    dialer.book().all().into_iter().map(path).collect()
 }

@@ -15,13 +15,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use aspen_model::NodeId;
 use aspen_model::limits::RequestLimits;
 use figment::Figment;
 use figment::value::Value;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::logging::LogFormat;
 
@@ -45,6 +44,7 @@ mod validate;
 pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use self::keys::{KEYS, Key};
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
+pub use aspen_transport::endpoint::reach::{Paths, Relay};
 pub use client::ClientSetting;
 pub use error::{ConfigError, Origin};
 pub use flags::Flags;
@@ -130,54 +130,6 @@ pub struct Config {
     /// A ticket to join a cluster with; from the flag alone, as it is a secret.
     #[serde(skip)]
     pub join: Option<Secret>,
-}
-
-/// Relays, through which nodes reach each other where no direct path is found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Relay {
-    /// None: nothing calls out.
-    Disabled,
-    /// The public ones of n0.
-    N0,
-    /// An own one.
-    Url(iroh::RelayUrl),
-}
-
-/// Text that names no relay.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]
-pub struct ParseRelayError(String);
-
-impl FromStr for Relay {
-    type Err = ParseRelayError;
-
-    fn from_str(s: &str) -> Result<Self, Self::Err> {
-        match s {
-            "disabled" => return Ok(Self::Disabled),
-            "n0" => return Ok(Self::N0),
-            _ => {}
-        }
-        match s.parse::<iroh::RelayUrl>() {
-            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(Self::Url(url)),
-            _ => Err(ParseRelayError(s.to_owned())),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Relay {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
-    }
-}
-
-/// The ways to other nodes that are used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Paths {
-    /// Direct ones, and relays where there is none.
-    All,
-    /// Relays alone.
-    Relay,
 }
 
 /// What a new node does.

@@ -34,7 +34,7 @@ use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, N
 use crate::os::systemd;
 use crate::os::systemd::Systemd;
 use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
-use crate::tasks::Parts;
+use crate::tasks::Tasks;
 use aspen_access::Access;
 use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 
@@ -103,7 +103,7 @@ pub(super) async fn run(
     let parts_stop = CancellationToken::new();
     let supervision = Supervision::start(parts_stop.clone()).await?;
     let (drained, http_stop) = (CancellationToken::new(), parts_stop.child_token());
-    let parts = Parts { supervision: &supervision, stop: &parts_stop, http_stop: &http_stop };
+    let tasks = Tasks { supervision: &supervision, stop: &parts_stop, http_stop: &http_stop };
     let node_id = config.node_id.unwrap_or(NodeId(1));
     let (link, founding, ticket) = match config.hiqlite.mode {
         HiqliteMode::Embedded => {
@@ -135,7 +135,7 @@ pub(super) async fn run(
     data_dir.write_endpoint_file(&ticket)?;
 
     let cluster = Arc::new(HiqliteCluster::new(link.clone(), management, founding));
-    parts.activity(figures.clone(), None);
+    tasks.keep_fallible("activity", &figures, |metrics| async move { metrics.keep_sampling(|| 0).await });
     let state = ApiState {
         kv: Arc::new(HiqliteStore::new(link.clone())),
         service: None,
@@ -152,12 +152,11 @@ pub(super) async fn run(
         client_urls: Arc::default(),
     };
     let api = aspen_api::Api::new(state);
-    parts.metrics_port(metrics, api.clone());
-    parts.http(ClientPort::new(listener, port_tls).0, api, drained.clone());
+    tasks.http(ClientPort::new(listener, port_tls).0, metrics, api, drained.clone());
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {
-        parts.systemd(systemd);
+        tasks.keep("systemd", &systemd, |systemd| async move { systemd.keep_told().await });
     }
 
     tokio::select! {

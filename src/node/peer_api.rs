@@ -6,24 +6,24 @@ use aspen_store::metadata::Metadata;
 use async_trait::async_trait;
 
 use aspen_api::{PeerError, PeerExchange};
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::tunnel::ClientTicket;
 
 /// Exchanges tickets at runtime.
 pub(super) struct Exchange {
-    transport: Transport,
+    dialer: Dialer,
     metadata: Metadata,
 }
 
 impl Exchange {
-    pub(super) fn new(transport: Transport, metadata: Metadata) -> Self {
-        Self { transport, metadata }
+    pub(super) fn new(dialer: Dialer, metadata: Metadata) -> Self {
+        Self { dialer, metadata }
     }
 
     fn client_ticket(&self, secret: Option<JoinSecret>) -> Option<String> {
-        let members = self.transport.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
+        let members = self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT);
         Some(ClientTicket { cluster_id: Some(self.metadata.cluster_id()?), members, secret }.to_string())
     }
 }
@@ -31,12 +31,12 @@ impl Exchange {
 #[async_trait]
 impl PeerExchange for Exchange {
     fn ticket(&self) -> String {
-        NodeTicket(self.transport.own_peer()).to_string()
+        NodeTicket(self.dialer.endpoint.own_peer()).to_string()
     }
 
     fn known_peers(&self) -> Vec<KnownPeer> {
         let known = |Peer { node_id, info }: Peer| {
-            let is_connected = !self.transport.connections_of(info.public_key).is_empty();
+            let is_connected = !self.dialer.connections_of(info.public_key).is_empty();
             KnownPeer {
                 node_id,
                 public_key: info.public_key,
@@ -44,22 +44,23 @@ impl PeerExchange for Exchange {
                 relay_url: info.relay_url,
                 http_addr: info.http_addr,
                 connection: if is_connected { Connection::Connected } else { Connection::None },
-                last_error: self.transport.last_error(node_id),
+                last_error: self.dialer.last_error(node_id),
             }
         };
-        self.transport.book().all().into_iter().map(known).collect()
+        self.dialer.book().all().into_iter().map(known).collect()
     }
 
     fn parse_ticket(&self, ticket: &str) -> Result<Peer, PeerError> {
         let refuse = |reason: String| PeerError::BadTicket { reason };
         let peer: Peer = ticket.parse::<NodeTicket>().map_err(|error| refuse(error.to_string()))?.into();
-        self.transport.book().check(&peer).map_err(|error| refuse(error.to_string()))?;
+        self.dialer.book().check(&peer).map_err(|error| refuse(error.to_string()))?;
         Ok(peer)
     }
 
     fn draw_join_ticket(&self) -> Option<(String, SecretHash)> {
         let secret = JoinSecret::random();
-        let (hash, members) = (secret.hash(), self.transport.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT));
+        let (hash, members) =
+            (secret.hash(), self.dialer.endpoint.some_members(JOIN_TICKET_MEMBERS_MAX_COUNT));
         let ticket = JoinTicket { cluster_id: self.metadata.cluster_id()?, members, secret };
         Some((ticket.to_string(), hash))
     }
@@ -75,7 +76,7 @@ impl PeerExchange for Exchange {
 
     async fn add_peers(&self, peers: Vec<Peer>) -> Result<(), PeerError> {
         let not_saved = |reason: String| PeerError::NotSaved { reason };
-        let book = self.transport.book();
+        let book = self.dialer.book();
         for peer in peers {
             book.declare(peer).map_err(|error| not_saved(error.to_string()))?;
         }

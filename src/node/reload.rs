@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex};
 
 use aspen_raft::backend::ClusterController;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use tokio::sync::Notify;
 
@@ -43,7 +43,7 @@ pub(super) struct Reload {
     pub logs: LogControl,
     pub access: Access,
     pub tls: Option<Tls>,
-    pub service: KvService,
+    pub service: Services,
     pub book: PeerBook,
     pub cluster: Arc<RaftCluster>,
 }
@@ -70,7 +70,7 @@ impl Reload {
 
     fn put_in_force(&self, (access, loaded): (Configured, Loaded)) -> Result<(), anyhow::Error> {
         for change in self.access.reload(access)? {
-            self.service.audit("settings", "reload", &change);
+            self.service.audit.note("settings", "reload", &change);
         }
         let mut in_force = self.in_force.lock().expect("no code panics while it holds this lock");
         let changed = loaded.differing(&in_force);

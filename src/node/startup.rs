@@ -4,3 +4,4 @@ pub(crate) mod banner;
 mod migration;
 pub(crate) mod raft;
 pub(crate) mod resources;
+pub(crate) mod services;

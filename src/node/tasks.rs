@@ -1,69 +1,50 @@
-//! The parts of a node that run under its supervisor.
+//! Runs the tasks of a node under its supervisor. `list` has those of a Raft member.
 
 pub(crate) mod list;
 mod peers;
+mod presence;
 mod scrub_schedule;
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use aspen_raft::RaftHandle;
-use aspen_raft::backend::ClusterController;
-use aspen_store::integrity::scrub::Scrubber;
-use aspen_store::state::StateReader;
-use aspen_store::wal::DiskLogReader;
 use futures::FutureExt;
 use futures::future::pending;
 use tokio::net::TcpListener;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::data_dir::Presence;
-use super::reload::Reload;
-use super::supervisor::{Part, Supervision};
-use crate::metrics::{Metrics, gauges};
-use crate::os::systemd::Systemd;
+use super::supervisor::{Part, PartResult, Supervision};
 use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
-use aspen_transport::Transport;
-use aspen_transport::handlers::Handlers;
-
-/// Pause between two looks whether the data directory is still there: what a node acknowledges in between may be lost
-/// on this member.
-const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
+use aspen_api::{Api, ClientPort};
 
 /// Restarts of a part within [`PART_RESTARTS_WINDOW_MS`]. One more failure ends the node.
 const PART_RESTARTS_MAX_COUNT: usize = 5;
 
 const _: () = assert!(PART_RESTART_PAUSE_MAX_MS * (PART_RESTARTS_MAX_COUNT as u64) < PART_RESTARTS_WINDOW_MS);
 
-/// Starts parts under a supervisor.
-pub(super) struct Parts<'a> {
+/// Starts tasks under a supervisor.
+pub(super) struct Tasks<'a> {
     pub supervision: &'a Supervision,
     pub stop: &'a CancellationToken,
     /// Ends the HTTP server before the rest.
     pub http_stop: &'a CancellationToken,
 }
 
-impl Parts<'_> {
-    /// Answers other nodes.
-    pub fn transport(&self, transport: Transport, handlers: Handlers) {
-        let stop = self.stop.clone();
-        let serve = async move { Ok(transport.serve(handlers, stop).await?) };
-        self.supervision.run(Part::vital("transport", serve));
+impl Tasks<'_> {
+    /// Runs a task whose failure ends the node. The task must end by itself when the node stops.
+    pub fn serve(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
+        self.supervision.run(Part::vital(name, task));
     }
 
-    /// Carries what others say to each other.
-    pub fn relay(&self, transport: Transport, listener: TcpListener) {
+    /// The same for a task that is dropped when the node stops.
+    pub fn vital(&self, name: &'static str, task: impl Future<Output = PartResult> + Send + 'static) {
         let stop = self.stop.clone();
-        let serve = async move {
-            transport.serve_relay(listener, stop).await;
-            Ok(())
-        };
-        self.supervision.run(Part::vital("relay", serve));
+        self.serve(name, async move { stop.run_until_cancelled(task).await.unwrap_or(Ok(())) });
     }
 
-    /// Answers clients; `drained` is cancelled when the last answer is out.
-    pub fn http(&self, port: aspen_api::ClientPort, api: aspen_api::Api, drained: CancellationToken) {
+    /// Answers clients, and probes and scrapers if they have a port of their own. `drained` is cancelled after the last
+    /// reply.
+    pub fn http(&self, port: ClientPort, metrics: Option<TcpListener>, api: Api, drained: CancellationToken) {
+        if let Some(listener) = metrics {
+            self.vital("metrics-port", aspen_api::serve_metrics(listener, api.clone()).map(|_| Ok(())));
+        }
         let (http_stop, stop) = (self.http_stop.clone(), self.stop.clone());
         let serve = async move {
             // Also when the server panics.
@@ -74,104 +55,7 @@ impl Parts<'_> {
             stop.cancelled().await;
             Ok(())
         };
-        self.supervision.run(Part::vital("http", serve));
-    }
-
-    /// Answers probes and scrapers on their own port, if there is one.
-    pub fn metrics_port(&self, listener: Option<TcpListener>, api: aspen_api::Api) {
-        let Some(listener) = listener else { return };
-        let stop = self.stop.clone();
-        let serve = async move {
-            stop.run_until_cancelled(aspen_api::serve_metrics(listener, api)).await;
-            Ok(())
-        };
-        self.supervision.run(Part::vital("metrics-port", serve));
-    }
-
-    /// Ends the node when its data directory is gone: nothing that it acknowledges would be kept.
-    pub fn presence(&self, presence: Presence) {
-        let stop = self.stop.clone();
-        let watch = async move {
-            let mut ticks = tokio::time::interval(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-                let presence = presence.clone();
-                let found = tokio::task::spawn_blocking(move || presence.ensure());
-                // A hanging file system must not keep the node from its end.
-                let Some(found) = stop.run_until_cancelled(found).await else { break };
-                found??;
-            }
-            Ok(())
-        };
-        self.supervision.run(Part::vital("the data directory check", watch));
-    }
-
-    /// Ends the node when its log or its state is damaged on disk.
-    pub fn damage(&self, scrubber: Scrubber) {
-        let stop = self.stop.clone();
-        let watch = async move {
-            tokio::select! {
-                () = stop.cancelled() => Ok(()),
-                damage = scrubber.damage() => Err(damage.into()),
-            }
-        };
-        self.supervision.run(Part::vital("storage", watch));
-    }
-
-    /// Has members recognized whose data directory was rolled back, and ends the node if it is this one.
-    pub fn rollback(&self, transport: Transport, log: DiskLogReader) {
-        let stop = self.stop.clone();
-        let watch = async move {
-            tokio::select! {
-                () = stop.cancelled() => Ok(()),
-                Err(set_back) = transport.keep_progress_known(log) => Err(set_back.into()),
-                diverged = transport.diverged() => Err(diverged.into()),
-            }
-        };
-        self.supervision.run(Part::vital("the rollback check", watch));
-    }
-
-    /// Reads the settings again when it is asked to.
-    pub fn reload(&self, reload: Reload) {
-        self.housekeeping("reload", move || {
-            let reload = reload.clone();
-            async move {
-                reload.run().await;
-                Ok(())
-            }
-        });
-    }
-
-    /// Keeps systemd told.
-    pub fn systemd(&self, systemd: Systemd) {
-        self.housekeeping("systemd", move || {
-            let systemd = systemd.clone();
-            async move {
-                systemd.keep_told().await;
-                Ok(())
-            }
-        });
-    }
-
-    /// Samples the load from clients. The backend hiqlite has no reader, and no watches.
-    pub fn activity(&self, figures: Metrics, reader: Option<StateReader>) {
-        self.housekeeping("activity", move || {
-            let (figures, reader) = (figures.clone(), reader.clone());
-            async move { figures.keep_sampling(|| reader.as_ref().map_or(0, StateReader::watch_count)).await }
-        });
-    }
-
-    /// Keeps the gauges of Raft and of the store up to date.
-    pub fn figures(&self, raft: RaftHandle, reader: StateReader, cluster: Arc<dyn ClusterController>) {
-        self.housekeeping("figures", move || {
-            let (raft, reader, cluster) = (raft.clone(), reader.clone(), cluster.clone());
-            async move {
-                loop {
-                    gauges::publish(&raft, &reader, &cluster.status());
-                    tokio::time::sleep(Duration::from_millis(gauges::PUBLISH_INTERVAL_MS)).await;
-                }
-            }
-        });
+        self.serve("http", serve);
     }
 
     /// Runs a loop that never ends by itself, and starts it again if it does.

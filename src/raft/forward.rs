@@ -3,14 +3,11 @@
 //! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
 //! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
 
-use std::collections::BTreeSet;
-
 use aspen_model::{
     ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
-    NodeId, Peer, PublicKey, Reply, SecretHash, TicketId,
+    NodeId, Peer, Reply, SecretHash, TicketId,
 };
 use aspen_store::apply::lease_clock::LeaseTime;
-use aspen_store::metadata::rollback::Process;
 use aspen_store::types::{Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -168,28 +165,9 @@ pub enum ForwardError {
     },
 }
 
-/// What a node was before it was introduced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acquaintance {
-    /// Nobody had heard of it, so that it is let in for its introduction alone.
-    New,
-    /// It was declared, or a member.
-    Known,
-}
-
 /// Carries requests to another member.
 #[async_trait]
 pub trait Forwarder: Send + Sync + 'static {
-    /// Makes a node known, so that it is let in, and checks that it answers as itself. A node that was new and
-    /// does not answer is forgotten again. Ends within `timeout_ms`.
-    ///
-    /// # Errors
-    /// [`ForwardError::Unreachable`].
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<Acquaintance, ForwardError>;
-
-    /// Lets a node in no more that was introduced, unless it is a member.
-    fn forget(&self, peer: &Peer);
-
     /// Asks `leader`. Ends within `timeout_ms`.
     ///
     /// # Errors
@@ -200,37 +178,6 @@ pub trait Forwarder: Send + Sync + 'static {
         request: ForwardRequest,
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError>;
-
-    /// Says hello to a member, unless it has been met and stays within reach, and notes whether it lets this
-    /// node in. Returns whether it does.
-    async fn greet(&self, _node_id: NodeId) -> bool {
-        true
-    }
-
-    /// The members that did not let this node in when it called last, as they do not know it any more.
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        BTreeSet::new()
-    }
-
-    /// The nodes that have said where they are since this process started, this one among them.
-    fn whereabouts(&self) -> Vec<Peer> {
-        Vec::new()
-    }
-
-    /// Why other members refuse this node, if they do: it has lost data, or its program is too old.
-    fn refusal(&self) -> Option<String> {
-        None
-    }
-
-    /// What else keeps this node from all others, and what an operator can do about it.
-    fn trouble(&self) -> Option<String> {
-        None
-    }
-
-    /// The last process of the owner of a key, by its own word, if it has been met.
-    fn process_of(&self, _key: &PublicKey) -> Option<Process> {
-        None
-    }
 }
 
 /// Carries control calls to the control actors of members, this node's included.

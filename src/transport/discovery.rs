@@ -1,5 +1,5 @@
 //! How nodes learn where the others are.
 
-mod announce;
+pub mod announce;
 pub mod gossip;
-pub(crate) mod mdns;
+pub mod peers;

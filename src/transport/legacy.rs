@@ -10,7 +10,8 @@ use iroh::Endpoint;
 use iroh::endpoint::{ConnectError, ConnectOptions, Connection, RecvStream, VarInt};
 use serde::de::DeserializeOwned;
 
-use super::{Transport, WIRE_CONNECT_TIMEOUT_MS};
+use super::WIRE_CONNECT_TIMEOUT_MS;
+use crate::endpoint::NodeEndpoint;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first_bytes};
@@ -53,29 +54,27 @@ fn client_too_old(node_id: NodeId) -> String {
     )
 }
 
-impl Transport {
-    /// Reads the first message of a connection. If it is one of 9a7cb37, the connection is closed with a reason that the
-    /// caller prints.
-    pub(crate) async fn read_opening<T: DeserializeOwned>(
-        &self,
-        connection: &Connection,
-        recv: &mut RecvStream,
-        max_bytes: u64,
-    ) -> Result<T, StreamError> {
-        let bytes = read_first_bytes(recv, max_bytes).await?;
-        if uses_alias(connection)
-            && decode_all::<T>(&bytes).is_none()
-            && let Some(reason) = refusal(protocol_of(connection), &bytes, self.node_id())
-        {
-            let key = public_key(&connection.remote_id());
-            if self.0.stranger_log.is_worth_a_line(key) {
-                tracing::warn!(%key, "refused a connection: {reason}");
-            }
-            connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
-            return Err(StreamError::Legacy);
+/// Reads the first message of a connection. If it is one of 9a7cb37, the connection is closed with a reason that the
+/// caller prints.
+pub(crate) async fn read_opening<T: DeserializeOwned>(
+    endpoint: &NodeEndpoint,
+    connection: &Connection,
+    recv: &mut RecvStream,
+    max_bytes: u64,
+) -> Result<T, StreamError> {
+    let bytes = read_first_bytes(recv, max_bytes).await?;
+    if uses_alias(connection)
+        && decode_all::<T>(&bytes).is_none()
+        && let Some(reason) = refusal(protocol_of(connection), &bytes, endpoint.node_id())
+    {
+        let key = public_key(&connection.remote_id());
+        if endpoint.stranger_log.is_worth_a_line(key) {
+            tracing::warn!(%key, "refused a connection: {reason}");
         }
-        Ok(postcard::from_bytes(&bytes)?)
+        connection.close(VarInt::from_u32(REFUSED), reason.as_bytes());
+        return Err(StreamError::Legacy);
     }
+    Ok(postcard::from_bytes(&bytes)?)
 }
 
 /// The reason to refuse a first message, if it is one of 9a7cb37.

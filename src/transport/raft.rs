@@ -1,7 +1,7 @@
 //! openraft's network, and the requests that followers forward to the leader.
 
 mod append_stream;
-pub(crate) mod forward;
+pub mod forward;
 mod heartbeat;
 pub mod network;
 pub(crate) mod snapshot;

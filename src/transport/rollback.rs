@@ -11,21 +11,22 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use aspen_model::{ClusterVersion, NodeId, PublicKey};
+use aspen_model::{NodeId, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::types::TypeConfig;
-use aspen_store::wal::DiskLogReader;
 use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::MissedTickBehavior;
 
-use super::Transport;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{RaftRpcProtocol, TellReached};
+use std::sync::Arc;
+use tokio::sync::SetOnce;
 
 /// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost,
 /// the others do not notice that a member was rolled back by less than this time.
@@ -57,7 +58,19 @@ pub struct Diverged {
     leader: NodeId,
 }
 
-impl Transport {
+/// Exchanges durable positions with the other members. Clones share it.
+#[derive(Clone)]
+pub struct RollbackWatch {
+    dialer: Dialer,
+    /// Set to a leader that lacks entries which this node knows to be committed.
+    diverged: Arc<SetOnce<NodeId>>,
+}
+
+impl RollbackWatch {
+    pub(crate) fn new(dialer: Dialer) -> Self {
+        Self { dialer, diverged: Arc::default() }
+    }
+
     /// Returns a check for the requests of one stream from a leader. A request that fails it must not reach Raft.
     pub(crate) fn history_check(
         &self,
@@ -65,85 +78,40 @@ impl Transport {
     ) -> impl Fn(&AppendEntriesRequest<TypeConfig>) -> bool + use<> {
         let applied = observe::look(raft, |metrics| metrics.last_applied);
         // The vote is read last, so that it is at least that of the leader who committed the entry.
-        let own = self
-            .0
-            .progress
-            .get()
-            .map(|(_, log)| Reached { log: applied, vote: None }.or_further(log.reached()));
-        let transport = self.clone();
+        let own = Reached { log: applied, vote: None }.or_further(self.dialer.hellos.storage.log.reached());
+        let diverged = self.diverged.clone();
         move |request| {
-            if own.is_some_and(|own| own.is_contradicted_by(request)) {
-                transport.0.diverged.set(request.vote.leader_id.node_id).ok();
+            if own.is_contradicted_by(request) {
+                diverged.set(request.vote.leader_id.node_id).ok();
             }
-            !transport.0.diverged.initialized()
+            !diverged.initialized()
         }
     }
 
     /// Waits until a leader turns out to lack committed entries. The node must end then.
     pub async fn diverged(&self) -> Diverged {
-        Diverged { node_id: self.node_id(), leader: *self.0.diverged.wait().await }
-    }
-
-    /// How this process introduces itself.
-    pub(crate) fn process(&self) -> Process {
-        Process {
-            incarnation: self.0.metadata.incarnation(),
-            starts: self.0.metadata.starts(),
-            boot: self.0.boot,
-            supports: ClusterVersion::NEWEST,
-            reached: self
-                .0
-                .progress
-                .get()
-                .map_or_else(Reached::default, |(found, log)| found.or_further(log.end())),
-        }
-    }
-
-    /// Sets how far the node had got on disk when this process started, and the log that says how far it is since. It
-    /// must be called before any other node is.
-    pub fn start_from(&self, found: Reached, log: DiskLogReader) {
-        assert!(self.0.progress.set((found, log)).is_ok(), "a process starts once");
-    }
-
-    /// From now on, what members have acknowledged to this node while it leads counts as well.
-    pub fn listen_to(&self, raft: RaftHandle) {
-        self.0.raft.set(raft).ok();
-    }
-
-    /// Whether the data directory that a node runs on is not known to have been further.
-    pub(crate) fn is_up_to_date(
-        &self,
-        node_id: NodeId,
-        key: PublicKey,
-        process: Process,
-        boots: &[u64],
-    ) -> bool {
-        if self.book().process_of(&key).is_some_and(|known| known.is_forgotten_by(&process, boots)) {
-            return false;
-        }
-        let look = |raft| observe::look(raft, |metrics| observe::acknowledged_by(metrics, node_id));
-        self.book().met(key, process, self.0.raft.get().and_then(look))
+        Diverged { node_id: self.dialer.endpoint.node_id(), leader: *self.diverged.wait().await }
     }
 
     /// Tells the other members how far this node has got, and writes down what they tell. It ends only with an error.
     ///
     /// # Errors
     /// [`SetBack`].
-    pub async fn keep_progress_known(&self, log: DiskLogReader) -> Result<Infallible, SetBack> {
+    pub async fn keep_progress_known(&self) -> Result<Infallible, SetBack> {
         let mut ticks = tokio::time::interval(Duration::from_millis(REACHED_TELL_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // With the process that was told: another one may have forgotten it.
         let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
-        let (mut saved, mut saved_at) = (self.0.metadata.processes(), Instant::now());
+        let (mut saved, mut saved_at) = (self.dialer.endpoint.metadata.processes(), Instant::now());
         loop {
             ticks.tick().await;
-            let reached = log.reached();
-            let members = self.book().members().into_iter().filter_map(|node_id| {
-                let key = self.book().lookup(node_id)?.info.public_key;
-                let boot = self.book().process_of(&key)?.boot;
+            let reached = self.dialer.hellos.storage.log.reached();
+            let members = self.dialer.endpoint.book.members().into_iter().filter_map(|node_id| {
+                let key = self.dialer.endpoint.book.lookup(node_id)?.info.public_key;
+                let boot = self.dialer.endpoint.book.process_of(&key)?.boot;
                 // A member that is away hears it when it is back.
-                let is_due =
-                    told.get(&node_id) != Some(&(boot, reached)) && !self.connections_of(key).is_empty();
+                let is_due = told.get(&node_id) != Some(&(boot, reached))
+                    && !self.dialer.connections_of(key).is_empty();
                 is_due.then_some((node_id, boot))
             });
             let answers = members.map(|(node_id, boot)| async move {
@@ -154,14 +122,14 @@ impl Transport {
                     // It is compared with what is on disk now: what was told may have been on its way for long, and a hello
                     // may have overtaken it. A power cut may take back how far the log says it is committed, so its end
                     // counts.
-                    Some(heard) if self.process().reached.lacks(&heard) => {
-                        return Err(SetBack { node_id: self.node_id(), by });
+                    Some(heard) if self.dialer.hellos.process().reached.lacks(&heard) => {
+                        return Err(SetBack { node_id: self.dialer.endpoint.node_id(), by });
                     }
                     Some(_) => drop(told.insert(by, (boot, reached))),
                     None => {}
                 }
             }
-            let known = self.book().processes();
+            let known = self.dialer.endpoint.book.processes();
             let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
             if known != saved && (is_old || boots(&known) != boots(&saved)) {
                 self.save_processes(known.clone()).await;
@@ -173,11 +141,11 @@ impl Transport {
     /// Returns the furthest that a member has heard of this process; nothing if it did not answer.
     async fn tell_reached(&self, node_id: NodeId, reached: Reached) -> Option<Reached> {
         let told = async {
-            let connection = self.connection(node_id, Lane::Control).await.ok()?;
+            let connection = self.dialer.connection(node_id, Lane::Control).await.ok()?;
             let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-            client.rpc(TellReached { boot: self.0.boot, reached }).await.ok()
+            client.rpc(TellReached { boot: self.dialer.endpoint.boot(), reached }).await.ok()
         };
-        tokio::time::timeout(self.0.timeouts.rpc, told).await.ok()?
+        tokio::time::timeout(self.dialer.endpoint.timeouts.rpc, told).await.ok()?
     }
 
     /// A member says how far it has got.
@@ -186,12 +154,12 @@ impl Transport {
         connection: &Connection,
         TellReached { boot, reached }: TellReached,
     ) -> Reached {
-        self.book().advanced(&public_key(&connection.remote_id()), boot, reached)
+        self.dialer.endpoint.book.advanced(&public_key(&connection.remote_id()), boot, reached)
     }
 
     /// A disk that takes nothing costs the memory of others, and not the node.
     async fn save_processes(&self, known: Vec<(PublicKey, Process)>) {
-        let metadata = self.0.metadata.clone();
+        let metadata = self.dialer.endpoint.metadata.clone();
         let written = tokio::task::spawn_blocking(move || metadata.save_processes(&known)).await;
         if let Err(error) = written.expect("writing metadata does not panic") {
             tracing::warn!("how far other members have got could not be written down: {error}");

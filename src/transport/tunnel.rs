@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::client::{Tunnel, TunnelEvent};
 pub use self::direct::{DirectConnection, DirectEndpoint, PostError};
 pub use self::endpoint::TunnelError;
+pub(crate) use self::server::TunnelServer;
 pub use self::server::Tunnels;
 pub use crate::ticket::client::{ClientTicket, ParseClientTicketError};
 use crate::ticket::join::JoinSecret;

@@ -11,7 +11,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::{ClusterController, KeyValueStore};
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::encoding::encode_request;
@@ -71,8 +71,8 @@ fn put(name: &str, value: &str) -> Request {
 }
 
 /// The value that a linearizable read on a node finds.
-async fn get(service: &KvService, name: &str) -> Result<Option<String>, KvError> {
-    let reply = service.read(RangeRequest::get(key(name))).await?;
+async fn get(service: &Services, name: &str) -> Result<Option<String>, KvError> {
+    let reply = service.kv.read(RangeRequest::get(key(name))).await?;
     Ok(reply.range.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()))
 }
 
@@ -80,7 +80,7 @@ fn found(value: &str) -> Result<Option<String>, KvError> {
     Ok(Some(value.to_owned()))
 }
 
-async fn three(storage: Storage) -> (AspenRouter, [KvService; 3]) {
+async fn three(storage: Storage) -> (AspenRouter, [Services; 3]) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let services = [router.serve(1).await, router.serve(2).await, router.serve(3).await];
@@ -92,7 +92,7 @@ async fn a_write_on_the_leader_is_read_on_every_node(storage: Storage) {
     let (_router, services) = three(storage).await;
     for round in 0..5 {
         let value = format!("{round}");
-        let written = services[0].write(put("k", &value)).await.unwrap();
+        let written = services[0].kv.write(put("k", &value)).await.unwrap();
         assert_eq!(written.reply.revision, round + 2);
         for service in &services {
             assert_eq!(get(service, "k").await, found(&value));
@@ -107,11 +107,11 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     // Written in an order of its own, so that no other one is right by chance.
     let numbers: Vec<i64> = (0..24).map(|number| number * 7 % 24).collect();
     for number in &numbers {
-        service.write(Request::put(key(&format!("k{number:02}")), value.clone())).await.unwrap();
+        service.kv.write(Request::put(key(&format!("k{number:02}")), value.clone())).await.unwrap();
     }
     let all = RangeRequest::from(KeyRange::prefix("k"));
     let read = async |request: RangeRequest| {
-        let answer = service.range(request).await.unwrap().into_whole().await.unwrap();
+        let answer = service.kv.range(request).await.unwrap().into_whole().await.unwrap();
         let aspen_model::response_op::Response::ResponseRange(range) = answer.response else {
             panic!("it is a range")
         };
@@ -125,8 +125,8 @@ async fn a_long_list_is_whole_in_any_order(storage: Storage) {
     let limited = RangeRequest { limit: 20, ..sorted };
     assert_eq!(read(limited).await, (newest_first[..20].to_vec(), 24, true));
 
-    let revision = service.reader().revision();
-    service.write(put("k99", "later")).await.unwrap();
+    let revision = service.replica.reader().revision();
+    service.kv.write(put("k99", "later")).await.unwrap();
     for from in [0, 7, 14] {
         let page = RangeRequest { key: key(&format!("k{from:02}")), limit: 7, ..all.clone() };
         assert_eq!(read(page.at(revision)).await, ((from..from + 7).collect(), 24 - from, true));
@@ -142,7 +142,7 @@ async fn a_write_on_a_follower_or_a_learner_is_forwarded(storage: Storage) {
     let leader = router.serve(1).await;
     for (id, name) in [(2, "by a follower"), (3, "by a learner")] {
         let service = router.serve(id).await;
-        service.write(put(name, "v")).await.unwrap();
+        service.kv.write(put(name, "v")).await.unwrap();
         assert_eq!(router.counts(id, 1, RpcKind::Forward).delivered, 1);
         assert_eq!(get(&leader, name).await, found("v"));
     }
@@ -153,9 +153,9 @@ async fn a_write_on_a_follower_or_a_learner_is_forwarded(storage: Storage) {
 async fn a_linearizable_read_on_a_follower_sees_the_newest_write(storage: Storage) {
     let (router, services) = three(storage).await;
     let gate = router.hold(3, RpcKind::Append);
-    services[0].write(put("k", "new")).await.unwrap();
+    services[0].kv.write(put("k", "new")).await.unwrap();
     let stale = RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
-    assert!(services[2].read(stale).await.unwrap().range.kvs.is_empty(), "node 3 does not have it");
+    assert!(services[2].kv.read(stale).await.unwrap().range.kvs.is_empty(), "node 3 does not have it");
 
     let reading = tokio::spawn({
         let service = services[2].clone();
@@ -172,7 +172,7 @@ async fn a_linearizable_read_on_a_follower_sees_the_newest_write(storage: Storag
 /// Without a majority nobody can know that nothing newer was written.
 async fn a_linearizable_read_without_a_majority_is_refused(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v")).await.unwrap();
     router.isolate(2);
     router.isolate(3);
     for service in &services {
@@ -187,7 +187,7 @@ async fn a_linearizable_read_without_a_majority_is_refused(storage: Storage) {
 async fn a_follower_that_lags_does_not_blame_the_quorum(storage: Storage) {
     let (router, services) = three(storage).await;
     let entries = router.hold(3, RpcKind::Append);
-    services[0].write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v")).await.unwrap();
     let late = get(&services[2], "k").await.unwrap_err();
     assert_eq!(late.code(), "read_timed_out", "{late}");
     entries.open();
@@ -216,11 +216,11 @@ async fn a_follower_of_a_leader_without_a_quorum_does_not_report_that_it_serves(
 /// A leader that was replaced while it could not hear it must not answer from its old state.
 async fn a_deposed_leader_answers_no_linearizable_read(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].write(put("k", "old")).await.unwrap();
+    services[0].kv.write(put("k", "old")).await.unwrap();
     router.isolate(1);
     router.elect(2).await;
     router.wait_applied_own(2).await;
-    services[1].write(put("k", "new")).await.unwrap();
+    services[1].kv.write(put("k", "new")).await.unwrap();
     assert_eq!(router.metrics(1).state, ServerState::Leader, "it does not know");
     let refused = get(&services[0], "k").await.unwrap_err();
     assert_eq!(refused.code(), "no_quorum", "{refused}");
@@ -231,7 +231,7 @@ async fn a_deposed_leader_answers_no_linearizable_read(storage: Storage) {
 /// A leader that hears late what others answered to it long ago may have been replaced since.
 async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].write(put("k", "old")).await.unwrap();
+    services[0].kv.write(put("k", "old")).await.unwrap();
     let answers = [Gate::default(), Gate::default()];
     let held = answers.clone();
     router.after(move |rpc| match (rpc.from.0, rpc.to.0, rpc.kind()) {
@@ -240,7 +240,7 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
         _ => Fate::Pass,
     });
     let leader = services[0].clone();
-    let written = tokio::spawn(async move { leader.write(put("other", "v")).await });
+    let written = tokio::spawn(async move { leader.kv.write(put("other", "v")).await });
     router
         .eventually("both have the entry", |router| {
             let [own, second, third] = [1, 2, 3].map(|id| router.metrics(id).last_log_index);
@@ -256,7 +256,7 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
     });
     router.elect(2).await;
     router.wait_applied_own(2).await;
-    services[1].write(put("k", "new")).await.unwrap();
+    services[1].kv.write(put("k", "new")).await.unwrap();
 
     let leader = services[0].clone();
     let read = tokio::spawn(async move { get(&leader, "k").await });
@@ -278,17 +278,17 @@ async fn answers_from_before_a_read_do_not_confirm_the_leader(storage: Storage) 
 /// Whoever takes an old answer gets one from any node, and learns that it may be old.
 async fn a_stale_read_is_served_alone_and_says_how_old_it_is(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[0].write(put("k", "v")).await.unwrap();
+    services[0].kv.write(put("k", "v")).await.unwrap();
     assert_eq!(get(&services[2], "k").await, found("v"));
     let stale = || RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
-    let age_ms = async || services[2].read(stale()).await.unwrap().staleness.unwrap().age_ms;
+    let age_ms = async || services[2].kv.read(stale()).await.unwrap().staleness.unwrap().age_ms;
     router.eventually_async("the leader has told how old it is", async |_| age_ms().await.is_some()).await;
     router.isolate(3);
-    services[0].write(put("k", "newer")).await.unwrap();
-    let reply = services[2].read(stale()).await.unwrap();
+    services[0].kv.write(put("k", "newer")).await.unwrap();
+    let reply = services[2].kv.read(stale()).await.unwrap();
     assert_eq!(reply.range.kvs[0].value, "v");
     assert!(reply.staleness.unwrap().age_ms.is_some());
-    let reply = services[0].read(stale()).await.unwrap();
+    let reply = services[0].kv.read(stale()).await.unwrap();
     assert_eq!(reply.range.kvs[0].value, "newer");
 }
 
@@ -296,7 +296,7 @@ async fn a_stale_read_is_served_alone_and_says_how_old_it_is(storage: Storage) {
 async fn a_write_whose_answer_is_lost_is_not_sent_again_without_a_session(storage: Storage) {
     let (router, services) = three(storage).await;
     lose_one_answer(&router);
-    let lost = services[1].write(put("k", "v")).await.unwrap_err();
+    let lost = services[1].kv.write(put("k", "v")).await.unwrap_err();
     assert_eq!(lost.code(), "outcome_unknown", "{lost}");
     assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 1);
     assert_eq!(get(&services[1], "k").await, found("v"), "it did take effect");
@@ -313,11 +313,11 @@ async fn a_write_without_a_session_gets_its_answer_from_a_leader_that_has_handed
         .after(move |rpc| if rpc.kind() == RpcKind::Forward { Fate::Hold(held.clone()) } else { Fate::Pass });
     let hand_over = async {
         router.eventually("the write is applied", |router| !router.contents(2).kvs.is_empty()).await;
-        services[0].hand_over(Some(NodeId(3))).await.unwrap();
+        services[0].transfer.hand_over(Some(NodeId(3))).await.unwrap();
         router.until(2, "node 3 leads", |metrics| metrics.current_leader == Some(NodeId(3))).await;
         answers.open();
     };
-    let (written, ()) = tokio::join!(services[1].write(put("k", "v")), hand_over);
+    let (written, ()) = tokio::join!(services[1].kv.write(put("k", "v")), hand_over);
     assert_eq!(written.unwrap().reply.revision, 2);
 }
 
@@ -326,7 +326,7 @@ async fn a_write_of_a_session_whose_answer_is_lost_is_applied_once(storage: Stor
     let (router, services) = three(storage).await;
     lose_one_answer(&router);
     let tag = Session::new(Revision(0));
-    let written = services[1].write(put("k", "v").within(tag)).await.unwrap().reply;
+    let written = services[1].kv.write(put("k", "v").within(tag)).await.unwrap().reply;
     assert_eq!((written.revision, written.replayed), (2, true));
     assert_eq!(router.counts(2, 1, RpcKind::Forward).delivered, 2);
     let last = router.write(1, 1).await;
@@ -351,13 +351,13 @@ fn disturb_answer(router: &AspenRouter, nth: usize, fate: Fate) {
 /// Two nodes take a compare-and-set on the same version: one of them is second.
 async fn only_one_of_two_that_compare_and_set_succeeds(storage: Storage) {
     let (_router, services) = three(storage).await;
-    services[0].write(put("k", "first")).await.unwrap();
+    services[0].kv.write(put("k", "first")).await.unwrap();
     let swap = |value: &str| {
         let is_first = Compare::new("k", CompareResult::Equal, TargetUnion::ModRevision(2));
         let success = vec![PutRequest::new("k", value.to_owned()).into()];
         Request::new(TxnRequest { compare: vec![is_first], success, failure: vec![] })
     };
-    let (one, other) = tokio::join!(services[1].write(swap("b")), services[2].write(swap("c")));
+    let (one, other) = tokio::join!(services[1].kv.write(swap("b")), services[2].kv.write(swap("c")));
     let (one, other) = (one.unwrap().reply.succeeded(), other.unwrap().reply.succeeded());
     assert!(one != other, "{one} and {other}");
     let winner = if one { "b" } else { "c" };
@@ -369,7 +369,7 @@ async fn many_writers_on_all_nodes_get_revisions_of_their_own(storage: Storage) 
     let (router, services) = three(storage).await;
     let services = &services;
     let writes = (0..60_usize).map(|number| async move {
-        let written = services[number % 3].write(put(&format!("k{number}"), "v")).await;
+        let written = services[number % 3].kv.write(put(&format!("k{number}"), "v")).await;
         written.unwrap().reply.revision
     });
     let mut revisions = futures::future::join_all(writes).await;
@@ -391,7 +391,7 @@ async fn a_write_finds_the_new_leader_while_the_old_one_is_gone(storage: Storage
     }
     router.stop(first).await;
     let tag = Session::new(Revision(0));
-    service.write(put("k", "v").within(tag)).await.unwrap();
+    service.kv.write(put("k", "v").within(tag)).await.unwrap();
     assert_eq!(get(&service, "k").await, found("v"));
     assert_ne!(router.metrics(follower).current_leader.unwrap().0, first);
     assert_eq!(router.contents(follower).kvs[0].version, 1);
@@ -410,7 +410,7 @@ async fn a_write_that_begins_during_a_transfer_succeeds(storage: Storage) {
                 for sequence in 1..=200 {
                     let tag = Session::of(id, sequence, Revision(0));
                     let name = format!("{id}-{sequence}");
-                    service.write(put(&name, "v").within(tag)).await.unwrap();
+                    service.kv.write(put(&name, "v").within(tag)).await.unwrap();
                     acknowledged.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
@@ -440,7 +440,7 @@ async fn a_member_that_does_not_lead_forwards_no_request_twice(storage: Storage)
     router.cut(3, 2);
     router.cut(2, 3);
     // Node 3 keeps asking node 2, which it cannot reach, and never goes by way of node 1.
-    let refused = services[2].write(put("k", "v")).await.unwrap_err();
+    let refused = services[2].kv.write(put("k", "v")).await.unwrap_err();
     assert_eq!(refused.code(), "no_quorum", "{refused}");
     assert_eq!(router.counts(3, 2, RpcKind::Forward).delivered, 0);
     assert_eq!(router.counts(3, 1, RpcKind::Forward).sent, 0);
@@ -462,12 +462,12 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
         (encode_request(&put("k", "v").within(no_sequence)).unwrap(), "sequence is 0"),
         (encode_request(&Request::new(revocation)).unwrap(), "only the cluster's leader makes"),
     ] {
-        let refused = services[0].handle(ForwardRequest::Propose(proposal)).await.unwrap_err();
+        let refused = services[0].forwarded.handle(ForwardRequest::Propose(proposal)).await.unwrap_err();
         assert_eq!(refused.code(), "leader_version");
         assert!(refused.to_string().contains(reason), "{refused}");
     }
     assert_eq!(router.metrics(1).last_log_index, before);
-    services[1].write(put("k", "v")).await.unwrap();
+    services[1].kv.write(put("k", "v")).await.unwrap();
     for service in &services {
         assert_eq!(get(service, "k").await, found("v"));
     }
@@ -500,10 +500,10 @@ async fn a_node_of_no_cluster_serves_nobody(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.add_node(1).await;
     let service = router.serve(1).await;
-    assert_eq!(service.write(put("k", "v")).await, Err(KvError::NotInitialized));
+    assert_eq!(service.kv.write(put("k", "v")).await, Err(KvError::NotInitialized));
     assert_eq!(get(&service, "k").await, Err(KvError::NotInitialized));
     let stale = RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
-    assert_eq!(service.read(stale).await, Err(KvError::NotInitialized));
+    assert_eq!(service.kv.read(stale).await, Err(KvError::NotInitialized));
 }
 
 /// A node that answers each request as if it were another one.
@@ -525,24 +525,24 @@ async fn a_leader_that_answers_another_request_ends_no_later_one(storage: Storag
     let (router, services) = three(storage).await;
     router.serve_forwarded(1, Arc::new(Confused));
     assert_eq!(get(&services[1], "k").await.unwrap_err().code(), "no_quorum");
-    assert_eq!(services[1].write(put("k", "v")).await.unwrap_err().code(), "outcome_unknown");
+    assert_eq!(services[1].kv.write(put("k", "v")).await.unwrap_err().code(), "outcome_unknown");
     let cluster = cluster_of(&services[1], 2);
     assert_eq!(cluster.change_membership(removal_of(3)).await.unwrap_err().code(), "no_quorum");
-    router.serve_forwarded(1, Arc::new(services[0].clone()));
-    services[1].write(put("k", "w")).await.unwrap();
+    router.serve_forwarded(1, services[0].forwarded.clone());
+    services[1].kv.write(put("k", "w")).await.unwrap();
     assert_eq!(get(&services[1], "k").await, found("w"));
 }
 
 /// However slowly clients take what their transactions have read, the node stays within its memory.
 async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storage: Storage) {
     let (_router, services) = three(storage).await;
-    services[0].write(put("k", &"x".repeat(1_000_000))).await.unwrap();
-    let read = || services[0].write(Request::all(vec![RangeRequest::get("k").into()]));
+    services[0].kv.write(put("k", &"x".repeat(1_000_000))).await.unwrap();
+    let read = || services[0].kv.write(Request::all(vec![RangeRequest::get("k").into()]));
     let mut held = Vec::new();
     let waiting = loop {
         let mut next = Box::pin(read());
         let is_short = async {
-            while !services[0].is_short_of_reply_memory() {
+            while !services[0].kv.is_short_of_reply_memory() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -552,7 +552,7 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
         }
         assert!(held.len() < 200, "they have no bound");
     };
-    services[0].write(put("other", "v")).await.expect("a write that returns no keys takes none of it");
+    services[0].kv.write(put("other", "v")).await.expect("a write that returns no keys takes none of it");
     drop(held);
     waiting.await.unwrap();
 }
@@ -560,23 +560,25 @@ async fn replies_to_transactions_that_nobody_takes_have_a_bound_in_memory(storag
 /// Whoever still asks a removed node is told, and goes elsewhere; there is nothing to wait for.
 async fn a_removed_node_says_so_at_once(storage: Storage) {
     let (router, services) = three(storage).await;
-    services[2].write(put("k", "v")).await.unwrap();
+    services[2].kv.write(put("k", "v")).await.unwrap();
     router.shut_out(3);
-    let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].clone())));
+    let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].replica.clone())));
     let removed = KvError::Removed { node_id: NodeId(3) };
     let stale = || RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
     let reader = services[2].clone();
-    router.eventually_async("it knows", async |_| reader.read(stale()).await == Err(removed.clone())).await;
+    router
+        .eventually_async("it knows", async |_| reader.kv.read(stale()).await == Err(removed.clone()))
+        .await;
     let began = Instant::now();
     assert_eq!(get(&services[2], "k").await, Err(removed.clone()));
-    assert_eq!(services[2].write(put("k", "w")).await, Err(removed));
+    assert_eq!(services[2].kv.write(put("k", "w")).await, Err(removed));
     assert!(began.elapsed() < Duration::from_millis(limits::REQUEST_TIMEOUT_MS) / 2, "{:?}", began.elapsed());
 }
 
-fn cluster_of(service: &KvService, id: u64) -> RaftCluster {
+fn cluster_of(service: &Services, id: u64) -> RaftCluster {
     let metadata = Metadata::in_memory(NodeId(id), info(id).public_key);
     RaftCluster::new(
-        service.clone(),
+        service.state.clone(),
         metadata,
         Arc::new(move || Peer { node_id: NodeId(id), info: info(id) }),
     )
@@ -602,7 +604,7 @@ async fn a_node_that_removes_itself_knows_that_it_did(storage: Storage) {
     let (router, services) = three(storage).await;
     let answers = Gate::default();
     disturb_answer(&router, 2, Fate::Hold(answers.clone()));
-    let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].clone())));
+    let _watch = AbortOnDropHandle::new(tokio::spawn(removal::watch(services[2].replica.clone())));
     let removing = tokio::spawn({
         let cluster = cluster_of(&services[2], 3);
         async move { cluster.change_membership(removal_of(3)).await }
@@ -625,12 +627,12 @@ async fn a_write_is_there_after_a_restart(storage: Storage) {
     let mut router = AspenRouter::with(RouterSettings::new(storage).with_elections());
     router.new_cluster(&[1], &[]).await;
     let service = router.serve(1).await;
-    service.write(put("k", "v")).await.unwrap();
+    service.kv.write(put("k", "v")).await.unwrap();
     drop(service);
     router.restart(1).await;
     let service = router.serve(1).await;
     assert_eq!(get(&service, "k").await, found("v"));
-    assert_eq!(service.write(put("k", "w")).await.unwrap().reply.revision, 3);
+    assert_eq!(service.kv.write(put("k", "w")).await.unwrap().reply.revision, 3);
 }
 
 /// A node that starts serves even stale reads only once it has what it had before.
@@ -643,7 +645,7 @@ async fn a_restarted_follower_serves_reads_once_it_has_caught_up(storage: Storag
     router.restart(3).await;
     let service = router.serve(3).await;
     let stale = || RangeRequest { serializable: true, ..RangeRequest::get(key("key-000019")) };
-    match service.read(stale()).await {
+    match service.kv.read(stale()).await {
         Err(KvError::Recovering) => {}
         Ok(reply) => assert_eq!(reply.range.kvs.len(), 1, "served, so it is all there"),
         Err(other) => panic!("{other}"),
@@ -652,5 +654,5 @@ async fn a_restarted_follower_serves_reads_once_it_has_caught_up(storage: Storag
     router.rejoin(3);
     assert_eq!(get(&service, "key-000019").await, found("value-19"));
     router.until(3, "all applied", |metrics| index(metrics.last_applied) >= Some(last)).await;
-    assert_eq!(service.read(stale()).await.unwrap().range.kvs.len(), 1);
+    assert_eq!(service.kv.read(stale()).await.unwrap().range.kvs.len(), 1);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::{Admission, Admitted, ClusterVersion, NodeId, Peer, Request};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::observe::Metrics;
-use aspen_raft::service::membership::{RaftCluster, join};
+use aspen_raft::service::membership::{RaftCluster, promotion};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::encoding::encode_request;
 use tokio_util::task::AbortOnDropHandle;
@@ -45,7 +45,7 @@ async fn with_an_old_learner(storage: Storage) -> (AspenRouter, Vec<AbortOnDropH
     let mut looked_after = Vec::new();
     for id in [1, 2, 3] {
         let service = router.serve(id).await;
-        looked_after.push(AbortOnDropHandle::new(tokio::spawn(join::promote(service))));
+        looked_after.push(AbortOnDropHandle::new(tokio::spawn(promotion::promote(service))));
     }
     // What is recorded of each member, away or not, is known on all of them.
     let programs = [1, 2, 3, 4].map(|id| (NodeId(id), ClusterVersion(if id == 4 { OLD } else { NEW })));
@@ -107,7 +107,7 @@ async fn a_new_cluster_has_the_newest_version_at_once(storage: Storage) {
     let service = router.serve(1).await;
     let metadata = Metadata::in_memory(NodeId(1), info(1).public_key);
     let own = Arc::new(|| Peer { node_id: NodeId(1), info: info(1) });
-    RaftCluster::new(service, metadata, own).init().await.unwrap();
+    RaftCluster::new(service.state, metadata, own).init().await.unwrap();
     assert_eq!(version(&router, 1), NEW);
 }
 

@@ -98,7 +98,7 @@ async fn a_leader_whose_removal_is_refused_leads_on(storage: Storage) {
     router.until(1, "the leader misses node 3", misses).await;
     let term = router.metrics(1).current_term;
     let change = MembershipChange { remove: ids(&[1]), ..MembershipChange::default() };
-    let refused = service.handle(ForwardRequest::ChangeMembership(change)).await.unwrap_err();
+    let refused = service.forwarded.handle(ForwardRequest::ChangeMembership(change)).await.unwrap_err();
     assert!(matches!(refused, ClusterError::QuorumAtStake { .. }), "{refused}");
     let metrics = router.metrics(1);
     assert_eq!((metrics.state, metrics.current_term), (ServerState::Leader, term));
@@ -114,7 +114,7 @@ async fn a_new_node_that_is_not_added_is_let_in_no_more(storage: Storage) {
     let add = |id: u64| {
         let peer = Peer { node_id: NodeId(id), info: info(id) };
         let service = service.clone();
-        async move { service.handle(ForwardRequest::AddLearner(peer)).await }
+        async move { service.forwarded.handle(ForwardRequest::AddLearner(peer)).await }
     };
     router.isolate(2);
     let first = tokio::spawn(add(3));
@@ -128,7 +128,7 @@ async fn a_new_node_that_is_not_added_is_let_in_no_more(storage: Storage) {
 
     // The id is a member's: whoever comes with another key does not become one.
     let other_key = Peer { node_id: NodeId(3), info: info(4) };
-    let refused = service.handle(ForwardRequest::AddLearner(other_key)).await.unwrap_err();
+    let refused = service.forwarded.handle(ForwardRequest::AddLearner(other_key)).await.unwrap_err();
     assert_eq!(refused, ClusterError::NodeIdTaken { node_id: NodeId(3) });
     assert_eq!(router.let_go(), [NodeId(4), NodeId(3)]);
 

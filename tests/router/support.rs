@@ -31,7 +31,7 @@ use aspen_raft::consensus::read_quorum::Voters;
 use aspen_raft::consensus::start::RaftSettings;
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::ForwardHandler;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use aspen_store::snapshot::{SnapshotData, SnapshotInbox};
 use aspen_store::state::StateReader;
 use aspen_store::types::{Entry, LogId, TypeConfig};
@@ -280,7 +280,7 @@ impl AspenRouter {
     }
 
     /// Starts a node's key-value service, or returns the one that it has.
-    pub async fn serve(&mut self, id: u64) -> KvService {
+    pub async fn serve(&mut self, id: u64) -> Services {
         let (fabric, timings) = (self.fabric.clone(), self.settings.timings);
         let node = self.nodes.get_mut(&id).unwrap_or_else(|| panic!("node {id} does not run"));
         if node.served.is_none() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aspen_model::auth_change::Change;
 use aspen_model::json::ClientForm;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 
@@ -16,7 +16,7 @@ use crate::error::ApiError;
 /// Records the operations of one sender.
 pub(crate) struct Audit {
     /// Absent with the backend hiqlite, which has no audit log.
-    service: Option<KvService>,
+    service: Option<Services>,
     user: String,
 }
 
@@ -54,7 +54,7 @@ impl Audit {
         operation: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         match &self.service {
-            Some(service) => service.audited(&self.user, action, detail, Box::pin(operation)).await,
+            Some(service) => service.audit.audited(&self.user, action, detail, Box::pin(operation)).await,
             None => operation.await,
         }
     }

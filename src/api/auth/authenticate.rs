@@ -107,7 +107,7 @@ impl Shared {
     /// Identifies the sender of a request.
     pub(crate) fn caller(&self, credentials: &Credentials) -> Result<Caller, Refusal> {
         let (access, channel) = (&self.api.access, &credentials.connection.channel);
-        let reader = self.api.service.as_ref().map(|service| service.reader());
+        let reader = self.api.service.as_ref().map(|service| service.replica.reader());
         let mark = reader.map(|reader| reader.auth_mark()).unwrap_or_default();
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
         let mut through = match channel {

@@ -62,7 +62,7 @@ impl Shared {
     /// Refuses an answer if users or roles were changed after the caller's rights were looked up.
     pub(crate) fn ensure_current(&self, caller: &Caller) -> Result<(), Refusal> {
         let Some(service) = &self.api.service else { return Ok(()) };
-        let mark = service.reader().auth_mark();
+        let mark = service.replica.reader().auth_mark();
         let rights_apply = mark.is_enabled || caller.clients().next().is_some();
         let is_current = !rights_apply || mark.revision == caller.auth_revision;
         if is_current { Ok(()) } else { Err(AuthError::Outdated.into()) }
@@ -111,7 +111,7 @@ impl Shared {
     ) -> Result<(), Refusal> {
         caller.ensure_user()?;
         caller.clients().try_for_each(|client| {
-            let granted = self.service()?.reader().auth().granted_to(client, access)?;
+            let granted = self.service()?.replica.reader().auth().granted_to(client, access)?;
             if suffice(&granted) { Ok(()) } else { Err(denied(client)) }
         })
     }
@@ -119,7 +119,7 @@ impl Shared {
     fn ensure_may(&self, caller: &Caller, range: &KeyRange, access: Access) -> Result<(), Refusal> {
         self.ensure_clients(caller, access, |granted| covers(granted, range))?;
         let Who::User(user) = &caller.who else { return Ok(()) };
-        let allowed = self.service()?.reader().auth().allows(user, range, access);
+        let allowed = self.service()?.replica.reader().auth().allows(user, range, access);
         if allowed? { Ok(()) } else { Err(AuthError::Denied.into()) }
     }
 
@@ -140,7 +140,7 @@ impl Shared {
             Some(Op::LeaseRevoke(revoke)) => {
                 self.ensure_writer(caller)?;
                 // A revocation deletes keys, so this node must know all of them.
-                Box::pin(self.service()?.catch_up()).await?;
+                Box::pin(self.service()?.state.catch_up()).await?;
                 leases.insert(revoke.id);
             }
             _ => caller.ensure_root()?,
@@ -159,7 +159,7 @@ impl Shared {
         }
         let mut granted = self.writable_ranges(caller)?;
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
-            let keys = Box::pin(self.service()?.sample_lease(lease, granted.clone())).await?;
+            let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
             // The sample stands for all keys only under the rights for which it was taken.
             if std::mem::replace(&mut granted, self.writable_ranges(caller)?) == granted {
@@ -171,7 +171,7 @@ impl Shared {
 
     /// The ranges that a caller's user or one of its clients may write.
     fn writable_ranges(&self, caller: &Caller) -> Result<Vec<KeyRange>, Refusal> {
-        let auth = self.service()?.reader().auth();
+        let auth = self.service()?.replica.reader().auth();
         let mut granted = match &caller.who {
             Who::User(user) => auth.granted(&user.roles, Access::Write)?,
             _ => Vec::new(),

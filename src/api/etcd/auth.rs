@@ -87,7 +87,7 @@ pub(super) async fn authenticate(
     if looks_like_client_token(token) {
         return Err(AuthError::BadPassword.into());
     }
-    let reader = etcd.service()?.reader();
+    let reader = etcd.service()?.replica.reader();
     if !reader.auth_mark().is_enabled {
         etcd.catch_up().await?;
     }
@@ -146,7 +146,7 @@ pub(super) async fn status(
 ) -> Result<AuthStatusResponse, Refusal> {
     caller.ensure_root()?;
     etcd.catch_up().await?;
-    let mark = etcd.service()?.reader().auth_mark();
+    let mark = etcd.service()?.replica.reader().auth_mark();
     // etcd counts from 1.
     let auth_revision = mark.revision + 1;
     Ok(AuthStatusResponse { header: etcd.header_now()?, enabled: mark.is_enabled, auth_revision })
@@ -222,7 +222,7 @@ pub(super) async fn get_user(
         caller.ensure_root()?;
     }
     etcd.catch_up().await?;
-    let user = etcd.service()?.reader().auth().user(&name)?;
+    let user = etcd.service()?.replica.reader().auth().user(&name)?;
     let missing = || AuthError::NotFound { what: AuthNoun::User, name: name.clone() };
     Ok(AuthUserGetResponse { header: etcd.header_now()?, roles: user.ok_or_else(missing)?.roles })
 }
@@ -236,7 +236,7 @@ pub(super) async fn get_role(
         caller.ensure_root()?;
     }
     etcd.catch_up().await?;
-    let role = etcd.service()?.reader().auth().role(&name)?;
+    let role = etcd.service()?.replica.reader().auth().role(&name)?;
     let missing = || AuthError::NotFound { what: AuthNoun::Role, name: name.clone() };
     Ok(AuthRoleGetResponse { header: etcd.header_now()?, perm: role.ok_or_else(missing)?.key_permission })
 }
@@ -248,7 +248,7 @@ pub(super) async fn list_users(
 ) -> Result<AuthUserListResponse, Refusal> {
     caller.ensure_root()?;
     etcd.catch_up().await?;
-    let users = etcd.service()?.reader().auth().users()?;
+    let users = etcd.service()?.replica.reader().auth().users()?;
     Ok(AuthUserListResponse { header: etcd.header_now()?, users })
 }
 
@@ -259,6 +259,6 @@ pub(super) async fn list_roles(
 ) -> Result<AuthRoleListResponse, Refusal> {
     caller.ensure_root()?;
     etcd.catch_up().await?;
-    let roles = etcd.service()?.reader().auth().roles()?;
+    let roles = etcd.service()?.replica.reader().auth().roles()?;
     Ok(AuthRoleListResponse { header: etcd.header_now()?, roles })
 }

@@ -99,7 +99,7 @@ pub(super) async fn observe(
     let range = keys_of(&request.name);
     let found = etcd.read(&caller, range.clone().into()).await?;
     let revision: Revision = found.header.map_or(0, |header| header.revision).into();
-    let mut changes = etcd.service()?.reader().watch();
+    let mut changes = etcd.service()?.replica.reader().watch();
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
     let (told, ready) = Default::default();

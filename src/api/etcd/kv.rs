@@ -18,7 +18,7 @@ impl Etcd {
         let request = caller.stamp(Request::new(op));
         self.ensure_allowed(caller, &request).await?;
         let (service, timer) = (self.service()?, self.api.load.puts.begin());
-        Ok(timer.end(service.write(request).await)?.reply)
+        Ok(timer.end(service.kv.write(request).await)?.reply)
     }
 
     /// Reads all of a short range that the caller may read.
@@ -44,7 +44,7 @@ impl Etcd {
     async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<Answer, Refusal> {
         self.ensure_may_read(caller, &request.range())?;
         let (service, timer) = (self.service()?, self.api.load.gets.begin());
-        let answer = timer.end(service.range(request).await)?;
+        let answer = timer.end(service.kv.range(request).await)?;
         self.ensure_current(caller)?;
         self.with_headers(answer)
     }
@@ -55,7 +55,7 @@ impl Etcd {
         let only_reads = matches!(&request.op, Some(request::Op::Txn(txn)) if txn.only_reads());
         let meter = if only_reads { &self.api.load.gets } else { &self.api.load.puts };
         let (service, timer) = (self.service()?, meter.begin());
-        let answer = timer.end(service.change_keys(request).await)?;
+        let answer = timer.end(service.kv.change_keys(request).await)?;
         // The permissions of a write are checked again when it is applied. A read is not applied.
         if only_reads {
             self.ensure_current(caller)?;

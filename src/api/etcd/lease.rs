@@ -63,7 +63,10 @@ impl Etcd {
                 // The first request has revoked the lease, and the leader has deleted the rest of its keys since.
                 Err(Refusal::Kv(KvError::LeaseNotFound)) => {
                     self.catch_up().await?;
-                    return Ok(Reply { revision: self.service()?.reader().revision().into(), ..reply });
+                    return Ok(Reply {
+                        revision: self.service()?.replica.reader().revision().into(),
+                        ..reply
+                    });
                 }
                 written => written?,
             };
@@ -114,7 +117,7 @@ pub(super) async fn keep_alive(
             let _permit = permit;
             allowed?;
             etcd.ensure_may_use_lease(&caller, id).await?;
-            let renewed = etcd.service()?.keep_alive(id).await?;
+            let renewed = etcd.service()?.leases.keep_alive(id).await?;
             let ttl = i64::try_from(renewed).unwrap_or(i64::MAX);
             Ok(LeaseKeepAliveResponse { header: etcd.header_now()?, id, ttl })
         }
@@ -128,7 +131,7 @@ pub(super) async fn time_to_live(
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<(LeaseTimeToLiveResponse, ReplyShare), Refusal> {
     caller.ensure_user()?;
-    let lease = etcd.service()?.lease(id, keys).await?;
+    let lease = etcd.service()?.leases.get(id, keys).await?;
     let header = etcd.header_now()?;
     let Some(lease) = lease else {
         let unknown = LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
@@ -149,7 +152,7 @@ pub(super) async fn leases(
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Refusal> {
     etcd.ensure_all_keys(&caller, Access::Read)?;
-    let leases = etcd.service()?.leases().await?;
+    let leases = etcd.service()?.leases.list().await?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })
 }

@@ -31,7 +31,7 @@ use crate::refusal::Refusal;
 pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
     caller.ensure_root_if_user()?;
     let status = etcd.api.cluster.status();
-    let bytes = i64::try_from(etcd.service()?.reader().last_file_bytes()).unwrap_or(i64::MAX);
+    let bytes = i64::try_from(etcd.service()?.replica.reader().last_file_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {
         header: etcd.header(status.revision)?,
         version: ETCD_VERSION.to_owned(),
@@ -82,7 +82,8 @@ pub(super) async fn defragment(
     // It goes on if the client gives up, as etcdctl does after 5 s by default.
     let work = tokio::spawn(async move {
         let _turn = turn;
-        let ended = stopping.run_until_cancelled(service.defragment()).await.ok_or_else(Refusal::stopping)?;
+        let ended =
+            stopping.run_until_cancelled(service.defragmenter.run()).await.ok_or_else(Refusal::stopping)?;
         ended.inspect_err(|error| tracing::warn!("defragmentation failed: {error}")).map_err(not_defragmented)
     });
     work.await.map_err(|panic| Status::internal(panic.to_string()))??;
@@ -116,12 +117,12 @@ pub(super) async fn hash_kv(
 ) -> Result<HashKvResponse, Refusal> {
     etcd.ensure_all_keys(&caller, Access::Read)?;
     let service = etcd.service()?;
-    let compacted: Revision = service.reader().compacted_revision();
-    let at = if revision > 0 { revision.into() } else { service.reader().revision() };
+    let compacted: Revision = service.replica.reader().compacted_revision();
+    let at = if revision > 0 { revision.into() } else { service.replica.reader().revision() };
     let (mut range, mut hash) = (KeyRange::all(), 0);
     loop {
         let page = RangeRequest { serializable: true, ..range.clone().into() };
-        let page = service.read(page.at(at)).await?.range;
+        let page = service.kv.read(page.at(at)).await?.range;
         for kv in &page.kvs {
             hash = crc32c::crc32c_append(hash, &kv.encode_to_vec());
         }
@@ -142,7 +143,7 @@ pub(super) async fn snapshot(
     let status = etcd.api.cluster.status();
     let origin =
         BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
-    let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.backup(origin)).await?;
+    let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.kv.backup(origin)).await?;
     let header = etcd.header_now()?;
     let version = ETCD_VERSION.to_owned();
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {

@@ -48,7 +48,7 @@ impl Drop for Leaving {
             let Ok(service) = etcd.service() else { return };
             // The node itself deletes the key: the client may have lost its rights while it waited. To delete it twice
             // changes nothing.
-            while service.write(Request::new(leave.clone())).await.is_err() {
+            while service.kv.write(Request::new(leave.clone())).await.is_err() {
                 tokio::select! {
                     () = etcd.api.stopping.cancelled() => return,
                     () = tokio::time::sleep(LEAVE_RETRY_INTERVAL) => {}
@@ -134,7 +134,7 @@ impl Etcd {
     }
 
     async fn await_deletion(&self, key: Bytes, seen: Revision) -> Result<(), Refusal> {
-        let mut changes = self.service()?.reader().watch();
+        let mut changes = self.service()?.replica.reader().watch();
         let range = KeyRange::key(key);
         changes.add(
             0,

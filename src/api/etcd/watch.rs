@@ -88,7 +88,7 @@ pub(super) async fn watch(
     let mut checks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let session = Session {
-        changes: etcd.service()?.reader().watch(),
+        changes: etcd.service()?.replica.reader().watch(),
         etcd,
         caller,
         requests,
@@ -186,7 +186,7 @@ impl Session {
         // A client that reconnects before it has seen an event resumes from this revision.
         let header = self.etcd.header(newest.max(reached))?;
         self.send(WatchResponse { header, watch_id, created: true, ..Default::default() });
-        let oldest = self.etcd.service()?.reader().compacted_revision();
+        let oldest = self.etcd.service()?.replica.reader().compacted_revision();
         if from.is_some_and(|from| from < oldest) { self.end_compacted(watch_id, oldest) } else { Ok(()) }
     }
 
@@ -215,7 +215,7 @@ impl Session {
             format!(
                 "this stream has reached its limit of {STREAM_WATCHES_MAX_COUNT} watches: open another stream"
             )
-        } else if self.etcd.service()?.reader().watch_count() >= NODE_WATCHES_MAX_COUNT {
+        } else if self.etcd.service()?.replica.reader().watch_count() >= NODE_WATCHES_MAX_COUNT {
             format!("this node has reached its limit of {NODE_WATCHES_MAX_COUNT} watches: use another member")
         } else {
             return Ok(None);
@@ -241,14 +241,14 @@ impl Session {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
         let retry = Duration::from_millis(CATCH_UP_RETRY_MS);
-        if before <= service.reader().revision()
+        if before <= service.replica.reader().revision()
             || self.catch_up_failed_at.is_some_and(|at| at.elapsed() < retry)
         {
             return Ok(before);
         }
         let wait = Duration::from_millis(CATCH_UP_WAIT_MS);
-        if let Ok(Ok(())) = tokio::time::timeout(wait, Box::pin(service.catch_up())).await {
-            return Ok(service.reader().revision());
+        if let Ok(Ok(())) = tokio::time::timeout(wait, Box::pin(service.state.catch_up())).await {
+            return Ok(service.replica.reader().revision());
         }
         self.catch_up_failed_at = Some(Instant::now());
         Ok(before)
@@ -348,7 +348,7 @@ impl Session {
 
     fn check(&mut self) -> Result<(), Refusal> {
         if self.caller.credentials().needs_leader {
-            let has_leader = self.etcd.service()?.has_leader();
+            let has_leader = self.etcd.service()?.replica.has_leader();
             self.leaderless_count = if has_leader { 0 } else { self.leaderless_count + 1 };
             if self.leaderless_count >= LEADERLESS_MAX_COUNT {
                 return Err(Status::unavailable("etcdserver: no leader").into());

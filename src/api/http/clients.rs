@@ -61,7 +61,7 @@ pub(crate) async fn add(
 }
 
 pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Result<Json<ClientsForm>, ApiError> {
-    shared.service_for("clients")?.catch_up().await?;
+    shared.service_for("clients")?.state.catch_up().await?;
     let forms = |clients: &[Arc<Client>]| clients.iter().map(|client| client.as_ref().into()).collect();
     let access = &shared.api.access;
     Ok(Json(ClientsForm { clients: forms(&access.replicated()), configured: forms(&access.configured()) }))

@@ -57,8 +57,8 @@ pub(crate) async fn write(
 /// The reply to a compaction that has nothing left to do. etcd's API refuses one; on this path it is safe to repeat.
 async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
     let service = shared.service()?;
-    service.catch_up().await?;
-    let reply = Reply { revision: service.reader().revision().into(), ..Reply::default() };
+    service.state.catch_up().await?;
+    let reply = Reply { revision: service.replica.reader().revision().into(), ..Reply::default() };
     Ok(WriteReply { reply, share: ReplyShare::default() })
 }
 
@@ -96,7 +96,7 @@ async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadRepl
     let revision = if service.is_some() { 0 } else { 1 };
     let newest = shared.api.kv.read(RangeRequest { revision, limit: 1, keys_only: true, ..request }).await?;
     let requested = Revision(0);
-    let compacted = service.map_or(requested, |service| service.reader().compacted_revision());
+    let compacted = service.map_or(requested, |service| service.replica.reader().compacted_revision());
     if requested < compacted {
         return Err(KvError::Compacted { requested, compacted });
     }

@@ -47,7 +47,7 @@ pub(crate) async fn list(
 ) -> Result<Json<LeasesForm>, ApiError> {
     let (etcd, caller) = begin(shared, &sender)?;
     etcd.ensure_all_keys(&caller, Access::Read)?;
-    let mut leases = etcd.service()?.leases().await?;
+    let mut leases = etcd.service()?.leases.list().await?;
     // This order does not change with renewals, so the console can show it in pages.
     leases.sort_unstable();
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
@@ -68,7 +68,7 @@ pub(crate) async fn show(
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
     let (etcd, caller) = begin(shared, &sender)?;
     let id = lease_id(id)?;
-    let lease = etcd.service()?.lease(id, true).await?.ok_or(KvError::LeaseNotFound)?;
+    let lease = etcd.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
     // This node may have lagged behind a change of rights when the request came.
     let caller = etcd.caller(caller.credentials())?;
     for key in &lease.keys {
@@ -92,7 +92,7 @@ pub(crate) async fn renew(
     etcd.ensure_writer(&caller)?;
     let id = lease_id(id)?;
     etcd.ensure_may_use_lease(&caller, id).await?;
-    match etcd.service()?.keep_alive(id).await? {
+    match etcd.service()?.leases.keep_alive(id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
         ttl_s => Ok(Json(LeaseForm { lease: id.cast_unsigned(), ttl_s })),
     }

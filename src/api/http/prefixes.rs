@@ -38,10 +38,10 @@ pub(crate) async fn readable(
 fn candidates(shared: &Shared, caller: &Caller) -> Result<BTreeSet<Bytes>, Refusal> {
     let mut granted = Vec::new();
     if let Some(user) = caller.user() {
-        granted.extend(shared.service()?.reader().auth().granted(&user.roles, Access::Read)?);
+        granted.extend(shared.service()?.replica.reader().auth().granted(&user.roles, Access::Read)?);
     }
     for client in caller.clients() {
-        granted.extend(shared.service()?.reader().auth().granted_to(client, Access::Read)?);
+        granted.extend(shared.service()?.replica.reader().auth().granted_to(client, Access::Read)?);
     }
     Ok(granted.into_iter().map(|range| range.key).chain([Bytes::new()]).collect())
 }

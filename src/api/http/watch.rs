@@ -67,14 +67,14 @@ pub(crate) async fn watch(
         Some(next) => Some(next),
         None => first_revision(form.from)?,
     };
-    let reader = shared.service()?.reader();
+    let reader = shared.service()?.replica.reader();
     let compacted = reader.compacted_revision();
     if let Some(requested) = from.filter(|from| *from < compacted) {
         return Err(KvError::Compacted { requested, compacted }.into());
     }
     if let Some(requested) = from.filter(|from| *from > reader.revision().next()) {
         // Another member may have told the client more than this one knows yet.
-        shared.service()?.catch_up().await?;
+        shared.service()?.state.catch_up().await?;
         let current = reader.revision();
         if requested > current.next() {
             return Err(KvError::FutureRevision { requested, current }.into());

@@ -20,9 +20,10 @@ use aspen_store::wal::{DiskLog, LOG_DIR, OpenLogError};
 
 use crate::config::Config;
 use crate::identity::Identity;
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 use aspen_transport::bootstrap::join::{self, JoinError, JoinRequest, Welcomed};
-use aspen_transport::relay::{Reach, RelayPass};
+use aspen_transport::endpoint::reach::Reach;
+use aspen_transport::endpoint::relay_pass::RelayPass;
 use aspen_transport::ticket::join::{JoinTicket, ParseJoinTicketError};
 
 /// Time for a new node to be admitted. After it the process ends with the reason.
@@ -167,14 +168,20 @@ impl ComeIn {
 
     /// Asks to be made a member until this node is one. A refusal is said and asked again: the node has its
     /// id, and whoever runs the cluster may yet let it in.
-    pub(crate) async fn become_member(self, transport: Transport, raft: RaftHandle, metadata: Metadata) {
+    pub(crate) async fn become_member(self, dialer: Dialer, raft: RaftHandle, metadata: Metadata) {
         let mut said = String::new();
         while !observe::look(&raft, observe::is_initialized) {
-            let mut members: Vec<Peer> = transport.book().all();
+            let mut members: Vec<Peer> = dialer.book().all();
             let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
             let named = self.ticket.members.iter().filter(|peer| !known.contains(&peer.info.public_key));
             members.extend(named.cloned());
-            match transport.ask_to_join(&members, self.request(metadata.incarnation())).await {
+            match aspen_transport::bootstrap::join::ask_to_join(
+                &dialer.endpoint,
+                &members,
+                self.request(metadata.incarnation()),
+            )
+            .await
+            {
                 Ok(_) => return,
                 Err(source) => say_once(&mut said, &source),
             }

@@ -19,7 +19,8 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::bootstrap_status::FoundingProgress;
 use aspen_store::metadata::Metadata;
 
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
+use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::wire::founding::FoundingView;
 
 /// Pause between two rounds of requests to the other founders, until the cluster is founded.
@@ -28,7 +29,8 @@ const FOUNDING_INTERVAL_MS: u64 = 250;
 /// Founds a cluster, or waits until another node has.
 #[derive(Clone)]
 pub(crate) struct StaticStart {
-    pub transport: Transport,
+    pub dialer: Dialer,
+    pub bootstrap: StaticBootstrap,
     pub raft: RaftHandle,
     pub metadata: Metadata,
     pub cluster: Arc<RaftCluster>,
@@ -54,7 +56,7 @@ impl StaticStart {
             let (verdict, incarnations) = self.look().await;
             let waits_for = match verdict {
                 Verdict::Wait(reason) => reason,
-                Verdict::Ready(_) if self.founders.first() != self.transport.node_id() => {
+                Verdict::Ready(_) if self.founders.first() != self.dialer.node_id() => {
                     format!(
                         "waiting for node {} to bootstrap the cluster of nodes {}",
                         self.founders.first(),
@@ -75,12 +77,12 @@ impl StaticStart {
 
     /// What the others say, and the data directories that they have.
     async fn look(&self) -> (Verdict, BTreeMap<NodeId, u64>) {
-        let own_id = self.transport.node_id();
+        let own_id = self.dialer.node_id();
         let others = self.founders.ids().filter(|node_id| *node_id != own_id);
         let asked =
-            others.map(|node_id| async move { (node_id, self.transport.ask_founding(node_id).await) });
+            others.map(|node_id| async move { (node_id, self.bootstrap.ask_founding(node_id).await) });
         let answers: Answers = futures::future::join_all(asked).await.into_iter().collect();
-        let own = self.transport.founding_view(&self.raft).await;
+        let own = self.bootstrap.founding_view(&self.raft).await;
         let views = answers.iter().filter_map(|(node_id, answer)| Some((*node_id, answer.as_ref().ok()?)));
         let incarnations = views.chain([(own_id, &own)]).map(|(node_id, view)| (node_id, view.incarnation));
         (verdict(&own, &self.founders, &answers), incarnations.collect())
@@ -93,18 +95,18 @@ impl StaticStart {
         incarnations: BTreeMap<NodeId, u64>,
     ) -> Result<(), String> {
         let founding = self.agree(taken, incarnations).await?;
-        let own_id = self.transport.node_id();
+        let own_id = self.dialer.node_id();
         let mut others: Vec<Peer> = Vec::new();
         for node_id in self.founders.ids().filter(|node_id| *node_id != own_id) {
-            let agreed = self.transport.propose_founding(node_id, &founding).await;
+            let agreed = self.bootstrap.propose_founding(node_id, &founding).await;
             agreed.map_err(|reason| format!("node {node_id} refused to bootstrap the cluster: {reason}"))?;
-            let peer = self.transport.book().lookup(node_id);
+            let peer = self.dialer.book().lookup(node_id);
             others.push(peer.ok_or_else(|| format!("node {node_id} is no longer a known peer"))?);
         }
         let (metadata, cluster_id) = (self.metadata.clone(), founding.cluster_id);
         let adopted = tokio::task::spawn_blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
         adopted.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        others.iter().for_each(|peer| self.transport.meet_anew(peer));
+        others.iter().for_each(|peer| self.bootstrap.meet_anew(peer));
         let founded = self.cluster.found(founding.cluster_id, others).await;
         founded.map_err(|error| format!("cannot bootstrap the cluster: {error}"))?;
         tracing::info!(cluster_id = %founding.cluster_id, "bootstrapped cluster {} with nodes {}", founding.cluster_id, self.founders);

@@ -50,19 +50,27 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_raft::service::disk::reclaim", &["aspen_raft::service::room"]),
     ("aspen_raft::service::membership", &["aspen::kv::service::cluster", "aspen_raft::service::cluster"]),
     (
-        "aspen_raft::service::membership::addresses",
+        "aspen_raft::service::reconfiguration::addresses",
         &["aspen::kv::service::whereabouts", "aspen_raft::service::whereabouts"],
     ),
-    ("aspen_raft::service::membership::join", &["aspen::kv::service::join", "aspen_raft::service::join"]),
     (
-        "aspen_raft::service::membership::leader_transfer",
+        "aspen_raft::service::membership::promotion",
+        &["aspen::kv::service::join", "aspen_raft::service::join"],
+    ),
+    (
+        "aspen_raft::service::reconfiguration::join",
+        &["aspen::kv::service::join", "aspen_raft::service::join"],
+    ),
+    ("aspen_raft::service::lease_keeper", &["aspen_raft::service::leases"]),
+    (
+        "aspen_raft::service::leader_transfer",
         &["aspen::kv::service::transfer", "aspen_raft::service::transfer"],
     ),
     (
         "aspen_raft::service::membership::removal",
         &["aspen::kv::service::removal", "aspen_raft::service::removal"],
     ),
-    ("aspen_raft::service::membership::version", &["aspen_raft::service::version"]),
+    ("aspen_raft::service::reconfiguration::version", &["aspen_raft::service::version"]),
     ("aspen_raft::service::retry", &["aspen::kv::service::attempt", "aspen_raft::service::attempt"]),
     ("aspen_store", &["aspen::storage", "aspen_store"]),
     ("aspen_store::background::periodic", &["aspen::storage::caretaker", "aspen_store::periodic"]),
@@ -91,7 +99,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::address_book", &["aspen::transport::peers", "aspen_node::transport::peers"]),
     ("aspen_transport::bootstrap::join", &["aspen::transport::join", "aspen_node::transport::join"]),
     (
-        "aspen_transport::connection::allowlist",
+        "aspen_transport::endpoint::allowlist",
         &["aspen::transport::admission", "aspen_node::transport::handshake"],
     ),
     (
@@ -108,7 +116,7 @@ const MODULES: &[(&str, &[&str])] = &[
         "aspen_transport::discovery::gossip",
         &["aspen::transport::vouching", "aspen_node::transport::vouching"],
     ),
-    ("aspen_transport::discovery::mdns", &["aspen::transport::mdns", "aspen_node::transport::mdns"]),
+    ("aspen_transport::endpoint::mdns", &["aspen::transport::mdns", "aspen_node::transport::mdns"]),
     ("aspen_transport::raft::forward", &["aspen::transport::forward", "aspen_node::transport::forward"]),
     ("aspen_transport::raft::snapshot", &["aspen::transport::snapshot", "aspen_node::transport::snapshot"]),
     (

@@ -19,17 +19,17 @@ use aspen_store::metadata::rollback::Reached;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::disk_health::Pressure;
 use aspen_store::state::{StateMachine, StateReader, store};
-use aspen_store::wal::{self, DiskLog, DiskLogReader, LOG_DIR};
+use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
 use openraft::storage::{RaftLogReader, RaftStateMachine};
 
+use super::resources::Resources;
 use crate::config::Config;
-use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::medium::Medium;
-use aspen_transport::Transport;
+use aspen_transport::raft::network::Network;
+use aspen_transport::{Dialer, OpenedStorage};
 
-pub(crate) fn timings(config: &Config) -> RaftTimings {
+fn timings(config: &Config) -> RaftTimings {
     RaftTimings {
         heartbeat_interval_ms: config.raft.heartbeat_interval_ms,
         election_timeout_min_ms: config.raft.election_timeout_min_ms,
@@ -39,6 +39,7 @@ pub(crate) fn timings(config: &Config) -> RaftTimings {
 }
 
 /// Raft with what others need of its storage.
+#[derive(Clone)]
 pub(crate) struct StartedRaft {
     pub raft: RaftHandle,
     pub freshness: Arc<Freshness>,
@@ -47,24 +48,19 @@ pub(crate) struct StartedRaft {
     pub inbox: SnapshotInbox,
     pub disk: Arc<Pressure>,
     pub scrubber: Scrubber,
-    pub log: DiskLogReader,
+    pub dialer: Dialer,
+    pub timings: RaftTimings,
 }
 
 /// Opens the storage, and starts Raft on it.
-pub(crate) async fn start(
-    config: &Config,
-    medium: &Medium,
-    data_dir: &DataDir,
-    metadata: &Metadata,
-    transport: &Transport,
-    timings: RaftTimings,
-) -> Result<StartedRaft, NodeError> {
+pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
+    let Resources { config, medium, data_dir, metadata, endpoint, .. } = resources;
+    let timings = timings(config);
     // This is the most entries between two snapshots. `log_bounds` asks for one sooner while the state is small.
     let entries_max_count =
         config.raft.snapshot_every_entries * aspen_raft::consensus::snapshot_policy::ENTRIES_FACTOR_MAX;
     let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
     let progress = Arc::new(Progress::default());
-    let network = transport.network();
     let path = data_dir.path().join(LOG_DIR);
     let is_there = wal::is_there(&*medium.disk(), &path);
     let is_there = is_there.map_err(|source| NodeError::Storage(StorageError::io("read", &path)(source)))?;
@@ -95,15 +91,15 @@ pub(crate) async fn start(
     let unwritten =
         |source| NodeError::Storage(StorageError::io("write a snapshot in", data_dir.path())(source));
     log_gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
-    let reached = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
-    transport.start_from(reached, log.reader());
+    let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     let (reader, inbox) = (state.reader(), state.inbox());
     let disk = Arc::new(Pressure::new(space, progress, reader.clone()));
-    let (scrubber, log_reader) = (Scrubber::new(&log, &state), log.reader());
-    transport.trust(reader.clone());
+    let scrubber = Scrubber::new(&log, &state);
+    let dialer =
+        Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });
+    let network = Network::new(dialer.clone());
     let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
-    transport.listen_to(raft.clone());
-    Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, log: log_reader })
+    Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, dialer, timings })
 }
 
 async fn is_foreign(metadata: &Metadata, log: &DiskLog, state: &mut StateMachine) -> io::Result<bool> {

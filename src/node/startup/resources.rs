@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::join::{ComeIn, ComeInError};
 use crate::config::secret_file::SecretFileError;
-use crate::config::{Bootstrap, Config, NetworkProfile, Paths, PeerSetting, Relay};
+use crate::config::{Bootstrap, Config, NetworkProfile, PeerSetting};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
 use crate::identity::Identity;
@@ -24,35 +24,41 @@ use crate::medium::Medium;
 use aspen_access::{Access, Configured};
 use aspen_api::{ClientPort, Tls, TlsPaths};
 use aspen_transport::address_book::{DeclareError, PeerBook};
-use aspen_transport::relay::{self, Reach};
+use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::{LinkTimeouts, Transport, TransportSettings};
+use aspen_transport::{EndpointSettings, LinkTimeouts, NodeEndpoint};
 
 /// What a node starts from.
-pub(crate) struct Ground {
+pub(crate) struct Resources {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
     pub(crate) medium: Medium,
     pub(crate) metadata: Metadata,
-    pub(crate) transport: Transport,
+    pub(crate) endpoint: Arc<NodeEndpoint>,
+    /// The initial members, if the settings ask for a static bootstrap.
+    pub(crate) founders: Option<Founders>,
     pub(crate) access: Access,
     pub(crate) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
     pub(crate) come_in: Option<ComeIn>,
-    pub(crate) listener: TcpListener,
     pub(crate) http_addr: SocketAddr,
+}
+
+/// The TCP ports, which are open and not served yet.
+pub(crate) struct Listeners {
+    pub(crate) client: TcpListener,
     /// The port for probes and metrics, if there is one.
     pub(crate) metrics: Option<TcpListener>,
     /// Where the relay that this node serves listens, if it serves one.
     pub(crate) relay: Option<TcpListener>,
 }
 
-impl Ground {
+impl Resources {
     /// Prepares it, unless the node is asked to stop while it waits to be let into a cluster.
     pub(crate) async fn prepare(
         config: Config,
         asked_to_stop: &CancellationToken,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<(Self, Listeners), NodeError> {
         let data_dir = DataDir::open(&config.data_dir)?;
         if data_dir.path().join(HIQLITE_DIR).exists() {
             let (dir, backend) = (data_dir.path().to_owned(), "hiqlite");
@@ -78,7 +84,8 @@ impl Ground {
         };
         medium.claim(&config, data_dir.path(), come_in.is_some())?;
         let pass = come_in.as_ref().map(|come_in| come_in.relay_pass(&identity));
-        let reach = Reach { pass, ..reach(&config) };
+        let reach =
+            Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass };
         if let Some(come_in) = &come_in {
             // On the heap: it holds a whole endpoint, and is run once in a node's life.
             let settled =
@@ -99,23 +106,12 @@ impl Ground {
             None => None,
         };
         let founders = founders(&config, &metadata)?;
-        let settings = transport_settings(&config, &identity, reach, http_addr, founders, access.clone());
-        let transport = Box::pin(Transport::bind(settings, metadata.clone(), book)).await?;
+        let settings = endpoint_settings(&config, &identity, reach, http_addr, access.clone());
+        let endpoint = Box::pin(NodeEndpoint::bind(settings, metadata.clone(), book)).await?;
 
-        Ok(Self {
-            config,
-            data_dir,
-            medium,
-            metadata,
-            transport,
-            access,
-            tls,
-            come_in,
-            listener,
-            http_addr,
-            metrics,
-            relay,
-        })
+        let resources =
+            Self { config, data_dir, medium, metadata, endpoint, founders, access, tls, come_in, http_addr };
+        Ok((resources, Listeners { client: listener, metrics, relay }))
     }
 }
 
@@ -235,15 +231,14 @@ fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, No
     Ok(Some(Founders::new(own, named)))
 }
 
-fn transport_settings(
+fn endpoint_settings(
     config: &Config,
     identity: &Identity,
     reach: Reach,
     http_addr: SocketAddr,
-    founders: Option<Founders>,
     access: Access,
-) -> TransportSettings {
-    TransportSettings {
+) -> EndpointSettings {
+    EndpointSettings {
         secret_key: identity.secret_key().clone(),
         reach,
         mdns: config.iroh_mdns,
@@ -253,7 +248,7 @@ fn transport_settings(
         },
         access,
         http_addr: Some(http_addr),
-        founders,
+        serves_relay: config.serve_relay.is_some(),
     }
 }
 
@@ -264,20 +259,4 @@ pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>,
 
 async fn listen_for_relay(addr: SocketAddr) -> Result<TcpListener, NodeError> {
     TcpListener::bind(addr).await.map_err(|source| NodeError::Relay { addr, source })
-}
-
-fn reach(config: &Config) -> Reach {
-    Reach {
-        bind_addr: config.iroh_addr,
-        relay: match config.relay() {
-            Relay::Disabled => relay::Relay::Disabled,
-            Relay::N0 => relay::Relay::N0,
-            Relay::Url(url) => relay::Relay::Url(url),
-        },
-        paths: match config.iroh_paths {
-            Paths::All => relay::Paths::All,
-            Paths::Relay => relay::Paths::RelayOnly,
-        },
-        pass: None,
-    }
 }

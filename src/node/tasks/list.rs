@@ -1,79 +1,147 @@
 //! The background tasks of a Raft member.
 
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_api::ApiState;
 use aspen_cluster::connections::Connections;
-use aspen_raft::RaftHandle;
+use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{monitor, reclaim};
-use aspen_raft::service::membership::{addresses, join, removal};
-use aspen_raft::service::{KvService, compactor, leases};
-use aspen_store::integrity::scrub::Scrubber;
-use aspen_store::metadata::Metadata;
-use aspen_transport::Transport;
+use aspen_raft::service::membership::{RaftCluster, promotion, removal};
+use aspen_raft::service::{Services, compactor};
+use aspen_transport::connection::left_on_relay::move_off_relay;
+use aspen_transport::discovery::announce::Announcer;
+use aspen_transport::discovery::gossip::Gossip;
+use aspen_transport::rollback::RollbackWatch;
 
 use super::scrub_schedule::scrub;
-use super::{Parts, peers};
-use crate::config::Config;
+use super::{Tasks, peers, presence};
+use crate::bootstrap::static_cluster::StaticStart;
+use crate::data_dir::Presence;
+use crate::medium::{self, Medium};
+use crate::metrics::{Metrics, gauges};
+use crate::os::systemd::Systemd;
+use crate::reload::Reload;
+use crate::startup::raft::StartedRaft;
+use crate::startup::resources::Resources;
 
 /// What the tasks work on.
-#[derive(Clone)]
-pub(crate) struct Member {
-    pub(crate) raft: RaftHandle,
-    pub(crate) service: KvService,
-    pub(crate) transport: Transport,
-    pub(crate) sessions: Connections,
-    pub(crate) metadata: Metadata,
-    pub(crate) scrubber: Scrubber,
-    pub(crate) api: ApiState,
-    pub(crate) data_dir: PathBuf,
+pub(crate) struct Member<'a> {
+    pub resources: &'a Resources,
+    pub started: &'a StartedRaft,
+    pub services: &'a Services,
+    pub cluster: &'a Arc<RaftCluster>,
+    pub api: &'a ApiState,
+    pub sessions: Connections,
+    pub rollback: RollbackWatch,
+    pub metrics: Metrics,
+    pub reload: Reload,
+    pub presence: Option<Presence>,
+    pub static_start: Option<StaticStart>,
+    pub systemd: Option<Systemd>,
 }
 
-/// Starts the tasks that every member runs.
-pub(crate) fn start(parts: &Parts<'_>, member: &Member, config: &Config) {
-    let Member { raft, service, transport, sessions, scrubber, .. } = member;
-    let history_revisions = config.kv.history_revisions;
+/// Starts all of them.
+pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
+    storage(tasks, member);
+    membership(tasks, member);
+    addresses(tasks, member);
+    process(tasks, member);
+}
+
+fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .. }: &Member<'_>) {
+    let Resources { config, medium, metadata, data_dir, .. } = resources;
     let (every_entries, every_bytes) = (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
     let scrub_interval = Duration::from_secs(config.storage_options.scrub_interval_s);
 
-    // Keys and storage.
-    parts.once("recovery", service, |service| async move { service.recover().await });
-    parts.keep("leases", service, leases::expire);
-    match history_revisions {
-        Some(revisions) => {
-            parts.keep("history", service, move |service| compactor::keep_bounded(service, revisions));
+    tasks.once("recovery", &services.replica, |replica| async move { replica.recover().await });
+    tasks.keep("leases", &services.lease_keeper, |keeper| async move { keeper.expire().await });
+    match config.kv.history_revisions {
+        Some(count) => {
+            tasks.keep("history", &services.state, move |state| compactor::keep_bounded(state, count));
         }
-        None => parts.keep("history", service, compactor::keep_recent),
+        None => tasks.keep("history", &services.state, compactor::keep_recent),
     }
-    parts.once("log-bounds", member, move |Member { raft, service, .. }| {
-        snapshot_policy::keep_bounded(raft, service.reader().clone(), every_entries, every_bytes)
+    tasks.once("log-bounds", *started, move |StartedRaft { raft, reader, .. }| {
+        snapshot_policy::keep_bounded(raft, reader, every_entries, every_bytes)
     });
-    parts.keep("disk", service, monitor::watch);
-    parts.keep("room", service, reclaim::make);
-    parts.keep_fallible("scrub", scrubber, move |scrubber| scrub(scrubber, scrub_interval));
+    tasks.keep("disk", *services, monitor::watch);
+    tasks.keep("room", &services.replica, reclaim::make);
+    tasks.keep_fallible("scrub", &started.scrubber, move |scrubber| scrub(scrubber, scrub_interval));
+    let scrubber = started.scrubber.clone();
+    tasks.vital("the disk", async move { Err(scrubber.damage().await.into()) });
+    if let Some(presence) = presence {
+        tasks.vital("the data directory", presence::watch(presence.clone()));
+    }
+    if let Medium::Memory(disk) = medium {
+        let (raft, dir, stop) = (started.raft.clone(), data_dir.path().to_owned(), tasks.stop.clone());
+        tasks
+            .serve("the storage in memory", medium::watch(disk.clone(), raft, metadata.node_id(), dir, stop));
+    }
+}
 
-    // The membership.
-    parts.keep_fallible("membership", member, |member| {
-        peers::follow_membership(member.raft, member.transport)
-    });
-    parts.keep("promotion", service, join::promote);
-    parts.keep("removal", service, removal::watch);
-    parts.once("leaders", raft, observe::log_leaders);
-    parts.keep("sessions", sessions, |sessions| async move { sessions.run().await });
+fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
+    let Member { resources, started, services, sessions, rollback, static_start, .. } = member;
 
-    // Addresses.
-    parts.keep("vouching", transport, |transport| async move { transport.ask_members().await });
-    parts.keep("whereabouts", transport, |transport| async move {
-        tokio::join!(transport.keep_in_touch(), transport.move_off_relay());
+    tasks.keep_fallible("membership", *started, |started| {
+        peers::follow_membership(started.raft, started.dialer)
     });
-    parts.keep("addresses-of-members", service, addresses::keep_noted);
-    parts.keep_fallible("peers", member, |member| peers::save_peers(member.transport, member.metadata));
-    parts.keep_fallible("endpoint-file", member, |member| {
-        peers::write_endpoint_file(member.transport, member.data_dir)
+    tasks.keep("promotion", *services, promotion::promote);
+    tasks.keep("removal", &services.replica, removal::watch);
+    tasks.once("leaders", &started.raft, observe::log_leaders);
+    tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
+    let rollback = rollback.clone();
+    tasks.vital("the progress on disk", async move {
+        tokio::select! {
+            Err(set_back) = rollback.keep_progress_known() => Err(set_back.into()),
+            diverged = rollback.diverged() => Err(diverged.into()),
+        }
     });
-    parts.keep_fallible("client-urls", member, |Member { api, data_dir, .. }| async move {
-        Ok(api.client_urls.keep_known(&*api.agents, &*api.cluster, data_dir).await?)
+    if let Some(come_in) = resources.come_in.clone() {
+        let metadata = resources.metadata.clone();
+        tasks.once("come-in", *started, move |StartedRaft { dialer, raft, .. }| {
+            come_in.clone().become_member(dialer, raft, metadata.clone())
+        });
+    }
+    if let Some(start) = static_start {
+        tasks.once("static-start", start, |start| async move { start.run().await });
+    }
+}
+
+fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }: &Member<'_>) {
+    let (dialer, metadata) = (&started.dialer, resources.metadata.clone());
+    let dir = resources.data_dir.path().to_owned();
+
+    tasks.keep("gossip", dialer, |dialer| async move { Gossip::new(dialer).ask_members().await });
+    tasks.keep("announce", dialer, |dialer| async move { Announcer::new(dialer).keep_in_touch().await });
+    tasks.keep("direct-paths", dialer, move_off_relay);
+    tasks.keep("addresses-of-members", &services.reconfiguration, |leader| async move {
+        leader.record_addresses().await;
     });
+    tasks.keep_fallible("peers", dialer, move |dialer| peers::save_peers(dialer, metadata.clone()));
+    tasks.keep_fallible("endpoint-file", &(dialer.clone(), dir.clone()), |(dialer, dir)| {
+        peers::write_endpoint_file(dialer, dir)
+    });
+    tasks.keep_fallible("client-urls", &((*api).clone(), dir), |(api, dir)| async move {
+        Ok(api.client_urls.keep_known(&*api.agents, &*api.cluster, dir).await?)
+    });
+}
+
+fn process(tasks: &Tasks<'_>, Member { started, cluster, metrics, reload, systemd, .. }: &Member<'_>) {
+    tasks.keep_fallible(
+        "activity",
+        &(metrics.clone(), started.reader.clone()),
+        |(metrics, reader)| async move { metrics.keep_sampling(|| reader.watch_count()).await },
+    );
+    tasks.keep("metrics", &((*started).clone(), Arc::clone(cluster)), |(started, cluster)| async move {
+        loop {
+            gauges::publish(&started.raft, &started.reader, &cluster.status());
+            tokio::time::sleep(Duration::from_millis(gauges::PUBLISH_INTERVAL_MS)).await;
+        }
+    });
+    tasks.keep("reload", reload, |reload| async move { reload.run().await });
+    if let Some(systemd) = systemd {
+        tasks.keep("systemd", systemd, |systemd| async move { systemd.keep_told().await });
+    }
 }

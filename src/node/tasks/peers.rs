@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_raft::RaftHandle;
 use aspen_store::metadata::Metadata;
-use aspen_transport::Transport;
+use aspen_transport::Dialer;
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::wire::members::Members;
 use futures::StreamExt;
@@ -19,7 +19,7 @@ use crate::data_dir::DataDirError;
 const ENDPOINT_FILE_RETRY_MS: u64 = 1_000;
 
 /// Admits members, and cuts former members off.
-pub(super) async fn follow_membership(raft: RaftHandle, transport: Transport) -> Result<(), anyhow::Error> {
+pub(super) async fn follow_membership(raft: RaftHandle, dialer: Dialer) -> Result<(), anyhow::Error> {
     // Not all metrics: those change with every entry.
     let mut metrics = raft.server_metrics();
     let mut last = None;
@@ -28,7 +28,7 @@ pub(super) async fn follow_membership(raft: RaftHandle, transport: Transport) ->
     loop {
         let membership = metrics.borrow_watched().membership_config.clone();
         if last.as_ref() != Some(&membership) {
-            transport.cut_off(&transport.book().set_members(Members::of(&membership)));
+            dialer.cut_off(&dialer.book().set_members(Members::of(&membership)));
             awaited = membership.log_id().map(|log_id| log_id.index);
             last = Some(membership);
         }
@@ -39,7 +39,7 @@ pub(super) async fn follow_membership(raft: RaftHandle, transport: Transport) ->
                     pending::<()>().await;
                 }
             }
-            told = transport.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
+            told = dialer.learn_of_former_members(awaited.unwrap_or_default()), if awaited.is_some() => {
                 told?;
                 awaited = None;
             }
@@ -48,11 +48,11 @@ pub(super) async fn follow_membership(raft: RaftHandle, transport: Transport) ->
 }
 
 /// Stores the known peers for the next start.
-pub(super) async fn save_peers(transport: Transport, metadata: Metadata) -> Result<(), anyhow::Error> {
-    let mut changes = transport.book().changes();
+pub(super) async fn save_peers(dialer: Dialer, metadata: Metadata) -> Result<(), anyhow::Error> {
+    let mut changes = dialer.book().changes();
     let mut saved = (metadata.peers(), metadata.once_members());
     loop {
-        let known = (transport.book().to_keep(), transport.book().once_members());
+        let known = (dialer.book().to_keep(), dialer.book().once_members());
         if known != saved {
             let (metadata, (peers, once_members)) = (metadata.clone(), known.clone());
             tokio::task::spawn_blocking(move || metadata.save_peers(&peers, &once_members)).await??;
@@ -63,10 +63,10 @@ pub(super) async fn save_peers(transport: Transport, metadata: Metadata) -> Resu
 }
 
 /// Keeps the ticket in the data directory up to date.
-pub(super) async fn write_endpoint_file(transport: Transport, dir: PathBuf) -> Result<(), anyhow::Error> {
-    let mut moves = transport.own_moves();
+pub(super) async fn write_endpoint_file(dialer: Dialer, dir: PathBuf) -> Result<(), anyhow::Error> {
+    let mut moves = dialer.endpoint.own_moves();
     loop {
-        let (dir, ticket) = (dir.clone(), NodeTicket(transport.own_peer()).to_string());
+        let (dir, ticket) = (dir.clone(), NodeTicket(dialer.endpoint.own_peer()).to_string());
         let write = move || data_dir::write_endpoint_file(&dir, &ticket);
         match tokio::task::spawn_blocking(write).await? {
             // Nothing but this file depends on it.

@@ -4,7 +4,7 @@
 //! - A restarted leader never restores itself: it could reuse a log id that a quorum has committed
 //!   while its own flush was still under way.
 //! - Pre-vote is on, so that a node which was cut off cannot unseat a leader when it comes back.
-//! - A leader that no majority answers falls silent (`silence.rs`), so that the nodes which still hear it elect another
+//! - A leader that no majority answers falls silent (`check_quorum.rs`), so that the nodes which still hear it elect another
 //!   one.
 
 use std::sync::Arc;

@@ -13,18 +13,34 @@ use aspen_store::state::query::{self, Found};
 use aspen_store::state::store::View;
 use tokio::time::Instant;
 
-use super::leader_view::millis;
+use super::deadline;
+use super::millis;
+use super::replica::Replica;
+use super::reply_memory::ReplyMemory;
 use super::reply_memory::{Reserved, WORKSPACE_BYTES};
-use super::{KvService, deadline};
+use tokio::sync::Semaphore;
 
 /// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Steps of long replies that run at a time. The other threads that read, and the cores, are left to small requests.
-pub(super) const LONG_STEPS_MAX_COUNT: usize = 4;
+const LONG_STEPS_MAX_COUNT: usize = 4;
 
 /// Keys and values of an answer that is needed in memory as a whole. Its JSON must fit what the client library takes.
 const WHOLE_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+/// What the steps of all long replies share.
+pub(super) struct Steps {
+    replica: Arc<Replica>,
+    replies: Arc<ReplyMemory>,
+    turns: Semaphore,
+}
+
+impl Steps {
+    pub(super) fn new(replica: Arc<Replica>, replies: Arc<ReplyMemory>) -> Self {
+        Self { replica, replies, turns: Semaphore::new(LONG_STEPS_MAX_COUNT) }
+    }
+}
 
 /// The answer to a read or a write of keys.
 pub struct Answer {
@@ -58,7 +74,7 @@ impl Effect {
 /// The keys of one operation that are yet to be read. A clone reads the same ones again.
 #[derive(Clone)]
 pub struct Keys {
-    service: KvService,
+    steps: Arc<Steps>,
     view: View,
     /// Absent during a step, and after one has failed.
     listing: Option<Box<Listing>>,
@@ -66,12 +82,12 @@ pub struct Keys {
 }
 
 impl Answer {
-    pub(super) fn new(service: &KvService, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
+    pub(super) fn new(steps: &Arc<Steps>, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
         let keys = |(operation, listing)| {
             let view = view.clone().expect("missing keys come with a view");
             (
                 operation,
-                Keys { service: service.clone(), view, listing: Some(Box::new(listing)), workspace: None },
+                Keys { steps: steps.clone(), view, listing: Some(Box::new(listing)), workspace: None },
             )
         };
         let missing = found.missing.into_iter().map(keys).collect();
@@ -89,7 +105,7 @@ impl Answer {
 
     async fn read_missing(mut self) -> Result<Self, KvError> {
         let Some((_, first)) = self.missing.first() else { return Ok(self) };
-        let (service, mut bytes) = (first.service.clone(), 0);
+        let (steps, mut bytes) = (first.steps.clone(), 0);
         for (_, keys) in &self.missing {
             let mut keys = keys.clone();
             while !keys.listing().is_done() {
@@ -99,7 +115,7 @@ impl Answer {
                 }
             }
         }
-        let reserved = service.0.replies.large.reserve(bytes).await?;
+        let reserved = steps.replies.large.reserve(bytes).await?;
         let mut operations = query::operations(&mut self.response);
         for (operation, mut keys) in self.missing.drain(..) {
             let mut kvs = Vec::new();
@@ -115,8 +131,8 @@ impl Answer {
     /// Reads the missing keys of a page, as many as [`limits::RANGE_MAX_BYTES`] hold and at least one.
     pub(super) async fn into_page(mut self) -> Result<Self, KvError> {
         let Some((_, mut keys)) = self.missing.pop() else { return Ok(self) };
-        let (service, mut max_bytes) = (keys.service.clone(), limits::RANGE_MAX_BYTES);
-        let mut reserved = service.0.replies.large.reserve(max_bytes).await?;
+        let (steps, mut max_bytes) = (keys.steps.clone(), limits::RANGE_MAX_BYTES);
+        let mut reserved = steps.replies.large.reserve(max_bytes).await?;
         let mut kvs = Vec::new();
         while !keys.listing().is_done() {
             keys.reserve_workspace().await?;
@@ -124,7 +140,7 @@ impl Answer {
             match keys.listing().needs_bytes() {
                 Some(bytes) if kvs.is_empty() => {
                     drop(reserved);
-                    (reserved, max_bytes) = (service.0.replies.large.reserve(bytes).await?, bytes);
+                    (reserved, max_bytes) = (steps.replies.large.reserve(bytes).await?, bytes);
                 }
                 Some(_) => keys.listing_mut().end_page(),
                 None => {}
@@ -156,7 +172,7 @@ impl Keys {
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
     ) -> Result<(T, ReplyShare), KvError> {
         self.reserve_workspace().await?;
-        let reserved = self.service.0.replies.large.reserve(self.chunk_bytes()).await?;
+        let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
         self.next_in(reserved, map).await
     }
 
@@ -168,7 +184,7 @@ impl Keys {
         &mut self,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
     ) -> Result<Option<(T, ReplyShare)>, KvError> {
-        match self.service.0.replies.kept_chunks.try_reserve(self.chunk_bytes()) {
+        match self.steps.replies.kept_chunks.try_reserve(self.chunk_bytes()) {
             Some(reserved) if !self.listing().needs_sort_memory() => {
                 self.next_in(reserved, map).await.map(Some)
             }
@@ -195,8 +211,7 @@ impl Keys {
 
     async fn reserve_workspace(&mut self) -> Result<(), KvError> {
         if self.listing().needs_sort_memory() {
-            self.workspace =
-                Some(Arc::new(self.service.0.replies.workspaces.reserve(WORKSPACE_BYTES).await?));
+            self.workspace = Some(Arc::new(self.steps.replies.workspaces.reserve(WORKSPACE_BYTES).await?));
             self.listing_mut().grant_sort_memory();
         }
         Ok(())
@@ -216,12 +231,12 @@ impl Keys {
         max_bytes: usize,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
     ) -> Result<T, KvError> {
-        let service = &self.service;
+        let Steps { replica, turns, .. } = &*self.steps;
         // The steps before this one each end within their own time limit.
-        let _turn = service.0.long_steps.acquire().await.expect("the semaphore is never closed");
+        let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
-        let step = service.reader().step(self.view.clone(), listing, max_bytes, map);
-        let (listing, mapped) = service.read_in_time(deadline(), step).await??;
+        let step = replica.reader.step(self.view.clone(), listing, max_bytes, map);
+        let (listing, mapped) = replica.read_in_time(deadline(), step).await??;
         if listing.is_done() {
             self.workspace = None;
         }

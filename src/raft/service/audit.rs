@@ -12,7 +12,11 @@ use aspen_model::{AuditRecord, KvError, Noop, Request};
 use aspen_store::runtime;
 use tokio::time::Instant;
 
-use super::{KvService, deadline, unreadable};
+use super::replica::Replica;
+use super::replicated_state::ReplicatedState;
+use super::{deadline, unreadable};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Time that an operation waits for one of its records.
 const RECORD_WAIT_MS: u64 = 1_000;
@@ -21,7 +25,7 @@ const RECORD_WAIT_MS: u64 = 1_000;
 const RECORD_TIMEOUT_MS: u64 = 30_000;
 
 /// Outcomes that are written in the background at a time.
-pub(super) const PENDING_MAX_COUNT: usize = 256;
+const PENDING_MAX_COUNT: usize = 256;
 
 /// Writes a record to this node's own log. The journal gets the fields `ASPEN_AUDIT_USER` and so on.
 pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
@@ -36,7 +40,19 @@ pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
     );
 }
 
-impl KvService {
+/// The cluster's audit log. Clones share it.
+#[derive(Clone)]
+pub struct AuditLog {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    pending: Arc<Semaphore>,
+}
+
+impl AuditLog {
+    pub(super) fn new(state: Arc<ReplicatedState>) -> Self {
+        Self { replica: state.replica.clone(), state, pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)) }
+    }
+
     /// Runs an operation and records it.
     ///
     /// # Errors
@@ -48,7 +64,7 @@ impl KvService {
         detail: &str,
         operation: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let record = AuditRecord::begin(self.node_id(), user, action, detail);
+        let record = AuditRecord::begin(self.replica.node_id(), user, action, detail);
         log(&record);
         self.try_record(&record).await;
         let result = operation.await;
@@ -64,8 +80,8 @@ impl KvService {
     }
 
     /// Records something that has happened, without waiting.
-    pub fn audit(&self, user: &str, action: &str, detail: &str) {
-        let record = AuditRecord::begin(self.node_id(), user, action, detail).done();
+    pub fn note(&self, user: &str, action: &str, detail: &str) {
+        let record = AuditRecord::begin(self.replica.node_id(), user, action, detail).done();
         log(&record);
         self.record_later(record);
     }
@@ -74,22 +90,23 @@ impl KvService {
     ///
     /// # Errors
     /// If the disk fails or hangs.
-    pub async fn audit_log(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
-        let reader = self.reader().clone();
-        let read = self.read_in_time(deadline(), runtime::blocking(move || reader.audit(count))).await?;
+    pub async fn newest(&self, count: usize) -> Result<Vec<AuditRecord>, KvError> {
+        let reader = self.replica.reader().clone();
+        let read =
+            self.replica.read_in_time(deadline(), runtime::blocking(move || reader.audit(count))).await?;
         read.map_err(unreadable)?.map_err(unreadable)
     }
 
     async fn try_record(&self, record: &AuditRecord) -> bool {
-        self.has_leader() && self.record(record.clone(), RECORD_WAIT_MS).await.is_ok()
+        self.replica.has_leader() && self.record(record.clone(), RECORD_WAIT_MS).await.is_ok()
     }
 
     fn record_later(&self, record: AuditRecord) {
-        let (service, place) = (self.clone(), self.0.pending_audits.clone().try_acquire_owned());
+        let (audit, place) = (self.clone(), self.pending.clone().try_acquire_owned());
         tokio::spawn(async move {
             let action = record.action.clone();
             let recorded = match &place {
-                Ok(_) => service.record(record, RECORD_TIMEOUT_MS).await,
+                Ok(_) => audit.record(record, RECORD_TIMEOUT_MS).await,
                 Err(_) => Err(KvError::Overloaded { in_work: PENDING_MAX_COUNT }),
             };
             if let Err(error) = recorded {
@@ -107,6 +124,6 @@ impl KvService {
     ) -> futures::future::BoxFuture<'_, Result<(), KvError>> {
         let request = Request { audit: Some(Box::new(record)), ..Request::new(Op::Noop(Noop {})) };
         let until = Instant::now() + Duration::from_millis(within_ms);
-        Box::pin(async move { self.run(request, until).await.map(drop) })
+        Box::pin(async move { self.state.run(request, until).await.map(drop) })
     }
 }

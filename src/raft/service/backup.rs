@@ -14,27 +14,42 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::{KvService, deadline};
+use super::deadline;
+use super::replica::Replica;
+use super::replicated_state::ReplicatedState;
 use crate::backend::BackupStream;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
-pub(super) const BACKUPS_MAX_COUNT: usize = 1;
+const BACKUPS_MAX_COUNT: usize = 1;
 
-impl KvService {
-    pub(super) async fn begin_backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
-        let permit = self.0.backups.clone().try_acquire_owned();
+/// Makes backups of this node's state.
+pub(super) struct Backups {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    running: Arc<Semaphore>,
+}
+
+impl Backups {
+    pub(super) fn new(state: Arc<ReplicatedState>) -> Self {
+        Self { replica: state.replica.clone(), state, running: Arc::new(Semaphore::new(BACKUPS_MAX_COUNT)) }
+    }
+
+    pub(super) async fn begin(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
+        let permit = self.running.clone().try_acquire_owned();
         let permit = permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?;
-        self.await_linearizable(deadline()).await?;
+        self.state.await_linearizable(deadline()).await?;
         self.ensure_room_for_backup(origin).await?;
-        let pieces = self.0.parts.reader.backup(origin).await.map_err(failed)?;
+        let pieces = self.replica.reader.backup(origin).await.map_err(failed)?;
         let bound = Duration::from_millis(limits::BACKUP_PIECE_TIMEOUT_MS);
         Ok(hand_over(pieces.stream(), permit, bound))
     }
 
     /// Refuses a backup that would use up what the log needs to go on.
     async fn ensure_room_for_backup(&self, origin: BackupOrigin) -> Result<(), KvError> {
-        let reader = self.0.parts.reader.clone();
-        let space = self.0.parts.disk.space().clone();
+        let reader = self.replica.reader.clone();
+        let space = self.replica.disk.space().clone();
         let checked = runtime::blocking(move || {
             let most = reader.file_bytes()?;
             if space.fits_now(most).is_ok() {
@@ -49,7 +64,7 @@ impl KvService {
         });
         match checked.await {
             Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(no_room))) => Err(self.disk_full(no_room)),
+            Ok(Ok(Err(no_room))) => Err(self.replica.disk_full(no_room)),
             Ok(Err(error)) | Err(error) => Err(failed(error)),
         }
     }
@@ -102,7 +117,6 @@ mod tests {
     use std::sync::Arc;
 
     use futures::TryStreamExt;
-    use tokio::sync::Semaphore;
 
     use super::*;
 

@@ -11,8 +11,10 @@ use futures::future::try_join_all;
 use tokio::time::MissedTickBehavior;
 
 use self::retention::{Extent, Retention, over_count};
-use super::{KvService, deadline, unreadable};
+use super::replicated_state::ReplicatedState;
+use super::{deadline, unreadable};
 use crate::consensus::observe::Route;
+use std::sync::Arc;
 
 /// Time that a compaction waits until the history is deleted. The leader deletes the rest in the background.
 pub const COMPACT_WAIT_MS: u64 = 20_000;
@@ -31,8 +33,8 @@ const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
 /// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
 /// is dropped.
-pub async fn keep_bounded(service: KvService, keep_revisions: u64) {
-    let mut checks = Checks::new(&service);
+pub async fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) {
+    let mut checks = Checks::new(&state);
     loop {
         let extent = checks.next().await;
         if checks.leads() {
@@ -43,8 +45,8 @@ pub async fn keep_bounded(service: KvService, keep_revisions: u64) {
 
 /// Keeps the last 15 minutes of history unless a disk needs the space, and bounds the rest in revisions and in bytes.
 /// Runs until it is dropped.
-pub async fn keep_recent(service: KvService) {
-    let (mut checks, mut retention) = (Checks::new(&service), Retention::default());
+pub async fn keep_recent(state: Arc<ReplicatedState>) {
+    let (mut checks, mut retention) = (Checks::new(&state), Retention::default());
     let mut has_warned = false;
     loop {
         let extent = checks.next().await;
@@ -53,8 +55,8 @@ pub async fn keep_recent(service: KvService) {
         if !checks.leads() {
             continue;
         }
-        let short = reserve_of_short_disk(&service);
-        let measure = |from, up_to| service.reader().measure_history(from, up_to);
+        let short = reserve_of_short_disk(&state);
+        let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
         let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
             tracing::warn!("the size of the history could not be measured: {error}");
             None
@@ -74,53 +76,53 @@ pub async fn keep_recent(service: KvService) {
 }
 
 /// The smallest reserve among the disks that are short of space, if any is.
-fn reserve_of_short_disk(service: &KvService) -> Option<u64> {
+fn reserve_of_short_disk(state: &ReplicatedState) -> Option<u64> {
     // The leader acts before writes are refused, and while the next snapshot still fits.
-    let state_bytes = service.reader().last_file_bytes();
-    let own = service.0.parts.disk.space().found();
+    let state_bytes = state.replica.reader().last_file_bytes();
+    let own = state.replica.disk.space().found();
     let own = own.filter(|own| own.free_bytes < 2 * own.reserve_bytes + state_bytes);
     // Other members report their disks only once they are full.
-    let others = service.0.disk_reports.unwell(std::time::Instant::now()).into_values();
+    let others = state.replica.disk_reports.unwell(std::time::Instant::now()).into_values();
     let full = others.filter(|disk| matches!(disk.state, DiskState::Full | DiskState::Exhausted));
     full.filter_map(|disk| disk.reserve_bytes).chain(own.map(|own| own.reserve_bytes)).min()
 }
 
 /// The periodic checks of the history.
 struct Checks<'s> {
-    service: &'s KvService,
+    state: &'s ReplicatedState,
     ticks: tokio::time::Interval,
     /// Up to where this leader has had the history deleted.
     purged: Option<Revision>,
 }
 
 impl<'s> Checks<'s> {
-    fn new(service: &'s KvService) -> Self {
+    fn new(state: &'s ReplicatedState) -> Self {
         let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { service, ticks, purged: None }
+        Self { state, ticks, purged: None }
     }
 
     async fn next(&mut self) -> Extent {
         self.ticks.tick().await;
-        let reader = self.service.reader();
+        let reader = self.state.replica.reader();
         Extent { newest: reader.revision(), compacted: reader.compacted_revision() }
     }
 
     fn leads(&mut self) -> bool {
-        let leads = self.service.route() == Route::Local;
+        let leads = self.state.replica.route() == Route::Local;
         self.purged = self.purged.filter(|_| leads);
         leads
     }
 
     async fn compact_and_purge(&mut self, due: Option<Revision>) {
         if let Some(revision) = due
-            && let Err(error) = self.service.run(Request::compact(revision), deadline()).await
+            && let Err(error) = self.state.run(Request::compact(revision), deadline()).await
         {
             tracing::warn!("the history up to revision {revision} was not compacted: {error}");
         }
-        let compacted = self.service.reader().compacted_revision();
+        let compacted = self.state.replica.reader().compacted_revision();
         if self.purged != Some(compacted) {
-            match purge_history(self.service).await {
+            match purge_history(self.state).await {
                 Ok(()) => self.purged = Some(compacted),
                 Err(error) => {
                     tracing::warn!("the deletion of compacted history failed and is tried again: {error}");
@@ -131,15 +133,15 @@ impl<'s> Checks<'s> {
 }
 
 /// Has compacted history deleted, step by step.
-pub(super) async fn purge_history(service: &KvService) -> Result<(), KvError> {
+pub(super) async fn purge_history(state: &ReplicatedState) -> Result<(), KvError> {
     loop {
         for _ in 0..PURGE_BACKLOG_STEPS {
-            if !purge_step(service).await? {
+            if !purge_step(state).await? {
                 return Ok(());
             }
         }
-        while service.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
-            let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(service))).await?;
+        while state.replica.reader().has_purge_backlog(PURGE_BACKLOG_STEPS).await.map_err(unreadable)? {
+            let more = try_join_all((0..PURGE_IN_FLIGHT_COUNT).map(|_| purge_step(state))).await?;
             // A node that lags sees a backlog that is gone already.
             if more.contains(&false) {
                 break;
@@ -149,15 +151,15 @@ pub(super) async fn purge_history(service: &KvService) -> Result<(), KvError> {
 }
 
 /// Returns whether more is left.
-async fn purge_step(service: &KvService) -> Result<bool, KvError> {
-    let reply = service.run(Request::new(HistoryPurge {}), deadline()).await?;
+async fn purge_step(state: &ReplicatedState) -> Result<bool, KvError> {
+    let reply = state.run(Request::new(HistoryPurge {}), deadline()).await?;
     Ok(matches!(reply.outcome, Some(Outcome::HistoryPurge(HistoryPurgeReply { more: true }))))
 }
 
 /// Waits until compacted history is deleted, or for `COMPACT_WAIT_MS`: the leader goes on with it then.
-pub(super) async fn await_purge(service: &KvService) {
+pub(super) async fn await_purge(state: &ReplicatedState) {
     let bound = Duration::from_millis(COMPACT_WAIT_MS);
-    if !matches!(tokio::time::timeout(bound, purge_history(service)).await, Ok(Ok(()))) {
+    if !matches!(tokio::time::timeout(bound, purge_history(state)).await, Ok(Ok(()))) {
         tracing::debug!("compacted history is deleted in the background");
     }
 }

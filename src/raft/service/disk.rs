@@ -1,6 +1,5 @@
 //! Keeps the cluster writable while disks fill up, and gives space back.
 
-mod admission;
 pub mod defragment;
 pub mod monitor;
 pub mod reclaim;

@@ -12,10 +12,18 @@ use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use tokio::time::Instant;
 
+use super::answer::Steps;
 use super::answer::{Answer, Effect};
-use super::leader_view::millis;
-use super::{KvService, compactor, deadline, deadline_of};
+use super::backup::Backups;
+use super::membership::status;
+use super::millis;
+use super::replica::Replica;
+use super::replicated_state::ReplicatedState;
+use super::reply_memory::ReplyMemory;
+use super::{compactor, deadline, deadline_of};
 use crate::backend::{BackupStream, KeyValueStore};
+use crate::consensus::observe;
+use std::sync::Arc;
 
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
@@ -23,15 +31,30 @@ const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 /// Memory that an operation of a transaction takes while it is answered: its request, its listing and its response.
 const OPERATION_BYTES: usize = 1_024;
 
+/// Serves the reads and writes of this node's clients.
+pub struct KvService {
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
+    replies: Arc<ReplyMemory>,
+    steps: Arc<Steps>,
+    backups: Backups,
+}
+
 impl KvService {
+    pub(super) fn new(state: Arc<ReplicatedState>, replies: Arc<ReplyMemory>) -> Self {
+        let replica = state.replica.clone();
+        let steps = Arc::new(Steps::new(replica.clone(), replies.clone()));
+        Self { backups: Backups::new(state.clone()), replica, state, replies, steps }
+    }
+
     /// The limits of the requests that this node accepts.
     pub fn limits(&self) -> limits::RequestLimits {
-        self.0.parts.limits
+        self.replica.limits
     }
 
     /// Whether a request is waiting for the memory that other replies hold.
     pub fn is_short_of_reply_memory(&self) -> bool {
-        self.0.replies.is_short()
+        self.replies.is_short()
     }
 
     /// Reads a range as etcd does: all that is asked for, with the exact number of keys.
@@ -59,7 +82,7 @@ impl KvService {
             return Ok(answer);
         }
         let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
-        request.may_defer_keys = !is_plain_put && self.cluster_version()? >= ClusterVersion::SECOND;
+        request.may_defer_keys = !is_plain_put && self.replica.cluster_version()? >= ClusterVersion::SECOND;
         let (effect, until) = (Effect::Applied(Instant::now()), deadline_of(&request));
         let (index, WriteReply { reply, share }) = match self.write_logged(&mut request).await {
             Ok(written) => written,
@@ -83,7 +106,7 @@ impl KvService {
         }
         drop(share);
         let answer = Box::pin(async {
-            self.read_in_time(until.max(deadline()), self.reader().applied(index)).await?;
+            self.replica.read_in_time(until.max(deadline()), self.replica.reader().applied(index)).await?;
             self.answer_txn(Query::Deferred(op, response)).await
         });
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
@@ -99,14 +122,14 @@ impl KvService {
                 | KvError::HistoryTooLong { .. }
         );
         if is_of_limit && !request.follows_version_2 && !request.may_defer_keys {
-            self.lacks_version(ClusterVersion::SECOND)
+            self.replica.lacks_version(ClusterVersion::SECOND)
         } else {
             error
         }
     }
 
     fn check(&self, request: &Request) -> Result<(), KvError> {
-        request.ensure_within(&self.0.parts.limits)?;
+        request.ensure_within(&self.replica.limits)?;
         request.validate()
     }
 
@@ -123,10 +146,10 @@ impl KvService {
 
     /// Has a checked request applied under the newest rules that the cluster has. Returns its log index too.
     async fn write_logged(&self, request: &mut Request) -> Result<(u64, WriteReply), KvError> {
-        let replies = &self.0.replies;
+        let replies = &self.replies;
         let reserved = replies.reserve_for_write(request).await?;
         let until = deadline_of(request);
-        let (index, reply) = self.run_at_index(request, until).await?;
+        let (index, reply) = self.state.run_at_index(request, until).await?;
         let bytes = prost::Message::encoded_len(&reply);
         let reserved = match reserved {
             _ if bytes <= UNCOUNTED_MAX_BYTES => None,
@@ -140,7 +163,19 @@ impl KvService {
 
     /// Waits until this node's state may answer a read.
     async fn await_readable(&self, is_serializable: bool, until: Instant) -> Result<(), KvError> {
-        if is_serializable { self.ensure_readable() } else { self.await_linearizable(until).await }
+        if is_serializable { self.ensure_readable() } else { self.state.await_linearizable(until).await }
+    }
+
+    /// Refuses a read of this node's own state where that is of no cluster, of the past, or not there yet.
+    fn ensure_readable(&self) -> Result<(), KvError> {
+        if !observe::look(&self.replica.raft, observe::is_initialized) {
+            return Err(KvError::NotInitialized);
+        }
+        self.replica.ensure_member()?;
+        if !self.replica.is_recovered() {
+            return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
+        }
+        Ok(())
     }
 
     /// [`Self::answer`] for a query that may have very many operations, each of which takes memory beside its keys.
@@ -149,22 +184,22 @@ impl KvService {
         if bytes <= FIRST_STEP_MAX_BYTES {
             return self.answer(query, deadline()).await;
         }
-        let reserved = self.0.replies.operations.reserve(bytes).await?;
+        let reserved = self.replies.operations.reserve(bytes).await?;
         let answer = self.answer(query, deadline()).await?;
         Ok(Answer { share: ReplyShare::new((answer.share, reserved)), ..answer })
     }
 
     /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.
     async fn answer(&self, query: Query, mut until: Instant) -> Result<Answer, KvError> {
-        let (pool, mut reserved) = (&self.0.replies.small, None);
+        let (pool, mut reserved) = (&self.replies.small, None);
         loop {
-            let found = self.read_in_time(until, self.reader().find(query.clone())).await??;
+            let found = self.replica.read_in_time(until, self.replica.reader().find(query.clone())).await??;
             let bytes = found.0.response.encoded_len();
             if bytes <= UNCOUNTED_MAX_BYTES {
-                return Ok(Answer::new(self, found, ReplyShare::default()));
+                return Ok(Answer::new(&self.steps, found, ReplyShare::default()));
             }
             if let Some(reserved) = reserved.or_else(|| pool.try_reserve(bytes)) {
-                return Ok(Answer::new(self, found, reserved.keep(bytes)));
+                return Ok(Answer::new(&self.steps, found, reserved.keep(bytes)));
             }
             drop(found);
             reserved = Some(pool.reserve(bytes.max(FIRST_STEP_MAX_BYTES)).await?);
@@ -185,7 +220,7 @@ impl KeyValueStore for KvService {
         self.check(&request)?;
         request.cuts_ranges = matches!(request.op(), Op::Txn(_))
             && request.reads()
-            && self.cluster_version()? >= ClusterVersion::SECOND;
+            && self.replica.cluster_version()? >= ClusterVersion::SECOND;
         if let Some(answer) = self.answer_if_read(&request).await? {
             match Box::pin(answer.into_whole()).await {
                 // Through the log its ranges are cut.
@@ -195,7 +230,7 @@ impl KeyValueStore for KvService {
         }
         let (_, written) = self.write_logged(&mut request).await?;
         if matches!(request.op(), Op::Compaction(compaction) if compaction.physical) {
-            compactor::await_purge(self).await;
+            compactor::await_purge(&self.state).await;
         }
         Ok(written)
     }
@@ -205,7 +240,7 @@ impl KeyValueStore for KvService {
         let until = deadline();
         self.await_readable(request.serializable, until).await?;
         // What is applied after this moment can only make the answer fresher.
-        let fresh_at = request.serializable.then(|| self.fresh_at());
+        let fresh_at = request.serializable.then(|| self.state.router.views.fresh_at());
         let mut answer = self.answer(Query::Page(request), until).await?;
         if !answer.missing.is_empty() {
             answer = Box::pin(answer.into_page()).await?;
@@ -221,6 +256,6 @@ impl KeyValueStore for KvService {
     }
 
     async fn backup(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
-        self.begin_backup(origin).await
+        self.backups.begin(origin).await
     }
 }

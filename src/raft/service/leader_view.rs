@@ -6,36 +6,29 @@
 //! # Invariants
 //! One question is under way at a time, and after each there is a pause of one heartbeat interval.
 
-use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
 use openraft::ServerState;
 
-use super::retry::Attempt;
-use super::{Inner, KvService};
-use crate::consensus::check_quorum::Silence;
+use super::millis;
+use super::replica::Replica;
 use crate::consensus::membership;
-use crate::consensus::observe::{self, Metrics, Route};
-use crate::forward::{ForwardReply, ForwardRequest};
+use crate::consensus::observe::{self, Metrics};
+use std::sync::{Arc, Mutex};
 
-/// The last answer of a leader, and when it was asked for.
-pub(super) type LastView = Option<(Instant, LeaderView)>;
-
-/// Keeps asking the leader, and silences this node while it leads without a majority, until the service is dropped.
-pub(super) async fn follow(service: Weak<Inner>) {
-    let mut silence = Silence::default();
-    while let Some(inner) = service.upgrade() {
-        let service = KvService(inner);
-        silence.look(&service.0.parts.raft, &service.0.parts.timings);
-        let pause = Duration::from_millis(service.0.parts.timings.heartbeat_interval_ms);
-        service.look().await;
-        drop(service);
-        tokio::time::sleep(pause).await;
-    }
+/// This node's own view while it leads, and otherwise the last one that it got from a leader.
+pub(super) struct LeaderViews {
+    replica: Arc<Replica>,
+    /// The leader's last answer, and when it was asked for.
+    heard: Mutex<Option<(Instant, LeaderView)>>,
 }
 
-impl KvService {
+impl LeaderViews {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        Self { replica, heard: Mutex::default() }
+    }
+
     /// What this node knows as the leader.
     pub(super) fn leader_view(&self) -> Result<LeaderView, KvError> {
         let unconfirmed = || KvError::NoQuorum {
@@ -43,7 +36,7 @@ impl KvService {
             reason: "no majority of the voters has confirmed the leader yet".to_owned(),
         };
         let (applied_index, confirmed_at) = self.confirmation().ok_or_else(unconfirmed)?;
-        let members = observe::look(&self.0.parts.raft, |metrics| {
+        let members = observe::look(&self.replica.raft, |metrics| {
             metrics.membership_config.nodes().map(|(node_id, _)| progress(metrics, *node_id)).collect()
         });
         Ok(LeaderView { applied_index, confirmed_ago: confirmed_at.elapsed(), members })
@@ -52,8 +45,8 @@ impl KvService {
     /// The moment from before which this node's state holds every acknowledged write; absent if it does not know.
     pub(super) fn fresh_at(&self) -> Option<Instant> {
         self.note_own_confirmation();
-        let parts = &self.0.parts;
-        parts.freshness.fresh_at(parts.reader.applied_index())
+        let replica = &self.replica;
+        replica.freshness.fresh_at(replica.reader.applied_index())
     }
 
     /// How far a member has got, by the newest word of a leader.
@@ -62,10 +55,10 @@ impl KvService {
             return progress(metrics, node_id);
         }
         let unknown = MemberProgress { node_id, matched_index: None, last_heard_ms: None };
-        let heard = self.0.heard.lock().expect("no code panics while it holds this lock");
+        let heard = self.heard.lock().expect("no code panics while it holds this lock");
         let Some((asked_at, view)) = &*heard else { return unknown };
         let ago_ms = millis(asked_at.elapsed());
-        if ago_ms > self.0.parts.timings.quorum_lost_after_ms() {
+        if ago_ms > self.replica.timings.quorum_lost_after_ms() {
             return unknown;
         }
         let known = view.members.iter().find(|member| member.node_id == node_id);
@@ -75,45 +68,39 @@ impl KvService {
         })
     }
 
-    async fn look(&self) {
-        let parts = &self.0.parts;
-        self.note_own_confirmation();
-        let Route::Remote(leader) = self.route() else { return };
-        let asked_at = Instant::now();
-        let bound_ms = parts.timings.election_timeout_max_ms;
-        let repeatable = true;
-        let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
-        let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer else { return };
+    /// Takes the leader's answer to a query that was sent at `asked_at`.
+    pub(super) fn note(&self, asked_at: Instant, view: LeaderView) {
+        let Replica { freshness, reader, .. } = &*self.replica;
         if let Some(moment) = asked_at.checked_sub(view.confirmed_ago) {
-            parts.freshness.confirmed(view.applied_index, moment, parts.reader.applied_index());
+            freshness.confirmed(view.applied_index, moment, reader.applied_index());
         }
-        *self.0.heard.lock().expect("no code panics while it holds this lock") = Some((asked_at, view));
+        *self.heard.lock().expect("no code panics while it holds this lock") = Some((asked_at, view));
     }
 
-    fn note_own_confirmation(&self) {
+    pub(super) fn note_own_confirmation(&self) {
         if let Some((applied_index, moment)) = self.confirmation() {
-            self.0.parts.freshness.confirmed(applied_index, moment, Some(applied_index));
+            self.replica.freshness.confirmed(applied_index, moment, Some(applied_index));
         }
     }
 
     /// If this node leads: its state up to this index holds every write that was acknowledged before this moment.
     fn confirmation(&self) -> Option<(u64, Instant)> {
-        let parts = &self.0.parts;
-        let confirmed_at = observe::look(&parts.raft, |metrics| {
+        let replica = &self.replica;
+        let confirmed_at = observe::look(&replica.raft, |metrics| {
             // What earlier leaders have committed is applied once an entry of this leader is.
             let is_caught_up =
                 metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
             if metrics.state != ServerState::Leader || !is_caught_up {
                 return None;
             }
-            parts.freshness.quorum.confirmed_at(metrics)
+            replica.freshness.quorum.confirmed_at(metrics)
         })?;
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
-            return Some((parts.reader.applied_index()?, Instant::now()));
+            return Some((replica.reader.applied_index()?, Instant::now()));
         }
         // Every write that this leader has acknowledged by now is applied here.
-        Some((parts.reader.applied_index()?, confirmed_at))
+        Some((replica.reader.applied_index()?, confirmed_at))
     }
 }
 
@@ -127,9 +114,4 @@ fn progress(metrics: &Metrics, node_id: NodeId) -> MemberProgress {
         matched_index: membership::matched_index(metrics, node_id),
         last_heard_ms: heard.map(|heard| millis(openraft::Instant::elapsed(&**heard))),
     }
-}
-
-/// A time in whole milliseconds, rounded up: what is called as old is never older.
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

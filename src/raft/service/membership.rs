@@ -1,12 +1,9 @@
 //! Forming the cluster and changing its members: the first control backend's other half.
 
-pub mod addresses;
 pub mod bootstrap_status;
-pub mod join;
-mod leader_transfer;
+pub mod promotion;
 pub mod removal;
 pub(crate) mod status;
-mod version;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,9 +20,10 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use self::bootstrap_status::FoundingProgress;
-use self::version::Starts;
-use super::leader_view::millis;
-use super::{Inner, KvService, deadline, left};
+use super::reconfiguration::version::{self, Starts};
+use super::replica::Replica;
+use super::replicated_state::ReplicatedState;
+use super::{deadline, left, millis};
 use crate::backend::ClusterController;
 use crate::consensus::membership;
 use crate::consensus::observe::{self, Metrics};
@@ -37,7 +35,8 @@ pub type OwnPeer = Arc<dyn Fn() -> Peer + Send + Sync>;
 
 /// Forms the cluster and changes its members, over Raft.
 pub struct RaftCluster {
-    service: KvService,
+    replica: Arc<Replica>,
+    state: Arc<ReplicatedState>,
     metadata: Metadata,
     own: OwnPeer,
     founding: Option<FoundingProgress>,
@@ -45,8 +44,8 @@ pub struct RaftCluster {
 
 impl RaftCluster {
     /// Joins the parts.
-    pub fn new(service: KvService, metadata: Metadata, own: OwnPeer) -> Self {
-        Self { service, metadata, own, founding: None }
+    pub fn new(state: Arc<ReplicatedState>, metadata: Metadata, own: OwnPeer) -> Self {
+        Self { replica: state.replica.clone(), state, metadata, own, founding: None }
     }
 
     /// The same on a node that makes no cluster by itself: it founds one with others, or was let into one.
@@ -61,8 +60,7 @@ impl RaftCluster {
     /// Where the node belongs to a cluster already, or the id could not be written down.
     pub async fn found(&self, cluster_id: ClusterId, others: Vec<Peer>) -> Result<(), ClusterError> {
         let own = (self.own)();
-        let inner = self.inner();
-        if observe::is_initialized(&observe::metrics(&inner.parts.raft)) {
+        if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
             return Err(ClusterError::AlreadyInitialized { node_id: own.node_id });
         }
         // The id is on disk before the cluster exists. After a crash in between, it is used again.
@@ -71,10 +69,17 @@ impl RaftCluster {
         let storage = |reason: String| KvError::Storage { reason };
         adopted.map_err(|error| storage(error.to_string()))?.map_err(|error| storage(error.to_string()))?;
         let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-        let made = inner.parts.operations.run(Operation::Init { own, others }, bound).await;
+        let made = self
+            .state
+            .router
+            .reconfiguration
+            .changes
+            .operations
+            .run(Operation::Init { own, others }, bound)
+            .await;
         made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
         // Raft's metrics tell a moment later.
-        let initialized = inner.parts.raft.wait(Some(bound));
+        let initialized = self.replica.raft.wait(Some(bound));
         let initialized = initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
         initialized.map_err(|_| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })?;
         Ok(())
@@ -86,7 +91,7 @@ impl RaftCluster {
     /// If the node belongs to a cluster already, or waits to join one.
     pub async fn init_here(&self) -> Result<ClusterStatus, ClusterError> {
         if let Some(progress) = &self.founding
-            && !observe::is_initialized(&observe::metrics(&self.inner().parts.raft))
+            && !observe::is_initialized(&observe::metrics(&self.replica.raft))
         {
             return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
         }
@@ -98,42 +103,39 @@ impl RaftCluster {
         // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
         // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
         // for a word that there is none.
-        if let Err(error) = self.service.await_linearizable(deadline()).await {
+        if let Err(error) = self.state.await_linearizable(deadline()).await {
             tracing::warn!("the cluster is made, and does not serve yet: {error}");
             return Ok(self.status());
         }
         // Before anybody votes with it: the first directory of the first member.
-        self.service.note_members().await;
-        self.service.raise_version(&mut Starts::default()).await;
+        let admissions = &self.state.router.reconfiguration.admissions;
+        admissions.note_members().await;
+        version::raise(admissions, &mut Starts::default()).await;
         Ok(self.status())
     }
 
     /// Refuses to found a cluster whose id this node has from another member: both would pass for the same one. An id
     /// that nobody else knows is left over from a founding that was broken off.
     fn ensure_own(&self, cluster_id: ClusterId) -> Result<(), ClusterError> {
-        let parts = &self.inner().parts;
-        let has_others = !self.metadata.peers().is_empty() || parts.forwarder.whereabouts().len() > 1;
-        if !has_others || observe::is_initialized(&observe::metrics(&parts.raft)) {
+        let replica = &self.replica;
+        let has_others = !self.metadata.peers().is_empty() || replica.peers.addresses().len() > 1;
+        if !has_others || observe::is_initialized(&observe::metrics(&replica.raft)) {
             return Ok(());
         }
-        let node_id = self.service.node_id();
+        let node_id = self.replica.node_id();
         let waits_for = format!(
             "it belongs to cluster {cluster_id}, and has none of its data. If it has lost its data directory, remove it on another member (`aspen member remove {node_id}`), and let it join with a ticket on an empty directory"
         );
         Err(ClusterError::MakesNoCluster { waits_for })
     }
 
-    fn inner(&self) -> &Inner {
-        &self.service.0
-    }
-
     async fn change(&self, request: ForwardRequest) -> Result<MembershipChanged, ClusterError> {
         let until = Instant::now() + Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
         // The change itself would take much longer to notice that the quorum is missing.
-        self.service.confirmed_index(deadline()).await?;
+        self.state.confirmed_index(deadline()).await?;
         // Both operations say what shall be, so doing one again changes nothing.
         let repeatable = true;
-        match self.service.lead_or_forward(request, repeatable, millis(left(until))).await? {
+        match self.state.router.lead_or_forward(request, repeatable, millis(left(until))).await? {
             ForwardReply::Membership(changed) => Ok(changed),
             other => panic!("a change of the membership was answered with {other:?}"),
         }
@@ -141,16 +143,16 @@ impl RaftCluster {
 
     /// The membership in which a change of unknown outcome is made, if that can be told within the bound.
     async fn made(&self, change: &MembershipChange, bound: Duration) -> Option<MembershipChanged> {
-        let raft = &self.inner().parts.raft;
+        let raft = &self.replica.raft;
         let known = || observe::look(raft, membership::current);
-        if self.service.is_removed() {
+        if self.replica.is_removed() {
             // The leader cuts a node off as soon as it is no member, before there is an answer. Whether any other
             // part of the change was made cannot be known here.
-            let own = BTreeSet::from([self.service.node_id()]);
+            let own = BTreeSet::from([self.replica.node_id()]);
             let is_all = change.voters.is_none() && change.remove == own;
             return is_all.then(|| known().without(&own));
         }
-        tokio::time::timeout(bound, self.service.await_linearizable(deadline())).await.ok()?.ok()?;
+        tokio::time::timeout(bound, self.state.await_linearizable(deadline())).await.ok()?.ok()?;
         let known = known();
         let is_gone = |node_id| !known.voters.contains(node_id) && !known.learners.contains(node_id);
         let votes = |voters: &BTreeSet<NodeId>| known.voters.iter().eq(voters.difference(&change.remove));
@@ -162,7 +164,7 @@ impl RaftCluster {
 #[async_trait]
 impl ClusterController for RaftCluster {
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {
-        match &self.inner().parts.control {
+        match &self.state.router.control {
             Some(control) => control.init().await,
             None => self.init_here().await,
         }
@@ -176,7 +178,7 @@ impl ClusterController for RaftCluster {
         let request = ForwardRequest::IssueTicket { hash, ttl_ms, uses };
         // To issue the same again changes nothing.
         let repeatable = true;
-        match self.service.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
+        match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
             ForwardReply::TicketIssued { expires_at_ms } => Ok(expires_at_ms),
             other => panic!("a ticket was answered with {other:?}"),
         }
@@ -184,8 +186,8 @@ impl ClusterController for RaftCluster {
 
     async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
         // One that was just revoked, on whichever member, is not shown.
-        self.service.await_linearizable(deadline()).await?;
-        let tickets = self.inner().parts.reader.outstanding_tickets(now_ms());
+        self.state.await_linearizable(deadline()).await?;
+        let tickets = self.replica.reader.outstanding_tickets(now_ms());
         tickets.map_err(|error| KvError::Storage { reason: error.to_string() }.into())
     }
 
@@ -196,7 +198,7 @@ impl ClusterController for RaftCluster {
         let request = ForwardRequest::RevokeTicket { id };
         // To revoke it again changes nothing.
         let repeatable = true;
-        match self.service.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
+        match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
             ForwardReply::TicketRevoked => Ok(()),
             other => panic!("the revocation of a ticket was answered with {other:?}"),
         }
@@ -205,13 +207,13 @@ impl ClusterController for RaftCluster {
     async fn replace(&self, old: NodeId, new: Peer) -> Result<MembershipChanged, ClusterError> {
         let new_id = new.node_id;
         // The new node gets a vote if the old one has it.
-        self.service.await_linearizable(deadline()).await?;
+        self.state.await_linearizable(deadline()).await?;
         let look = |metrics: &Metrics| {
             let membership = &metrics.membership_config;
             let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
             (membership.get_node(&old).is_some(), voters)
         };
-        let (is_member, voters) = observe::look(&self.inner().parts.raft, look);
+        let (is_member, voters) = observe::look(&self.replica.raft, look);
         if !is_member || old == new_id {
             return Err(ClusterError::UnknownNode { node_id: old });
         }
@@ -223,17 +225,18 @@ impl ClusterController for RaftCluster {
     }
 
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        let raft = &self.inner().parts.raft;
+        let raft = &self.replica.raft;
         let before = observe::look(raft, |metrics| metrics.current_leader);
         let request = ForwardRequest::TransferLeader(to);
-        let asked = self.service.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
+        let asked =
+            self.state.router.lead_or_forward(request, to.is_some(), limits::MEMBERSHIP_TIMEOUT_MS).await;
         match asked {
             Ok(ForwardReply::Leads { node_id }) => Ok(node_id),
             Ok(other) => panic!("a transfer of the leadership was answered with {other:?}"),
             // The old leader is deposed before its answer is here; what was asked for has happened then.
             Err(ClusterError::Kv(KvError::OutcomeUnknown { .. })) => {
                 let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(|now| Some(now) != before);
-                let bound = Duration::from_millis(self.inner().parts.timings.quorum_lost_after_ms());
+                let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
                 let waited = raft.wait(Some(bound)).metrics(taken, "another node leads").await;
                 let leader = waited.ok().and_then(|metrics| metrics.current_leader);
                 leader.ok_or_else(|| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS }.into())
@@ -254,7 +257,7 @@ impl ClusterController for RaftCluster {
     }
 
     fn status(&self) -> ClusterStatus {
-        status::status(&self.service, &self.metadata, self.founding.as_ref())
+        status::status(&self.replica, &self.state.router.views, &self.metadata, self.founding.as_ref())
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {

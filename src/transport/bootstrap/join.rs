@@ -22,20 +22,26 @@ use irpc::rpc_requests;
 use irpc_iroh::IrohRemoteConnection;
 use serde::{Deserialize, Serialize};
 
+use crate::endpoint::NodeEndpoint;
+use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
+use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
-use crate::relay::Reach;
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::wire::messages::{self, ALPN_JOIN};
-use crate::{Transport, WIRE_CONNECT_TIMEOUT_MS, legacy};
+use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Strangers with a ticket that are served at a time. Further ones are refused and try again.
 pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
 
 /// Largest request to join: a secret and some addresses.
 pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
+
+const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
 /// The code that a stranger is turned away with while too many are served.
 const BUSY: u32 = 503;
@@ -105,10 +111,20 @@ impl From<String> for NoAnswer {
     }
 }
 
-impl Transport {
+/// Answers nodes that present a join ticket.
+pub(crate) struct JoinServer {
+    endpoint: Arc<NodeEndpoint>,
+    running: Semaphore,
+}
+
+impl JoinServer {
+    pub(crate) fn new(endpoint: Arc<NodeEndpoint>) -> Self {
+        Self { endpoint, running: Semaphore::new(JOIN_RUNNING_MAX_COUNT) }
+    }
+
     /// Serves one stranger; true if it had a ticket that this cluster took.
     pub(crate) async fn serve_join(&self, connection: &Connection, handlers: &Handlers) -> bool {
-        let Ok(_permit) = self.0.joins.try_acquire() else {
+        let Ok(_permit) = self.running.try_acquire() else {
             connection.close(VarInt::from_u32(BUSY), b"too many new nodes at a time: try again");
             return false;
         };
@@ -134,7 +150,8 @@ impl Transport {
         let accepted = tokio::time::timeout(limit, connection.accept_bi()).await;
         let accepted = accepted.map_err(|_| StreamError::TooSlow(WIRE_REQUEST_READ_TIMEOUT_MS))?;
         let (send, mut recv) = accepted.map_err(std::io::Error::from)?;
-        let request: JoinProtocol = self.read_opening(connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
+        let request: JoinProtocol =
+            legacy::read_opening(&self.endpoint, connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
         let JoinMessage::Join(WithChannels { inner, tx, .. }) = request.with_remote_channels(recv, send);
         let key = public_key(&connection.remote_id());
         let answer = self.join(key, inner, handlers).await;
@@ -142,7 +159,7 @@ impl Transport {
             Ok(Welcomed { node_id, .. }) => {
                 tracing::info!(%key, "a new node comes in with a ticket, as node {node_id}");
                 // It calls before it is a member here, and comes again.
-                self.0.stranger_log.expect_call_of(key);
+                self.endpoint.stranger_log.expect_call_of(key);
             }
             Err(error) => {
                 tracing::warn!(%key, "a new node was not let in: {error}");
@@ -160,32 +177,30 @@ impl Transport {
         handlers: &Handlers,
     ) -> Result<Welcomed, ClusterError> {
         let JoinRequest { cluster_id: given, secret, incarnation, wants_vote, supports, info } = request;
-        let own = self.0.metadata.cluster_id();
+        let own = self.endpoint.metadata.cluster_id();
         if own != Some(given) {
             return Err(JoinRefusal::OtherCluster { given, own }.into());
         }
         let joiner = Joiner { public_key, incarnation, wants_vote, supports };
         let info = info.map(|info| NodeInfo { public_key, ..info });
         let node_id = handlers.forward.join(JoinCall { hash: secret.hash(), joiner, info }).await?;
-        Ok(Welcomed { node_id, members: self.some_members(PEER_ADDRESSES_MAX_COUNT) })
+        Ok(Welcomed { node_id, members: self.endpoint.some_members(PEER_ADDRESSES_MAX_COUNT) })
     }
+}
 
-    /// This node, and other members, up to a number.
-    pub fn some_members(&self, max_count: usize) -> Vec<Peer> {
-        let others = self.book().members().into_iter().filter_map(|node_id| self.book().lookup(node_id));
-        [self.own_peer()].into_iter().chain(others).take(max_count).collect()
-    }
-
-    /// Asks members, one after the other, to be made one of them.
-    ///
-    /// # Errors
-    /// [`JoinError`], of the last one that was asked.
-    pub async fn ask_to_join(&self, members: &[Peer], request: JoinRequest) -> Result<Welcomed, JoinError> {
-        let request = JoinRequest { info: Some(self.own_peer().info), ..request };
-        let own = self.node_id();
-        let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).cloned().collect();
-        ask_in_turn(&self.0.endpoint, &others, &request, self.0.timeouts.connect).await
-    }
+/// Asks members, one after the other, to be made one of them.
+///
+/// # Errors
+/// [`JoinError`], of the last one that was asked.
+pub async fn ask_to_join(
+    endpoint: &NodeEndpoint,
+    members: &[Peer],
+    request: JoinRequest,
+) -> Result<Welcomed, JoinError> {
+    let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
+    let own = endpoint.node_id();
+    let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).cloned().collect();
+    ask_in_turn(&endpoint.iroh, &others, &request, endpoint.timeouts.connect).await
 }
 
 /// Takes a ticket to the members that it names, before the node has an id: from an endpoint of its own, at

@@ -14,18 +14,32 @@ use aspen_raft::consensus::observe;
 use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
 
-use crate::Transport;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::ticket::node::public_key;
 use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
+use aspen_model::Founders;
 
-impl Transport {
+/// Both sides of the static bootstrap.
+#[derive(Clone)]
+pub struct StaticBootstrap {
+    dialer: Dialer,
+    /// The initial members, if the settings ask for a static bootstrap.
+    founders: Option<Founders>,
+}
+
+impl StaticBootstrap {
+    /// A node without `founders` only answers that it takes no part.
+    pub fn new(dialer: Dialer, founders: Option<Founders>) -> Self {
+        Self { dialer, founders }
+    }
+
     /// How this node stands to founding a cluster.
     pub async fn founding_view(&self, raft: &RaftHandle) -> FoundingView {
-        let metadata = &self.0.metadata;
+        let metadata = &self.dialer.endpoint.metadata;
         FoundingView {
-            founders: self.0.founders.clone(),
+            founders: self.founders.clone(),
             cluster_id: metadata.cluster_id(),
             agreed: metadata.founding().map(|founding| founding.cluster_id),
             // A node whose Raft has stopped must not pass for a new one.
@@ -57,10 +71,11 @@ impl Transport {
         node_id: NodeId,
         ask: impl AsyncFnOnce(irpc::Client<RaftRpcProtocol>) -> Result<T, irpc::Error>,
     ) -> Result<T, String> {
-        let connection = self.connection(node_id, Lane::Control).await.map_err(|error| error.to_string())?;
+        let connection =
+            self.dialer.connection(node_id, Lane::Control).await.map_err(|error| error.to_string())?;
         let client = irpc::Client::boxed(IrohRemoteConnection::new(connection));
         // It includes a write to the disk.
-        let limit: Duration = self.0.timeouts.stall;
+        let limit: Duration = self.dialer.endpoint.timeouts.stall;
         match tokio::time::timeout(limit, ask(client)).await {
             Ok(answer) => answer.map_err(|error| format!("{error:#}")),
             Err(_) => Err(format!("no answer within {} ms", limit.as_millis())),
@@ -69,7 +84,7 @@ impl Transport {
 
     /// Closes the connections to a founder: it learns of the cluster by the hello of the next one.
     pub fn meet_anew(&self, founder: &Peer) {
-        self.0.links.close_all_of(founder.info.public_key, b"a cluster was founded");
+        self.dialer.links.close_all_of(founder.info.public_key, b"a cluster was founded");
     }
 
     /// Decides on a founding that the first founder proposes.
@@ -82,7 +97,7 @@ impl Transport {
         let FoundingView { founders, cluster_id, has_log, incarnation, .. } = self.founding_view(raft).await;
         let founders = founders.filter(|founders| *founders == founding.founders);
         let first = founders.ok_or(FoundingRefusal::OtherFounders)?.first();
-        if self.0.book.admitted(&public_key(&connection.remote_id())) != Some(first) {
+        if self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) != Some(first) {
             return Err(FoundingRefusal::NotFirst(first));
         }
         if has_log {
@@ -91,10 +106,10 @@ impl Transport {
         if let Some(other) = cluster_id.filter(|own| *own != founding.cluster_id) {
             return Err(FoundingRefusal::OtherCluster(other));
         }
-        if founding.incarnations.get(&self.node_id()) != Some(&incarnation) {
+        if founding.incarnations.get(&self.dialer.endpoint.node_id()) != Some(&incarnation) {
             return Err(FoundingRefusal::OtherIncarnation);
         }
-        let metadata = self.0.metadata.clone();
+        let metadata = self.dialer.endpoint.metadata.clone();
         let agreed = tokio::task::spawn_blocking(move || metadata.agree_to(&founding)).await;
         let agreed = agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))?;
         agreed.map_err(|error| FoundingRefusal::NotNoted(error.to_string()))
@@ -107,10 +122,14 @@ impl Transport {
             return Ok(());
         }
         // The note stands in the directory that would hold the log: neither was lost.
-        let (agreed, belongs) = (self.0.metadata.founding(), self.0.metadata.cluster_id());
+        let (agreed, belongs) =
+            (self.dialer.endpoint.metadata.founding(), self.dialer.endpoint.metadata.cluster_id());
         if agreed.is_some_and(|agreed| belongs.is_none_or(|cluster_id| cluster_id == agreed.cluster_id)) {
             return Ok(());
         }
-        Err(format!("node {} has no log of this cluster, so it has no say in who leads it", self.node_id()))
+        Err(format!(
+            "node {} has no log of this cluster, so it has no say in who leads it",
+            self.dialer.endpoint.node_id()
+        ))
     }
 }

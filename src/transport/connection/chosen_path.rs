@@ -11,24 +11,23 @@ use std::collections::HashMap;
 use aspen_model::PublicKey;
 use iroh::endpoint::Connection;
 
-use crate::Transport;
+use super::links::Links;
+use std::time::Duration;
 
-impl Transport {
-    /// Waits until nothing has come for a while over the chosen path to the owner of a key. It never ends
-    /// where there is none, or where it works.
-    pub(crate) async fn chosen_path_is_silent(&self, key: PublicKey) {
-        let before = received(&self.0.links.connections_of(key));
-        if !before.is_empty() {
-            // Long enough for a sign of life.
-            tokio::time::sleep(self.0.timeouts.keep_alive * 3 / 2).await;
-            let now = received(&self.0.links.connections_of(key));
-            // A connection that is new since has received something on its own.
-            if now.iter().all(|(id, count)| *count <= before.get(id).copied().unwrap_or(0)) {
-                return;
-            }
+/// Waits until nothing has come for a while over the chosen path to the owner of a key. It never ends
+/// where there is none, or where it works.
+pub(crate) async fn chosen_path_is_silent(links: &Links, keep_alive: Duration, key: PublicKey) {
+    let before = received(&links.connections_of(key));
+    if !before.is_empty() {
+        // Long enough for a sign of life.
+        tokio::time::sleep(keep_alive * 3 / 2).await;
+        let now = received(&links.connections_of(key));
+        // A connection that is new since has received something on its own.
+        if now.iter().all(|(id, count)| *count <= before.get(id).copied().unwrap_or(0)) {
+            return;
         }
-        std::future::pending::<()>().await;
     }
+    std::future::pending::<()>().await;
 }
 
 /// Datagrams that have come over the chosen path, on each connection.

@@ -4,14 +4,13 @@
 //! - Only members get one, by their key and by their hello.
 //! - Their failures never count as a lost member, and close no other connection.
 
-use std::time::Duration;
-
-use aspen_model::{ClusterVersion, NodeId};
+use aspen_model::NodeId;
 use iroh::endpoint::{Connection, VarInt};
 use tokio::sync::mpsc;
 
-use super::pool::Lane;
-use crate::Transport;
+use super::dialer::Dialer;
+use super::links::Lane;
+use crate::address_book::PeerBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 
@@ -46,51 +45,36 @@ pub struct ControlConnection {
     pub connection: Connection,
 }
 
-impl Drop for ControlConnection {
-    fn drop(&mut self) {
-        self.connection.close(VarInt::from_u32(0), b"the session ended");
-    }
-}
-
-impl Transport {
+impl ControlConnection {
     /// Connects to a member, within the connect timeout.
     ///
     /// # Errors
     /// Why there is no connection.
-    pub async fn dial_control(
-        &self,
-        peer: NodeId,
-        protocol: ControlProtocol,
-    ) -> Result<ControlConnection, String> {
+    pub async fn dial(dialer: &Dialer, peer: NodeId, protocol: ControlProtocol) -> Result<Self, String> {
         let lane = match protocol {
             ControlProtocol::Actors => Lane::Actor,
             ControlProtocol::Legacy => Lane::Agent,
         };
-        let connection = self.connection(peer, lane).await.map_err(|error| error.to_string())?;
+        let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
         Ok(ControlConnection { peer, protocol, connection })
-    }
-
-    /// The newest cluster version that a node's binary supports, by its last hello.
-    pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
-        let key = self.0.book.lookup(peer)?.info.public_key;
-        Some(self.0.book.process_of(&key)?.supports)
-    }
-
-    /// Time after which a connection to an unresponsive node ends.
-    pub fn idle_timeout(&self) -> Duration {
-        self.0.timeouts.idle
     }
 
     /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.
     pub(crate) fn pass_on(
-        &self,
+        book: &PeerBook,
         connection: Connection,
         protocol: ControlProtocol,
         queue: &mpsc::Sender<ControlConnection>,
     ) {
-        let Some(peer) = self.0.book.admitted(&public_key(&connection.remote_id())) else { return };
+        let Some(peer) = book.admitted(&public_key(&connection.remote_id())) else { return };
         if queue.try_send(ControlConnection { peer, protocol, connection }).is_err() {
             tracing::debug!(%peer, "a control connection of node {peer} was closed: nothing takes it");
         }
+    }
+}
+
+impl Drop for ControlConnection {
+    fn drop(&mut self) {
+        self.connection.close(VarInt::from_u32(0), b"the session ended");
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use aspen_model::NodeId;
 use iroh::endpoint::{ConnectError, ConnectingError, ConnectionError, TransportErrorCode};
 
-use super::allowlist::STRANGER;
+use crate::endpoint::allowlist::STRANGER;
 
 /// Time for which a member must have refused this node before that is logged. A member that was away learns
 /// within a second who has joined meanwhile.

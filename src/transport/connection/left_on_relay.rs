@@ -7,29 +7,27 @@ use std::time::Duration;
 
 use aspen_model::Peer;
 
-use super::pool::Lane;
-use crate::Transport;
+use super::dialer::Dialer;
+use super::links::Lane;
 
 /// Pause between two checks. It is longer than iroh takes to open a path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
-impl Transport {
-    /// Opens a short-lived connection to each node that has both direct and relayed connections. It never ends.
-    pub async fn move_off_relay(&self) {
-        loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-            for Peer { node_id, info } in self.book().all() {
-                let connections = self.connections_of(info.public_key);
-                let is_relayed = connections.iter().any(|connection| connection.is_relayed);
-                let is_direct =
-                    connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
-                if is_relayed && is_direct {
-                    tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                    // The next check repeats a dial that fails.
-                    tokio::time::timeout(self.0.timeouts.connect, self.dial(node_id, Lane::Control))
-                        .await
-                        .ok();
-                }
+/// Opens a short-lived connection to each node that has both direct and relayed connections. It never ends.
+pub async fn move_off_relay(dialer: Dialer) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+        for Peer { node_id, info } in dialer.endpoint.book.all() {
+            let connections = dialer.connections_of(info.public_key);
+            let is_relayed = connections.iter().any(|connection| connection.is_relayed);
+            let is_direct =
+                connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
+            if is_relayed && is_direct {
+                tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
+                // The next check repeats a dial that fails.
+                tokio::time::timeout(dialer.endpoint.timeouts.connect, dialer.dial(node_id, Lane::Control))
+                    .await
+                    .ok();
             }
         }
     }

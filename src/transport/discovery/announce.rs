@@ -14,13 +14,15 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, NodeInfo, Peer};
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use iroh::Watcher;
 use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::relay::Paths;
-use crate::{FOLLOWED_WITHIN_MS, Transport, WIRE_CONNECT_TIMEOUT_MS};
+use crate::address_book::PeerBook;
+use crate::connection::dialer::Dialer;
+use crate::endpoint::reach::Paths;
+use crate::{FOLLOWED_WITHIN_MS, WIRE_CONNECT_TIMEOUT_MS};
 use aspen_access::log_throttle::SeldomLine;
 
 /// Pause before a node that was not reached is told this node's addresses again.
@@ -35,31 +37,37 @@ const LOST_AFTER_MS: u64 = 10_000;
 const _: () = assert!(WIRE_CONNECT_TIMEOUT_MS + 2 * HELLO_RETRY_INTERVAL_MS < FOLLOWED_WITHIN_MS);
 const _: () = assert!(FOLLOWED_WITHIN_MS < LOST_AFTER_MS);
 
-impl Transport {
-    /// Yields whenever this node's addresses have changed since the last time, or since this was called.
-    pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
-        // Once the endpoint is closed, its addresses never change again.
-        self.0.endpoint.watch_addr().stream_updates_only().map(drop).chain(futures::stream::pending())
+/// Announces this node's addresses to the others.
+#[derive(Clone)]
+pub struct Announcer {
+    dialer: Dialer,
+}
+
+impl Announcer {
+    /// Announces over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer }
     }
 
     /// Keeps all known nodes told where this one is, and says so when none of them can be found. It never
     /// ends.
     pub async fn keep_in_touch(&self) {
-        let mut changes = self.book().changes();
+        let mut changes = self.dialer.endpoint.book.changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
         let (mut trouble, mut unseen) = (None, SeldomLine::default());
         let mut pause = Duration::ZERO;
         loop {
-            let known: Vec<NodeId> = self.book().all().into_iter().map(|peer| peer.node_id).collect();
+            let known: Vec<NodeId> =
+                self.dialer.endpoint.book.all().into_iter().map(|peer| peer.node_id).collect();
             told.retain(|node_id, _| known.contains(node_id));
             for node_id in known {
                 told.entry(node_id).or_insert_with(|| {
-                    let transport = self.clone();
+                    let announcer = self.clone();
                     AbortOnDropHandle::new(tokio::spawn(async move {
                         tokio::time::sleep(pause).await;
-                        transport.keep_told(node_id).await;
+                        announcer.keep_told(node_id).await;
                     }))
                 });
             }
@@ -86,25 +94,25 @@ impl Transport {
     }
 
     async fn keep_told(&self, node_id: NodeId) {
-        let mut moves = self.own_moves();
-        let mut changes = self.book().changes();
+        let mut moves = self.dialer.endpoint.own_moves();
+        let mut changes = self.dialer.endpoint.book.changes();
         loop {
-            let Some(peer) = self.book().lookup(node_id) else { return };
-            let own = self.own_peer().info;
-            if self.0.links.is_told(peer.info.public_key, &own) {
+            let Some(peer) = self.dialer.endpoint.book.lookup(node_id) else { return };
+            let own = self.dialer.endpoint.own_peer().info;
+            if self.dialer.links.is_told(peer.info.public_key, &own) {
                 moves.next().await;
                 continue;
             }
-            match self.say_hello(&peer).await {
+            match self.dialer.say_hello(&peer).await {
                 // Where this one was away, others may have moved. Of two that did, the one that told this node
                 // last learns from it where the other is.
-                Ok(()) => self.book().have_members_asked(),
+                Ok(()) => self.dialer.endpoint.book.have_members_asked(),
                 // It says hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
                     tracing::debug!(peer = %node_id, "node {node_id} was not told where this one is: {error}");
                     tokio::select! {
                         _ = moves.next() => {}
-                        () = known_otherwise(&peer, &mut changes, self) => {}
+                        () = known_otherwise(&peer, &mut changes, self.dialer.book()) => {}
                     }
                 }
                 Err(error) => {
@@ -122,8 +130,8 @@ impl Transport {
 
     /// An endpoint that was given an address stays there, also when the machine has another one.
     fn left_by_its_address(&self) -> io::Result<Option<String>> {
-        let addr = self.0.reach.bind_addr;
-        if self.0.reach.paths == Paths::RelayOnly || addr.ip().is_unspecified() {
+        let addr = self.dialer.endpoint.reach.bind_addr;
+        if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
             return Ok(None);
         }
         left_by(addr, UdpSocket::bind((addr.ip(), 0)).map(drop))
@@ -131,15 +139,15 @@ impl Transport {
 
     /// All members have been out of reach for a while.
     fn lost(&self) -> Option<String> {
-        let members = self.book().members();
+        let members = self.dialer.endpoint.book.members();
         let mut shortest = None;
         let mut places = Vec::new();
         for node_id in members {
-            let Peer { info, .. } = self.book().lookup(node_id)?;
-            if !self.connections_of(info.public_key).is_empty() {
+            let Peer { info, .. } = self.dialer.endpoint.book.lookup(node_id)?;
+            if !self.dialer.connections_of(info.public_key).is_empty() {
                 return None;
             }
-            let lost = self.0.links.lost_for(node_id)?;
+            let lost = self.dialer.links.lost_for(node_id)?;
             shortest = Some(shortest.map_or(lost, |shortest: Duration| shortest.min(lost)));
             places.push(format!("node {node_id} at {}", addresses(&info)));
         }
@@ -152,12 +160,12 @@ impl Transport {
 }
 
 /// Waits until a node is known by another key or at other addresses.
-async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, transport: &Transport) {
+async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, book: &PeerBook) {
     let before = &peer.info;
     loop {
         let is_same =
             |info: &NodeInfo| info.addresses == before.addresses && info.public_key == before.public_key;
-        if !transport.book().lookup(peer.node_id).is_some_and(|now| is_same(&now.info)) {
+        if !book.lookup(peer.node_id).is_some_and(|now| is_same(&now.info)) {
             return;
         }
         if changes.changed().await.is_err() {

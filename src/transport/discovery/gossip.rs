@@ -27,17 +27,28 @@ use futures::stream::FuturesUnordered;
 use iroh::endpoint::{Connection, VarInt};
 use irpc_iroh::IrohRemoteConnection;
 
-use crate::Transport;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo, connect};
 
-impl Transport {
+/// Asks and answers who belongs to the cluster.
+#[derive(Clone)]
+pub struct Gossip {
+    dialer: Dialer,
+}
+
+impl Gossip {
+    /// Gossips over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer }
+    }
+
     /// Asks whenever there is a reason to. It never ends.
     pub async fn ask_members(&self) {
         loop {
-            self.book().members_are_to_be_asked().await;
+            self.dialer.endpoint.book.members_are_to_be_asked().await;
             self.ask_who_belongs().await;
             tokio::time::sleep(Duration::from_millis(limits::VOUCHING_INTERVAL_MS)).await;
         }
@@ -47,9 +58,9 @@ impl Transport {
     pub(crate) fn members_where_they_are(&self, membership: &StoredMembership) -> Members {
         let mut members = Members::of(membership);
         for (node_id, info) in &mut members.nodes {
-            let heard = match *node_id == self.node_id() {
-                true => Some(self.own_peer().info),
-                false => self.book().heard_of(*node_id),
+            let heard = match *node_id == self.dialer.endpoint.node_id() {
+                true => Some(self.dialer.endpoint.own_peer().info),
+                false => self.dialer.endpoint.book.heard_of(*node_id),
             };
             if let Some(heard) = heard.filter(|heard| heard.public_key == info.public_key) {
                 *info = heard;
@@ -61,19 +72,21 @@ impl Transport {
     /// Asks all members once that can be reached as far as is known. Those that do not answer in time are
     /// left out.
     async fn ask_who_belongs(&self) {
-        let limit = self.0.timeouts.connect + self.0.timeouts.rpc;
+        let limit = self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let is_lost = |peer: &Peer| {
-            self.last_error(peer.node_id).is_some() && self.connections_of(peer.info.public_key).is_empty()
+            self.dialer.last_error(peer.node_id).is_some()
+                && self.dialer.connections_of(peer.info.public_key).is_empty()
         };
-        let members = self.book().members().into_iter();
-        let members = members.filter(|node_id| self.book().lookup(*node_id).is_some_and(|it| !is_lost(&it)));
+        let members = self.dialer.endpoint.book.members().into_iter();
+        let members = members
+            .filter(|node_id| self.dialer.endpoint.book.lookup(*node_id).is_some_and(|it| !is_lost(&it)));
         let answers = members.map(|node_id| async move {
             match tokio::time::timeout(limit, self.ask_members_of(node_id)).await {
                 Ok(Some(members)) => {
                     let places: Vec<NodeInfo> = members.nodes.values().cloned().collect();
-                    self.book().vouched(node_id, members);
+                    self.dialer.endpoint.book.vouched(node_id, members);
                     for info in places {
-                        self.book().told_of(&info.public_key, info.addresses);
+                        self.dialer.endpoint.book.told_of(&info.public_key, info.addresses);
                     }
                 }
                 Ok(None) | Err(_) => {
@@ -85,16 +98,17 @@ impl Transport {
     }
 
     async fn ask_members_of(&self, node_id: NodeId) -> Option<Members> {
-        let connection = self.connection(node_id, Lane::Control).await.ok()?;
+        let connection = self.dialer.connection(node_id, Lane::Control).await.ok()?;
         let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
         client.rpc(AskMembers).await.ok()
     }
     /// Has another member tell a new node, which turned this one away, who belongs to the cluster. Returns whether
     /// one did: the new node was given its ticket.
     pub(crate) async fn have_vouched_for_members(&self, newcomer: &Peer) -> bool {
-        let others = self.book().members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
+        let others =
+            self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
         let told = others.map(|node_id| async move {
-            let Ok(connection) = self.connection(node_id, Lane::Control).await else { return false };
+            let Ok(connection) = self.dialer.connection(node_id, Lane::Control).await else { return false };
             let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
             client.rpc(VouchTo(newcomer.clone())).await.unwrap_or(false)
         });
@@ -104,11 +118,11 @@ impl Transport {
     /// Tells a new node who belongs to the cluster, if it lets this one in. The connection is of no other use: this
     /// node does not let the new one in before it is a member.
     pub(crate) async fn vouch_to(&self, newcomer: &Peer, members: Members) -> bool {
-        let limit = self.0.timeouts.connect;
+        let limit = self.dialer.endpoint.timeouts.connect;
         let told = tokio::time::timeout(limit, async {
             let addr = endpoint_addr(&newcomer.info)?;
-            let connection = connect(&self.0.endpoint, addr, ALPN_RAFT).await.ok()?;
-            self.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
+            let connection = connect(&self.dialer.endpoint.iroh, addr, ALPN_RAFT).await.ok()?;
+            self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
             let client =
                 irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
             let told = client.rpc(TellMembers(members)).await;
@@ -120,8 +134,8 @@ impl Transport {
 
     /// Another node tells unasked who belongs to the cluster.
     pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
-        if let Some(by) = self.book().admitted(&public_key(&connection.remote_id())) {
-            self.book().vouched(by, members);
+        if let Some(by) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {
+            self.dialer.endpoint.book.vouched(by, members);
         }
     }
 }

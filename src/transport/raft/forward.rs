@@ -1,14 +1,11 @@
 //! Requests of this node's clients, carried to the leader: writes and rounds of read index, all on one stream.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aspen_model::{ClusterError, NodeId, Peer, PublicKey, limits};
-use aspen_raft::forward::{
-    Acquaintance, ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder,
-};
-use aspen_store::metadata::rollback::Process;
+use aspen_model::{ClusterError, NodeId, limits};
+use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
 use async_trait::async_trait;
 use futures::Stream;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
@@ -16,46 +13,26 @@ use irpc_iroh::IrohRemoteConnection;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::Transport;
-use crate::connection::errors::LinkError;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
 use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProtocol};
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{Numbered, Payload};
+use std::sync::Arc;
 
 type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
 
+/// Forwards requests to the leader. Clones share the streams.
+#[derive(Clone)]
+pub struct Forwarding {
+    dialer: Dialer,
+    lines: Arc<ForwardLines>,
+}
+
 #[async_trait]
-impl Forwarder for Transport {
-    async fn introduce(&self, peer: &Peer, timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
-        let node_id = peer.node_id;
-        let unreachable = |reason: String| ForwardError::Unreachable { node_id, reason };
-        let before = match self.book().lookup(node_id) {
-            Some(_) => Acquaintance::Known,
-            None => Acquaintance::New,
-        };
-        self.book().declare(peer.clone()).map_err(|error| unreachable(error.to_string()))?;
-        let limit = Duration::from_millis(timeout_ms);
-        let met = match tokio::time::timeout(limit, self.meet(peer)).await {
-            Ok(Ok(())) => Ok(before),
-            Ok(Err(error)) => Err(unreachable(error.to_string())),
-            Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
-        };
-        if met.is_err() && before == Acquaintance::New {
-            Forwarder::forget(self, peer);
-        }
-        met
-    }
-
-    fn forget(&self, Peer { node_id, info }: &Peer) {
-        self.book().forget(*node_id);
-        if self.book().admitted(&info.public_key).is_none() {
-            self.cut_off(&[info.public_key]);
-        }
-    }
-
+impl Forwarder for Forwarding {
     async fn forward(
         &self,
         leader: NodeId,
@@ -68,46 +45,11 @@ impl Forwarder for Transport {
         }
         self.forward_line(leader, until).await?.ask(request, until).await
     }
-
-    async fn greet(&self, node_id: NodeId) -> bool {
-        // Within the connect timeout.
-        let is_met = self.connection(node_id, Lane::Control).await.is_ok();
-        if is_met {
-            self.0.links.note_let_in(node_id);
-        }
-        is_met
-    }
-
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        self.0.links.shut_out_by()
-    }
-
-    fn whereabouts(&self) -> Vec<Peer> {
-        let members = self.book().members().into_iter();
-        let heard =
-            members.filter_map(|node_id| Some(Peer { node_id, info: self.book().heard_of(node_id)? }));
-        heard.chain([self.own_peer()]).collect()
-    }
-
-    fn refusal(&self) -> Option<String> {
-        self.0.links.unfit_because(self.node_id())
-    }
-
-    fn trouble(&self) -> Option<String> {
-        self.what_keeps_it_from_all_others()
-    }
-
-    fn process_of(&self, key: &PublicKey) -> Option<Process> {
-        if *key == self.0.metadata.public_key() {
-            return Some(self.process());
-        }
-        self.book().process_of(key)
-    }
 }
 
 /// The lines to other nodes.
 #[derive(Default)]
-pub(crate) struct ForwardLines(Mutex<HashMap<NodeId, ForwardLine>>);
+struct ForwardLines(Mutex<HashMap<NodeId, ForwardLine>>);
 
 impl ForwardLines {
     fn open_to(&self, node_id: NodeId) -> Option<ForwardLine> {
@@ -132,29 +74,19 @@ impl ForwardLines {
     }
 }
 
-impl Transport {
-    /// Connects to a node that was given the ticket of a member, whichever member that is.
-    async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        let Err(error) = self.connection(peer.node_id, Lane::Control).await else { return Ok(()) };
-        match error {
-            LinkError::Refused(reason) if self.0.links.shut_out_by().contains(&peer.node_id) => {
-                if self.have_vouched_for_members(peer).await {
-                    return self.connection(peer.node_id, Lane::Control).await.map(drop);
-                }
-                let to_do = "start it with the ticket of a member (`--peer`)";
-                Err(LinkError::Refused(format!("{reason}; {to_do}")))
-            }
-            other => Err(other),
-        }
+impl Forwarding {
+    /// Forwards over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer, lines: Arc::default() }
     }
 
     async fn forward_line(&self, leader: NodeId, until: Instant) -> Result<ForwardLine, ForwardError> {
-        if let Some(line) = self.0.forward_lines.open_to(leader) {
+        if let Some(line) = self.lines.open_to(leader) {
             return Ok(line);
         }
         let connection = self.forward_connection(leader, until).await?;
-        let patience = self.0.timeouts.rpc;
-        Ok(self.0.forward_lines.open(leader, || open_line(leader, connection, patience)))
+        let patience = self.dialer.endpoint.timeouts.rpc;
+        Ok(self.lines.open(leader, || open_line(leader, connection, patience)))
     }
 
     /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
@@ -178,7 +110,8 @@ impl Transport {
     }
 
     async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
-        let reason = match tokio::time::timeout_at(until, self.connection(leader, Lane::Forward)).await {
+        let reason = match tokio::time::timeout_at(until, self.dialer.connection(leader, Lane::Forward)).await
+        {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no connection in time".to_owned(),

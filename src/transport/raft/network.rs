@@ -35,8 +35,8 @@ use super::append_stream::{
     AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
 };
 use super::heartbeat::HeartbeatLine;
-use crate::Transport;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::wire::messages::{CastPreVote, CastVote, HandOver, RaftRpcProtocol};
 
 /// A stream without requests ends after this time. Raft looks then whether it still has the right ones to
@@ -49,16 +49,17 @@ const LOOKS: u32 = 4;
 
 /// Makes clients of other nodes for Raft.
 #[derive(Clone)]
-pub struct Network(Transport);
+pub struct Network(Dialer);
 
 impl Network {
-    pub(crate) fn new(transport: Transport) -> Self {
-        Self(transport)
+    /// Raft's network over this node's connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self(dialer)
     }
 
     fn client(&self, target: NodeId, stream_lane: Lane) -> PeerClient {
         let heartbeats = (stream_lane == Lane::Control).then(HeartbeatLine::default);
-        PeerClient { transport: self.0.clone(), target, heartbeats }
+        PeerClient { dialer: self.0.clone(), target, heartbeats }
     }
 }
 
@@ -76,7 +77,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// Raft's client of one other node.
 pub struct PeerClient {
-    transport: Transport,
+    dialer: Dialer,
     target: NodeId,
     /// Present if all that is appended here are heartbeats.
     heartbeats: Option<HeartbeatLine>,
@@ -84,7 +85,7 @@ pub struct PeerClient {
 
 impl PeerClient {
     async fn connect(&self, lane: Lane) -> Result<Connection, RpcError> {
-        self.transport.connection(self.target, lane).await.map_err(|error| unreachable(&error))
+        self.dialer.connection(self.target, lane).await.map_err(|error| unreachable(&error))
     }
 
     /// One request and its answer on the control connection.
@@ -136,7 +137,7 @@ impl PeerClient {
 
     async fn beat(&mut self, request: AppendRequest) -> Result<AppendResult, RpcError> {
         let connection = self.connect(Lane::Control).await?;
-        let patience = self.transport.0.timeouts.rpc;
+        let patience = self.dialer.endpoint.timeouts.rpc;
         let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
         line.beat(connection, patience, request).await
     }
@@ -146,7 +147,7 @@ impl PeerClient {
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         let connection = self.connect(Lane::Append).await?;
-        let stall = self.transport.0.timeouts.stall;
+        let stall = self.dialer.endpoint.timeouts.stall;
         let (requests, results) = open_append_stream(&connection, stall).await?;
         let sent = Arc::<AtomicU64>::default();
         let pump = AbortOnDropHandle::new(tokio::spawn(pump(input, requests, sent.clone())));
@@ -297,7 +298,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let install = option.soft_ttl().max(Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS));
-        let sent = super::snapshot::send(&self.transport, self.target, vote, snapshot, cancel, install).await;
+        let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel, install).await;
         // One that is called off was not for the peer to answer.
         if !matches!(sent, Err(StreamingError::Closed(_))) {
             Traffic::Rpc(Rpc::Snapshot).count(sent.is_ok());

@@ -14,8 +14,8 @@ use openraft::alias::SnapshotOf;
 use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 
-use crate::Transport;
-use crate::connection::pool::Lane;
+use crate::connection::dialer::Dialer;
+use crate::connection::links::Lane;
 use crate::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, SnapshotRpcProtocol};
 
@@ -30,23 +30,21 @@ type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Sends a snapshot and waits until it is installed. Damage on this disk is found before it is on the way.
 pub(crate) async fn send(
-    transport: &Transport,
+    dialer: &Dialer,
     target: NodeId,
     vote: Vote,
     snapshot: Snapshot,
     cancel: impl Future<Output = ReplicationClosed>,
     install_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    let stall = transport.0.timeouts.stall;
+    let stall = dialer.endpoint.timeouts.stall;
     let transfer = async {
         let connection =
-            transport.connection(target, Lane::Snapshot).await.map_err(|error| error.to_string())?;
+            dialer.connection(target, Lane::Snapshot).await.map_err(|error| error.to_string())?;
         // Not before there is a way: for a node that is away it would be read in vain, again and again, and
         // could rot while that is waited for.
-        if let Some(reader) = transport.reader() {
-            let checked = reader.check_snapshot(&snapshot).await;
-            checked.map_err(|damage| format!("it is not fit to be sent: {damage}"))?;
-        }
+        let checked = dialer.hellos.storage.reader.check_snapshot(&snapshot).await;
+        checked.map_err(|damage| format!("it is not fit to be sent: {damage}"))?;
         let remote = irpc_iroh::IrohRemoteConnection::new(connection.clone());
         let client = irpc::Client::<SnapshotRpcProtocol>::boxed(remote);
         let header = InstallSnapshot { vote, meta: snapshot.meta, len: snapshot.snapshot.len() };

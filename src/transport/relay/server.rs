@@ -29,10 +29,12 @@ use tokio::net::TcpListener;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::{RELAY_HANDSHAKE_TIMEOUT_MS, RelayPass, pending};
-use crate::Transport;
+use super::{RELAY_HANDSHAKE_TIMEOUT_MS, pending};
+use crate::endpoint::NodeEndpoint;
+use crate::endpoint::relay_pass::RelayPass;
 use crate::ticket::node::public_key;
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
+use aspen_store::state::StateReader;
 
 /// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
 /// check at once; only tickets expire without one.
@@ -44,11 +46,22 @@ const REFUSED: &str = "this relay serves a cluster's members, declared peers and
 /// What is told to those for whom there is no room.
 const FULL: &str = "this relay has as many connections as it takes";
 
-impl Transport {
+/// The relay that this node serves.
+pub struct RelayServer {
+    /// Knows the keys that are admitted.
+    pub endpoint: Arc<NodeEndpoint>,
+    /// Knows the tickets, and the nodes that are joining.
+    pub reader: StateReader,
+    /// Where it listens.
+    pub listener: TcpListener,
+}
+
+impl RelayServer {
     /// Serves a relay until `stop`. It ends with all connections to it.
-    pub async fn serve_relay(&self, listener: TcpListener, stop: CancellationToken) {
-        let access = Arc::new(RelayAccess { transport: self.clone(), clients: Mutex::default() });
-        let figures = self.0.relay_figures.get_or_init(Arc::default).clone();
+    pub async fn run(self, stop: CancellationToken) {
+        let Self { endpoint, reader, listener } = self;
+        let figures = endpoint.relay_metrics.clone().unwrap_or_default();
+        let access = Arc::new(RelayAccess { endpoint, reader, clients: Mutex::default() });
         let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
         let service =
             RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
@@ -79,7 +92,8 @@ fn handlers() -> Handlers {
 
 /// Decides who may use the relay, and knows who does.
 struct RelayAccess {
-    transport: Transport,
+    endpoint: Arc<NodeEndpoint>,
+    reader: StateReader,
     clients: Mutex<HashMap<ConnectionId, RelayClient>>,
 }
 
@@ -106,15 +120,15 @@ impl AccessControl for RelayAccess {
                 return Access::Allow;
             }
             metrics::counter!("aspen_relay_rejected_total").increment(1);
-            if self.transport.0.stranger_log.is_worth_a_line(key) {
+            if self.endpoint.stranger_log.is_worth_a_line(key) {
                 tracing::warn!(%key, "the relay turned a connection away that it would let in: it has {RELAY_CLIENTS_MAX_COUNT} already, the most that it takes");
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
         // It may belong to the cluster since an entry of the log that has not come here yet.
-        self.transport.book().have_members_asked();
+        self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
-        if self.transport.0.stranger_log.is_worth_a_line(key) {
+        if self.endpoint.stranger_log.is_worth_a_line(key) {
             tracing::warn!(%key, "the relay turned a connection away: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
         }
         Access::Deny { reason: Some(REFUSED.to_owned()) }
@@ -145,13 +159,11 @@ impl RelayAccess {
 
     /// Whether somebody is let in, and may stay.
     fn admits(&self, client: &RelayClient) -> bool {
-        let inner = &self.transport.0;
+        let Self { endpoint, reader, .. } = self;
         let key = public_key(&client.id);
-        if client.id == inner.endpoint.id() || inner.allowed_keys.knows(&key) {
+        if client.id == endpoint.iroh.id() || endpoint.allowed_keys.knows(&key) {
             return true;
         }
-        // Until Raft has started, only those are let in who were known at the last stop.
-        let Some(reader) = inner.reader.get() else { return false };
         // Members are in the book, and those who were one must not come in by what is left of them here.
         let is_on_its_way = || {
             let nodes = reader.admitted();
@@ -160,14 +172,14 @@ impl RelayAccess {
         let holds_ticket = |shown: &String| {
             let tickets = reader.open_secrets(now_ms());
             tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
-                || RelayPass::is_good(shown, &key, &inner.access.unexpired_tickets())
+                || RelayPass::is_good(shown, &key, &endpoint.access.unexpired_tickets())
         };
         client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way()
     }
 
     /// Cuts off who is let in no more. It never ends.
     async fn keep_watch(&self, service: &RelayService) {
-        let mut changes = self.transport.book().changes();
+        let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -18,6 +18,7 @@ use openraft::vote::RaftLeaderIdExt;
 
 use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::{PATIENCE, TestNode, agree_to_found, two_nodes};
+use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
 
 type Answer = StreamAppendResult<TypeConfig>;
@@ -38,7 +39,7 @@ fn append(index: u64) -> Request {
 }
 
 async fn client_of(node: &TestNode) -> PeerClient {
-    node.transport.network().new_client(NodeId(2), &NodeInfo::default()).await
+    Network::new(node.transport.clone()).new_client(NodeId(2), &NodeInfo::default()).await
 }
 
 async fn open<S>(client: &mut PeerClient, requests: S) -> Answers<'_>

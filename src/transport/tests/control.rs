@@ -1,8 +1,9 @@
 //! Connections of the control plane: only members get one, and only while they are members.
 
 use super::support::{Caller, Identity, PATIENCE, TestNode, closed, introduce, members, two_nodes};
+use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
-use crate::connection::pool::Lane;
+use crate::connection::links::Lane;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, REFUSED};
 
 const PROTOCOLS: [ControlProtocol; 2] = [ControlProtocol::Actors, ControlProtocol::Legacy];
@@ -13,13 +14,13 @@ async fn a_members_connection_is_handed_over_and_closed_when_the_member_is_remov
         let (first, mut second) = two_nodes().await;
         first.transport.book().set_members(members([&second.peer()]));
         second.transport.book().set_members(members([&first.peer()]));
-        let dialed = first.transport.dial_control(second.id(), protocol).await.unwrap();
+        let dialed = ControlConnection::dial(&first.transport, second.id(), protocol).await.unwrap();
         let accepted = tokio::time::timeout(PATIENCE, second.control.recv()).await.unwrap().unwrap();
         assert_eq!((accepted.peer, accepted.protocol), (first.id(), protocol));
 
         second.transport.cut_off(&second.transport.book().set_members(members([])));
         assert_eq!(closed(&dialed.connection).await.0, u64::from(REFUSED));
-        first.transport.dial_control(second.id(), protocol).await.unwrap_err();
+        ControlConnection::dial(&first.transport, second.id(), protocol).await.unwrap_err();
     }
 }
 
@@ -28,7 +29,7 @@ async fn a_declared_peer_that_is_no_member_is_refused_and_not_called_unreachable
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     introduce(&first, &second);
     for protocol in PROTOCOLS {
-        let error = first.transport.dial_control(second.id(), protocol).await.unwrap_err();
+        let error = ControlConnection::dial(&first.transport, second.id(), protocol).await.unwrap_err();
         assert!(error.contains("the key is not a member's"), "{error}");
     }
     assert_eq!(first.transport.last_error(second.id()), None);

@@ -6,10 +6,12 @@ use aspen_model::{ClusterError, NodeId, limits};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
-use crate::connection::pool::Lane;
+use crate::connection::links::Lane;
+use crate::discovery::peers::KnownPeers;
+use aspen_raft::peers::Peers;
 
 async fn ask_read_index(from: &TestNode, to: NodeId) -> Result<ForwardReply, ForwardError> {
-    let answer = from.transport.forward(to, ForwardRequest::ReadIndex(None), 5_000).await;
+    let answer = from.forwarding.forward(to, ForwardRequest::ReadIndex(None), 5_000).await;
     answer.map(|answer| answer.expect("it is never refused"))
 }
 
@@ -18,7 +20,7 @@ async fn a_request_and_its_answer_make_the_round_trip() {
     let (first, second) = two_nodes().await;
     let answer = ask_read_index(&first, second.id()).await;
     assert!(matches!(answer, Ok(ForwardReply::ReadIndex(READ_INDEX))), "{answer:?}");
-    let refusal = first.transport.forward(second.id(), refused(), 5_000).await.unwrap();
+    let refusal = first.forwarding.forward(second.id(), refused(), 5_000).await.unwrap();
     assert_eq!(refusal.unwrap_err(), ClusterError::NodeIdTaken { node_id: NodeId(9) });
     assert_eq!((first.service.asked(), second.service.asked()), (0, 2));
 }
@@ -41,11 +43,11 @@ async fn a_request_that_may_have_been_delivered_says_so_within_its_bound() {
     let (first, second) = two_nodes().await;
     ask_read_index(&first, second.id()).await.unwrap();
     let begun = Instant::now();
-    let late = first.transport.forward(second.id(), unanswered(10), 200).await;
+    let late = first.forwarding.forward(second.id(), unanswered(10), 200).await;
     assert!(matches!(late, Err(ForwardError::NoAnswer { .. })), "{late:?}");
     assert!((200..2_000).contains(&begun.elapsed().as_millis()), "{:?}", begun.elapsed());
 
-    let pending = first.transport.forward(second.id(), unanswered(10), 60_000);
+    let pending = first.forwarding.forward(second.id(), unanswered(10), 60_000);
     let dying = async {
         let before = second.service.asked();
         tokio::time::timeout(PATIENCE, async {
@@ -55,7 +57,7 @@ async fn a_request_that_may_have_been_delivered_says_so_within_its_bound() {
         })
         .await
         .expect("the request arrives");
-        second.transport.close().await;
+        second.transport.endpoint.close().await;
     };
     let (cut, ()) = tokio::join!(pending, dying);
     assert!(matches!(cut, Err(ForwardError::NoAnswer { .. })), "{cut:?}");
@@ -66,7 +68,7 @@ async fn requests_share_a_stream_and_none_waits_for_another() {
     const REQUESTS: u64 = 2_000;
     let (first, second) = two_nodes().await;
     ask_read_index(&first, second.id()).await.unwrap();
-    let never = (0..100).map(|_| first.transport.forward(second.id(), unanswered(50_000), 60_000));
+    let never = (0..100).map(|_| first.forwarding.forward(second.id(), unanswered(50_000), 60_000));
     let mut never = std::pin::pin!(futures::future::select_all(never.map(Box::pin)));
     let asked = futures::future::join_all((0..REQUESTS).map(|_| ask_read_index(&first, second.id())));
     let answers = tokio::select! {
@@ -79,7 +81,7 @@ async fn requests_share_a_stream_and_none_waits_for_another() {
         assert!(matches!(answer, Ok(ForwardReply::ReadIndex(READ_INDEX))), "{answer:?}");
     }
     assert_eq!(second.service.asked(), 1 + 100 + REQUESTS);
-    second.transport.close().await;
+    second.transport.endpoint.close().await;
     let (cut, ..) = tokio::time::timeout(PATIENCE, never).await.expect("whoever waits is told");
     assert!(matches!(cut, Err(ForwardError::NoAnswer { .. })), "{cut:?}");
 }
@@ -90,7 +92,7 @@ async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable(
     let connection = first.transport.connection(second.id(), Lane::Forward).await.unwrap();
     for timeout_ms in [0, 1, 2, 5, 10] {
         let request = unanswered(limits::REQUEST_MAX_BYTES);
-        let answer = first.transport.forward(second.id(), request, timeout_ms).await;
+        let answer = first.forwarding.forward(second.id(), request, timeout_ms).await;
         assert!(answer.is_err(), "{answer:?}");
         ask_read_index(&first, second.id()).await.unwrap();
     }
@@ -101,11 +103,11 @@ async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable(
 async fn a_node_that_is_introduced_but_does_not_answer_is_forgotten() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     let peer = second.peer();
-    let met = first.transport.introduce(&peer, 5_000).await;
+    let met = KnownPeers::new(first.transport.clone()).introduce(&peer, 5_000).await;
     assert!(matches!(met, Err(ForwardError::Unreachable { .. })), "it lets nobody in yet: {met:?}");
     assert_eq!(first.transport.book().lookup(peer.node_id), None);
 
     second.knows(&first.peer());
-    first.transport.introduce(&peer, 5_000).await.unwrap();
+    KnownPeers::new(first.transport.clone()).introduce(&peer, 5_000).await.unwrap();
     assert!(first.transport.book().lookup(peer.node_id).is_some());
 }

@@ -1,25 +1,25 @@
 //! Who gets in, and what is said to those who do not.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId};
-use aspen_raft::forward::{Acquaintance, ForwardRequest, Forwarder};
+use aspen_raft::forward::{ForwardRequest, Forwarder};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::types::Vote;
-use aspen_store::wal::{DiskLog, LOG_DIR};
 
 use super::support::{
     Caller, Identity, PATIENCE, TestNode, closed, counted, framed, introduce, members, recorder, say,
     send_half, send_raw, two_nodes,
 };
 use crate::connection::errors::LinkError;
-use crate::connection::pool::Lane;
+use crate::connection::links::Lane;
 use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
+use crate::discovery::peers::KnownPeers;
 use crate::rollback::SetBack;
 use crate::wire::messages::{
     ALPN_CLIENT, ALPN_JOIN, ALPNS, Forwarded, Hello, HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
 };
+use aspen_raft::peers::{Acquaintance, Peers};
 
 fn read_index() -> Vec<u8> {
     framed(&RaftRpcProtocol::Forward(Forwarded(ForwardRequest::ReadIndex(None))))
@@ -175,13 +175,12 @@ async fn node_that_was_set_back_with_its_memory_learns_it_from_another_one() {
     let (first, second) = two_nodes().await;
     first.transport.book().set_members(members([&second.peer()]));
     first.transport.connection(second.id(), Lane::Control).await.unwrap();
-    let (key, boot) = (first.peer().info.public_key, first.transport.boot());
+    let (key, boot) = (first.peer().info.public_key, first.transport.endpoint.boot());
     let further = Reached { log: None, vote: Some(Vote::new(7, NodeId(1))) };
     assert_eq!(second.transport.book().advanced(&key, boot, further), further);
 
-    let dir = tempfile::tempdir().unwrap();
-    let log = DiskLog::open(&dir.path().join(LOG_DIR), Arc::default()).unwrap();
-    let ended = tokio::time::timeout(PATIENCE, first.transport.keep_progress_known(log.reader())).await;
+    let watch = crate::rollback::RollbackWatch::new(first.transport.clone());
+    let ended = tokio::time::timeout(PATIENCE, watch.keep_progress_known()).await;
     let error = ended.expect("the other node answers").unwrap_err();
     assert!(matches!(error, SetBack { node_id: NodeId(1), by: NodeId(2) }), "{error}");
 }
@@ -246,7 +245,7 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
     first.transport.book().set_members(members([&second.peer()]));
     let outgoing = first.transport.connection(second.id(), Lane::Control).await.unwrap();
     let incoming = second.transport.connection(first.id(), Lane::Control).await.unwrap();
-    let asked = second.transport.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
+    let asked = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
     asked.unwrap().unwrap();
 
     let removed = first.transport.book().set_members(members([]));
@@ -259,7 +258,7 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
 
     let error = second.transport.connection(first.id(), Lane::Control).await.unwrap_err();
     assert!(matches!(error, LinkError::Refused(_)), "{error}");
-    let asked = second.transport.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
+    let asked = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
     assert!(asked.is_err());
     let error = first.transport.connection(second.id(), Lane::Control).await.unwrap_err();
     assert_eq!(error, LinkError::Unknown);
@@ -270,20 +269,20 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
 async fn a_node_that_was_introduced_and_not_added_is_cut_off_and_one_that_was_known_before_is_not() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
-    let met = Forwarder::introduce(&first.transport, &second.peer(), 5_000).await.unwrap();
+    let met = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
     assert_eq!(met, Acquaintance::New);
     let incoming = second.transport.connection(first.id(), Lane::Control).await.unwrap();
-    let again = Forwarder::introduce(&first.transport, &second.peer(), 5_000).await.unwrap();
+    let again = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
     assert_eq!(again, Acquaintance::Known);
 
-    Forwarder::forget(&first.transport, &second.peer());
+    KnownPeers::new(first.transport.clone()).forget(&second.peer());
     assert_eq!(closed(&incoming).await.0, u64::from(REFUSED));
     assert_eq!(first.transport.book().to_keep(), [], "nor does it come back with a restart");
     let error = second.transport.connection(first.id(), Lane::Control).await.unwrap_err();
     assert!(matches!(error, LinkError::Refused(_)), "{error}");
 
     first.transport.book().set_members(members([&second.peer()]));
-    Forwarder::forget(&first.transport, &second.peer());
+    KnownPeers::new(first.transport.clone()).forget(&second.peer());
     second.transport.connection(first.id(), Lane::Control).await.unwrap();
 }
 

@@ -12,12 +12,13 @@ use openraft::raft::{StreamAppendError, StreamAppendResult};
 
 use super::follower::{Arrived, Follower, Request, STALL};
 use super::support::PATIENCE;
+use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 async fn client_of(follower: &Follower) -> PeerClient {
-    follower.node.transport.network().new_heartbeat_client(NodeId(2), &NodeInfo::default()).await
+    Network::new(follower.node.transport.clone()).new_heartbeat_client(NodeId(2), &NodeInfo::default()).await
 }
 
 /// Sends one heartbeat as Raft does: the answer, and then to the end of the answers.

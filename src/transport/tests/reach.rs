@@ -12,7 +12,8 @@ use openraft::raft::VoteRequest;
 
 use super::support::{Identity, PATIENCE, TestNode, introduce, members, two_nodes};
 use crate::LinkTimeouts;
-use crate::connection::pool::Lane;
+use crate::connection::links::Lane;
+use crate::raft::network::Network;
 
 const CONNECT: Duration = Duration::from_millis(500);
 
@@ -39,7 +40,7 @@ async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
 #[tokio::test]
 async fn a_vote_that_cannot_be_asked_for_is_an_error_within_its_bound() {
     let (node, _silent) = node_and_silent_peer().await;
-    let mut client = node.transport.network().new_client(NodeId(2), &NodeInfo::default()).await;
+    let mut client = Network::new(node.transport.clone()).new_client(NodeId(2), &NodeInfo::default()).await;
     let option = RPCOption::new(Duration::from_millis(200));
     let request = VoteRequest::new(Vote::new(1, NodeId(1)), None);
 

@@ -33,8 +33,8 @@ impl Relay {
         let node = TestNode::start(1).await;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let (transport, stopped) = (node.transport.clone(), stop.clone());
-        tokio::spawn(async move { transport.serve_relay(listener, stopped).await });
+        let (endpoint, reader) = (node.transport.endpoint.clone(), node.reader.clone());
+        tokio::spawn(crate::relay::RelayServer { endpoint, reader, listener }.run(stop.clone()));
         Self { addr, node, stop: stop.drop_guard() }
     }
 

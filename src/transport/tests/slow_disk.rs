@@ -13,7 +13,7 @@ use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::start::{Started, start};
 use aspen_raft::service::disk::monitor;
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::{KvService, ServiceParts};
+use aspen_raft::service::{ServiceParts, Services};
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
@@ -28,16 +28,21 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::support::{PATIENCE, agree_to_found, nodes as by_id, raft_settings};
 use crate::address_book::PeerBook;
+use crate::bootstrap::static_cluster::StaticBootstrap;
+use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
-use crate::relay::Reach;
+use crate::raft::forward::Forwarding;
+use crate::raft::network::Network;
+use crate::server::Server;
 use crate::ticket::node::public_key;
-use crate::{LinkTimeouts, Transport, TransportSettings};
+use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
+use aspen_store::metadata::rollback::Reached;
 
 /// A node with all that a real one has between its endpoint and its log.
 struct Member {
-    transport: Transport,
+    transport: Dialer,
     raft: RaftHandle,
-    service: KvService,
+    service: Services,
     cluster: RaftCluster,
     disk: SimulatedDisk,
     pressure: Arc<Pressure>,
@@ -51,17 +56,17 @@ impl Member {
         let secret_key = iroh::SecretKey::generate();
         let key = public_key(&secret_key.public());
         let metadata = Metadata::in_memory(node_id, key);
-        let settings = TransportSettings {
+        let settings = EndpointSettings {
             secret_key,
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts: LinkTimeouts::lan(),
             access: aspen_access::Access::default(),
             http_addr: None,
-            founders: None,
+            serves_relay: false,
         };
-        let transport =
-            Transport::bind(settings, metadata.clone(), PeerBook::new(node_id, key)).await.unwrap();
+        let endpoint =
+            NodeEndpoint::bind(settings, metadata.clone(), PeerBook::new(node_id, key)).await.unwrap();
 
         let progress = Arc::new(Progress::default());
         let disk = SimulatedDisk::new("/disk", id);
@@ -70,22 +75,25 @@ impl Member {
         let state = store::in_memory(progress.clone());
         let (reader, inbox) = (state.reader(), state.inbox());
         let pressure = Arc::new(Pressure::new(Arc::new(Space::endless()), progress, reader.clone()));
+        let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
+        let transport = Dialer::new(endpoint, storage);
         let settings = raft_settings(node_id);
         let Started { raft, freshness, voters } =
-            start(&settings, transport.network(), log, state).await.unwrap();
-        let service = KvService::new(ServiceParts {
+            start(&settings, Network::new(transport.clone()), log, state).await.unwrap();
+        let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
             control: None,
             reader: reader.clone(),
             timings: settings.timings,
-            forwarder: Arc::new(transport.clone()),
+            forwarder: Arc::new(Forwarding::new(transport.clone())),
+            peers: Arc::new(crate::discovery::peers::KnownPeers::new(transport.clone())),
             freshness: freshness.clone(),
             voters,
             disk: pressure.clone(),
             limits: Default::default(),
         });
-        let forward = Arc::new(service.clone());
+        let forward = service.forwarded.clone();
         let handlers = Handlers {
             raft: raft.clone(),
             inbox,
@@ -97,11 +105,13 @@ impl Member {
             control: tokio::sync::mpsc::channel(1).0,
         };
         let stop = CancellationToken::new();
-        tokio::spawn(transport.clone().serve(handlers, stop.clone()));
+        let server = Server::new(transport.clone(), StaticBootstrap::new(transport.clone(), None), handlers);
+        tokio::spawn(server.run(stop.clone()));
         let own = transport.clone();
-        let cluster = RaftCluster::new(service.clone(), metadata, Arc::new(move || own.own_peer()));
+        let cluster =
+            RaftCluster::new(service.state.clone(), metadata, Arc::new(move || own.endpoint.own_peer()));
         let recovering = service.clone();
-        tokio::spawn(async move { recovering.recover().await });
+        tokio::spawn(async move { recovering.replica.recover().await });
         let watching = AbortOnDropHandle::new(tokio::spawn(monitor::watch(service.clone())));
         let serving = stop.drop_guard();
         Self { transport, raft, service, cluster, disk, pressure, _serving: serving, _watching: watching }
@@ -118,12 +128,12 @@ impl Member {
     async fn put(&self, key: &str) {
         let command = Request::put(Bytes::from(key.to_owned()), Bytes::from("v"));
         let written =
-            tokio::time::timeout(PATIENCE, self.service.write(command)).await.expect("it is bounded");
+            tokio::time::timeout(PATIENCE, self.service.kv.write(command)).await.expect("it is bounded");
         written.unwrap_or_else(|error| panic!("{key} through node {}: {error}", self.id()));
     }
 
     async fn has(&self, key: &str) -> bool {
-        let read = self.service.read(RangeRequest::get(Bytes::from(key.to_owned()))).await;
+        let read = self.service.kv.read(RangeRequest::get(Bytes::from(key.to_owned()))).await;
         read.is_ok_and(|reply| reply.range.kvs.len() == 1)
     }
 }
@@ -140,7 +150,7 @@ async fn cluster() -> Vec<Member> {
     for id in 1..=3 {
         nodes.push(Member::start(id).await);
     }
-    let peers: Vec<_> = nodes.iter().map(|node| node.transport.own_peer()).collect();
+    let peers: Vec<_> = nodes.iter().map(|node| node.transport.endpoint.own_peer()).collect();
     for node in &nodes {
         for peer in peers.iter().filter(|peer| peer.node_id != node.id()) {
             node.transport.book().declare(peer.clone()).unwrap();
@@ -232,11 +242,11 @@ fn read_that_gets_no_thread_in_time_does_not_say_that_the_disk_hangs() {
             tokio::task::spawn_blocking(move || dropped.recv());
             sender
         });
-        let late = busy.service.read(range.clone()).await.unwrap_err();
+        let late = busy.service.kv.read(range.clone()).await.unwrap_err();
         assert_eq!(late.code(), "read_timed_out", "{late}");
         assert!(late.to_string().contains("within 5000 ms: the node is too busy"), "{late}");
 
         drop(taken);
-        assert_eq!(busy.service.read(range).await.unwrap().range.kvs.len(), 1);
+        assert_eq!(busy.service.kv.read(range).await.unwrap().range.kvs.len(), 1);
     });
 }

@@ -11,7 +11,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use super::support::{
     Caller, READ_INDEX, TestNode, counted, fatal, framed, recorder, send_half, send_raw, two_nodes,
 };
-use crate::connection::pool::Lane;
+use crate::connection::links::Lane;
 use crate::wire::frame::{WIRE_MESSAGE_MAX_BYTES, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::{AppendStream, ForwardStream, Forwarded, RaftRpcProtocol};
 
@@ -106,7 +106,7 @@ async fn garbage_on_the_port_does_not_disturb_a_running_connection() {
         }
         socket.send_to(&datagram[..len], first.addr()).unwrap();
         if sent % 100 == 0 {
-            let answer = second.transport.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
+            let answer = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
             assert!(matches!(answer, Ok(Ok(ForwardReply::ReadIndex(READ_INDEX)))), "{answer:?}");
         }
     }

@@ -23,7 +23,6 @@ use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::state::disk_health::Pressure;
 use aspen_store::state::{StateReader, store};
-use aspen_store::testing::memory_log::MemoryLog;
 use aspen_store::types::Proposal;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,14 +35,21 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::address_book::PeerBook;
+use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
+use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
-use crate::relay::Reach;
+use crate::raft::forward::Forwarding;
+use crate::raft::network::Network;
+use crate::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
-use crate::{LinkTimeouts, Transport, TransportSettings};
+use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 use aspen_access::{Access, Configured};
+use aspen_store::disk::SimulatedDisk;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::wal::{DiskLog, LOG_DIR};
 
 /// Far more than anything here takes: a test that waits as long has failed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
@@ -137,7 +143,8 @@ impl Identity {
 /// A running node.
 pub(super) struct TestNode {
     pub(super) identity: Identity,
-    pub(super) transport: Transport,
+    pub(super) transport: Dialer,
+    pub(super) forwarding: Forwarding,
     pub(super) metadata: Metadata,
     pub(super) raft: RaftHandle,
     pub(super) reader: StateReader,
@@ -158,24 +165,29 @@ impl TestNode {
         let metadata = Metadata::in_memory(identity.node_id, key);
         let client =
             Client { public_key: client_secret().public().as_bytes().to_vec().into(), ..Client::default() };
-        let settings = TransportSettings {
+        let settings = EndpointSettings {
             secret_key: identity.secret_key.clone(),
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts,
             access: Access::new(Configured { clients: vec![Arc::new(client)], tokens: Vec::new() }),
             http_addr: None,
-            founders: None,
+            serves_relay: false,
         };
         let book = PeerBook::new(identity.node_id, key);
-        let transport = Transport::bind(settings, metadata.clone(), book).await.unwrap();
+        let endpoint = NodeEndpoint::bind(settings, metadata.clone(), book).await.unwrap();
 
         let progress = Arc::new(Progress::default());
         let state = store::in_memory(progress.clone());
         let (reader, inbox) = (state.reader(), state.inbox());
-        let log = MemoryLog::new(progress);
+        let dir = std::path::Path::new("/node");
+        let log = DiskLog::open_on(SimulatedDisk::new(dir, 0).mount(), &dir.join(LOG_DIR), progress).unwrap();
+        let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
+        let transport = Dialer::new(endpoint, storage);
         let Started { raft, freshness, .. } =
-            start(&raft_settings(identity.node_id), transport.network(), log, state).await.unwrap();
+            start(&raft_settings(identity.node_id), Network::new(transport.clone()), log, state)
+                .await
+                .unwrap();
         let service = Arc::new(Service::default());
         let (queue, control) = mpsc::channel(8);
         let handlers = Handlers {
@@ -189,11 +201,13 @@ impl TestNode {
             control: queue,
         };
         let stop = CancellationToken::new();
-        tokio::spawn(transport.clone().serve(handlers, stop.clone()));
-        let (asking, stopped) = (transport.clone(), stop.clone());
+        let server = Server::new(transport.clone(), StaticBootstrap::new(transport.clone(), None), handlers);
+        tokio::spawn(server.run(stop.clone()));
+        let (asking, stopped) = (crate::discovery::gossip::Gossip::new(transport.clone()), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking.ask_members()).await });
         Self {
             identity,
+            forwarding: Forwarding::new(transport.clone()),
             transport,
             metadata,
             raft,
@@ -210,7 +224,7 @@ impl TestNode {
     }
 
     pub(super) fn peer(&self) -> Peer {
-        self.transport.own_peer()
+        self.transport.endpoint.own_peer()
     }
 
     pub(super) fn addr(&self) -> SocketAddr {
@@ -248,7 +262,7 @@ impl TestNode {
 
     /// Stops the node and closes its endpoint.
     pub(super) async fn stop(self) -> Identity {
-        self.transport.close().await;
+        self.transport.endpoint.close().await;
         self.raft.shutdown().await.unwrap();
         self.identity
     }
@@ -267,14 +281,14 @@ pub(super) fn introduce(first: &TestNode, second: &TestNode) {
 }
 
 /// Has nodes agree to found a cluster together: without a log they vote in no other.
-pub(super) fn agree_to_found(transports: &[&Transport]) {
-    let named = |transport: &&Transport| (transport.node_id(), transport.0.metadata.public_key());
+pub(super) fn agree_to_found(transports: &[&Dialer]) {
+    let named = |transport: &&Dialer| (transport.node_id(), transport.endpoint.metadata.public_key());
     let founders = Founders::new(named(&transports[0]), transports[1..].iter().map(named));
     let incarnations =
-        transports.iter().map(|node| (node.node_id(), node.0.metadata.incarnation())).collect();
+        transports.iter().map(|node| (node.node_id(), node.endpoint.metadata.incarnation())).collect();
     let founding = Founding { cluster_id: ClusterId::random(), founders, incarnations };
     for transport in transports {
-        transport.0.metadata.agree_to(&founding).unwrap();
+        transport.endpoint.metadata.agree_to(&founding).unwrap();
     }
 }
 

@@ -23,7 +23,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::endpoint::{TunnelError, bind};
 use super::member::{Member, Trouble};
 use super::{ClientTicket, Hello};
-use crate::{WIRE_STREAMS_MAX_COUNT, close_endpoint};
+use crate::endpoint::close_endpoint;
+use crate::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
 use aspen_access::connection_limit::ACCEPT_RETRY_MS;
 
 /// Pause between two looks at the member in use.

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Hello;
 use super::endpoint::{TunnelError, bind};
 use super::member::{Member, Trouble};
-use crate::close_endpoint;
+use crate::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
 
 /// Pause before the second dial. Both sides must first see the connections of the key's former process closed.

@@ -3,10 +3,12 @@
 use iroh::endpoint::{PortmapperConfig, VarInt, presets};
 use iroh::{Endpoint, RelayMap, RelayMode, SecretKey};
 
-use crate::relay::{self, RelayPass};
+use crate::crypto_provider;
+use crate::endpoint::quic::{LinkTimeouts, quic_builder};
+use crate::endpoint::reach;
+use crate::endpoint::relay_pass::RelayPass;
 use crate::ticket::client::ClientTicket;
 use crate::ticket::node::public_key;
-use crate::{LinkTimeouts, crypto_provider, quic_builder};
 
 /// Why a tunnel ends.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -30,7 +32,7 @@ pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result
         .as_ref()
         .map(|secret| RelayPass::new(&secret.hash(), &public_key(&secret_key.public())));
     let urls = ticket.members.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok());
-    let relays: RelayMap = urls.map(|url| relay::config(url, pass.as_ref())).collect();
+    let relays: RelayMap = urls.map(|url| reach::config(url, pass.as_ref())).collect();
     // Each stream has a window of its own. A common one would let programs that do not read block all others.
     let quic = quic_builder(&LinkTimeouts::wan())
         .receive_window(VarInt::MAX)

@@ -14,17 +14,19 @@ use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthError, Client, ClientRedemption, KvError, PublicKey, Request};
 use aspen_raft::backend::KeyValueStore;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use iroh::endpoint::{Connection, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::connection::dialer::Dialer;
+use crate::legacy::read_opening;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
-use crate::{Transport, WIRE_CONNECT_TIMEOUT_MS};
 use aspen_access::tunneled::Tunneled;
 
 /// Members that a client is told of. It may call all of them when its own member fails.
@@ -34,7 +36,7 @@ const MEMBERS_MAX_COUNT: usize = 16;
 #[derive(Clone)]
 pub struct Tunnels {
     /// Redeems tickets, and knows whether there is a leader.
-    pub service: KvService,
+    pub service: Services,
     /// The client port.
     pub connections: mpsc::Sender<Tunneled>,
     /// Cancelled when the client port takes no more connections.
@@ -74,7 +76,12 @@ impl End {
     }
 }
 
-impl Transport {
+/// Admits clients, and carries their streams to the client port.
+pub(crate) struct TunnelServer {
+    pub(crate) dialer: Dialer,
+}
+
+impl TunnelServer {
     /// Reads a client's hello, and closes the connection unless the client is admitted.
     pub(crate) async fn admit_client(&self, connection: &Connection, tunnels: &Tunnels) -> Option<Admitted> {
         let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
@@ -88,7 +95,7 @@ impl Transport {
         metrics::counter!("aspen_transport_rejected_total").increment(1);
         let key = public_key(&connection.remote_id());
         if let End::Refused(error) = &end
-            && self.0.stranger_log.is_worth_a_line(key)
+            && self.dialer.endpoint.stranger_log.is_worth_a_line(key)
         {
             tracing::warn!(%key, "a client was turned away: {error}");
         }
@@ -99,26 +106,26 @@ impl Transport {
     async fn read_client_hello(&self, connection: &Connection, tunnels: &Tunnels) -> Result<Admitted, End> {
         let (reports, mut recv) =
             connection.accept_bi().await.map_err(|error| End::NotNow(error.to_string()))?;
-        let hello = self.read_opening(connection, &mut recv, HELLO_MAX_BYTES).await;
+        let hello = read_opening(&self.dialer.endpoint, connection, &mut recv, HELLO_MAX_BYTES).await;
         let Hello { cluster_id, secret, listen } = hello.map_err(|error| End::NotNow(error.to_string()))?;
-        if cluster_id.is_some_and(|asked| Some(asked) != self.0.metadata.cluster_id()) {
+        if cluster_id.is_some_and(|asked| Some(asked) != self.dialer.endpoint.metadata.cluster_id()) {
             return Err(End::NotNow("it is not a member of the ticket's cluster".to_owned()));
         }
         let key = public_key(&connection.remote_id());
-        if self.0.book.admitted(&key).is_some() {
+        if self.dialer.endpoint.book.admitted(&key).is_some() {
             return Err(End::NotNow("the key is that of a node, and a client needs its own".to_owned()));
         }
-        let client = match self.0.access.client_with_key(&key) {
+        let client = match self.dialer.endpoint.access.client_with_key(&key) {
             Some(client) => client,
             None => self.admit_new_key(key, secret, &tunnels.service).await?,
         };
         // iroh would keep sending to where the older connection leads, so both have to go.
-        if !self.0.links.connections_of(key).is_empty() {
+        if !self.dialer.links.connections_of(key).is_empty() {
             let reason = "another connection with this key came";
-            self.0.links.close_all_of(key, reason.as_bytes());
+            self.dialer.links.close_all_of(key, reason.as_bytes());
             return Err(End::NotNow("an older connection with this key was in the way".to_owned()));
         }
-        self.0.links.note(connection);
+        self.dialer.links.note(connection);
         Ok(Admitted { client, listen, reports })
     }
 
@@ -127,10 +134,10 @@ impl Transport {
         &self,
         key: PublicKey,
         secret: Option<JoinSecret>,
-        service: &KvService,
+        service: &Services,
     ) -> Result<Arc<Client>, KvError> {
-        let access = &self.0.access;
-        service.catch_up().await?;
+        let access = &self.dialer.endpoint.access;
+        service.state.catch_up().await?;
         let invited = secret.and_then(|secret| access.client_with_ticket(&secret.hash()));
         if let Some(invited) = invited.filter(|invited| *invited.public_key != key.0) {
             invited.ensure_open_ticket(now_ms())?;
@@ -139,10 +146,11 @@ impl Transport {
                 public_key: key.0.to_vec().into(),
             };
             let redeemed = service
+                .kv
                 .write(Request::new(Op::Auth(AuthChange::new(Change::RedeemClientTicket(redemption)))));
             let (user, detail) = (format!("client {}", invited.name), format!("key {}", key.short()));
-            service.audited(&user, "client use-ticket", &detail, redeemed).await?;
-            service.catch_up().await?;
+            service.audit.audited(&user, "client use-ticket", &detail, redeemed).await?;
+            service.state.catch_up().await?;
         }
         Ok(access.client_with_key(&key).ok_or(AuthError::NotAdmitted)?)
     }
@@ -170,14 +178,19 @@ impl Transport {
     }
 
     /// Reports until the stream fails. The end of the stream sends the client to another member.
-    async fn report(&self, mut reports: SendStream, service: &KvService) {
+    async fn report(&self, mut reports: SendStream, service: &Services) {
         // Reports overtake bulk, so that a busy tunnel does not look dead.
         reports.set_priority(1).ok();
         let mut told = None;
         loop {
-            let cluster = self.0.metadata.cluster_id().map(|id| (id, self.some_members(MEMBERS_MAX_COUNT)));
+            let cluster = self
+                .dialer
+                .endpoint
+                .metadata
+                .cluster_id()
+                .map(|id| (id, self.dialer.endpoint.some_members(MEMBERS_MAX_COUNT)));
             let report = Report {
-                has_leader: service.has_leader(),
+                has_leader: service.replica.has_leader(),
                 cluster: cluster.clone().filter(|_| cluster != told),
             };
             if write_message(&mut reports, &report).await.is_err() {
@@ -190,7 +203,7 @@ impl Transport {
 
     async fn change_of(&self, client: &Client, key: PublicKey) -> End {
         loop {
-            match self.0.access.client_with_key(&key) {
+            match self.dialer.endpoint.access.client_with_key(&key) {
                 None => return End::Refused(AuthError::NotAdmitted),
                 Some(now) if *now != *client => {
                     return End::NotNow("the client's rights were changed".to_owned());

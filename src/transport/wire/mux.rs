@@ -1,6 +1,6 @@
 //! Streams of numbered requests and their answers, many in a message, in whatever order they are ready.
 //!
-//! Nodes forward on such a stream what their clients ask, and clients ask on one. One end sends
+//! Nodes forward their clients' requests on such a stream. One end sends
 //! ([`client`]), the other answers ([`server`]).
 //!
 //! # Invariants

@@ -10,8 +10,8 @@ use aspen_raft::actor::{RaftActor, RaftMessage};
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::read_quorum::Voters;
 use aspen_raft::consensus::timings::RaftTimings;
-use aspen_raft::forward::{Acquaintance, ForwardError, ForwardReply, ForwardRequest, Forwarder};
-use aspen_raft::service::{KvService, ServiceParts};
+use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
+use aspen_raft::service::{ServiceParts, Services};
 use aspen_store::disk_space::Space;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::state::StateReader;
@@ -24,10 +24,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::fabric::Fabric;
 use super::info;
 use super::rpc::{Message, Rpc};
+use aspen_raft::peers::{Acquaintance, Peers};
 
 /// A running service.
 pub(super) struct Served {
-    pub(super) service: KvService,
+    pub(super) service: Services,
     actor: ActorRef<RaftMessage>,
     actor_task: JoinHandle<()>,
     _recovery: AbortOnDropHandle<()>,
@@ -45,21 +46,23 @@ impl Served {
         let (actor, actor_task) =
             Actor::spawn(None, RaftActor, raft.clone()).await.expect("the actor of Raft starts");
         let door = fabric.door_of(node_id).expect("the node is attached");
-        let service = KvService::new(ServiceParts {
+        let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
             control: None,
             reader: reader.clone(),
             timings,
             forwarder: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
+            peers: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
             freshness: door.freshness,
             voters: voters.clone(),
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             limits: Default::default(),
         });
-        fabric.serve_forwarded(node_id, Arc::new(service.clone()));
+        fabric.serve_forwarded(node_id, service.forwarded.clone());
         let recovering = service.clone();
-        let recovery = AbortOnDropHandle::new(tokio::spawn(async move { recovering.recover().await }));
+        let recovery =
+            AbortOnDropHandle::new(tokio::spawn(async move { recovering.replica.recover().await }));
         Self { service, actor, actor_task, _recovery: recovery }
     }
 
@@ -76,7 +79,17 @@ struct FabricForwarder {
 }
 
 #[async_trait]
-impl Forwarder for FabricForwarder {
+impl Peers for FabricForwarder {
+    fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        let is_its = |id: &NodeId| info(id.0).public_key == *key;
+        self.fabric.process_of(self.fabric.ids().into_iter().find(is_its)?)
+    }
+
+    fn shut_out_by(&self) -> BTreeSet<NodeId> {
+        let is_shut_out = self.fabric.faults().is_shut_out(self.own);
+        self.fabric.ids().into_iter().filter(|id| is_shut_out && *id != self.own).collect()
+    }
+
     async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
         let node_id = peer.node_id;
         let met = self.fabric.connect(node_id);
@@ -87,7 +100,10 @@ impl Forwarder for FabricForwarder {
     fn forget(&self, peer: &Peer) {
         self.fabric.recorder().let_go.push(peer.node_id);
     }
+}
 
+#[async_trait]
+impl Forwarder for FabricForwarder {
     async fn forward(
         &self,
         leader: NodeId,
@@ -112,15 +128,5 @@ impl Forwarder for FabricForwarder {
         let answer = answer.map_err(|_| no_answer(format!("nothing within {timeout_ms} ms")))?;
         self.fabric.come_back(&rpc).await.map_err(|failure| no_answer(format!("{failure:?}")))?;
         Ok(answer)
-    }
-
-    fn process_of(&self, key: &PublicKey) -> Option<Process> {
-        let is_its = |id: &NodeId| info(id.0).public_key == *key;
-        self.fabric.process_of(self.fabric.ids().into_iter().find(is_its)?)
-    }
-
-    fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        let is_shut_out = self.fabric.faults().is_shut_out(self.own);
-        self.fabric.ids().into_iter().filter(|id| is_shut_out && *id != self.own).collect()
     }
 }

@@ -13,7 +13,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::{KvService, ServiceParts, compactor, leases};
+use aspen_raft::service::{ServiceParts, Services, compactor};
 use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
@@ -278,20 +278,21 @@ impl Machine {
         let log_reader = log.reader();
         let log = ObservedLog::new(log, self.id, self.world.clone());
         let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
-        let service = KvService::new(ServiceParts {
+        let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
             control: None,
             reader: reader.clone(),
             timings: settings.timings,
             forwarder: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
+            peers: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
             freshness: freshness.clone(),
             voters,
             disk: Arc::new(Pressure::new(Arc::new(Space::endless()), progress.clone(), reader.clone())),
             limits: Default::default(),
         });
         let own = self.peer();
-        let cluster = RaftCluster::new(service.clone(), metadata, Arc::new(move || own.clone()));
+        let cluster = RaftCluster::new(service.state.clone(), metadata, Arc::new(move || own.clone()));
         station.open(Handlers {
             raft: raft.clone(),
             inbox,
@@ -310,9 +311,10 @@ impl Machine {
         });
 
         let recovering = service.clone();
-        tokio::spawn(async move { recovering.recover().await });
-        tokio::spawn(leases::expire(service.clone()));
-        tokio::spawn(compactor::keep_bounded(service, self.settings.keep_revisions));
+        tokio::spawn(async move { recovering.replica.recover().await });
+        let keeper = service.lease_keeper.clone();
+        tokio::spawn(async move { keeper.expire().await });
+        tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));
         self.follow(life, raft, station).await;
         Ok(())
     }

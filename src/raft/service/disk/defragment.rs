@@ -16,8 +16,11 @@ use aspen_store::state::store::ShrinkError;
 
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::snapshot_policy::snapshot_up_to;
-use crate::service::leader_view::millis;
-use crate::service::{KvService, compactor, stopping, unreadable};
+use crate::service::millis;
+use crate::service::replica::Replica;
+use crate::service::replicated_state::ReplicatedState;
+use crate::service::{compactor, stopping, unreadable};
+use std::sync::Arc;
 
 /// Attempts at the purge. A step over large values can take longer than a request may, and is applied all the same.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;
@@ -53,12 +56,19 @@ pub enum DefragmentError {
     Snapshot(io::Error),
 }
 
-impl KvService {
+/// Defragments this node's files.
+#[derive(Clone)]
+pub struct Defragmenter {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) state: Arc<ReplicatedState>,
+}
+
+impl Defragmenter {
     /// Returns this node's unused disk space.
     ///
     /// # Errors
     /// [`DefragmentError`], which says how far it got.
-    pub async fn defragment(&self) -> Result<(), DefragmentError> {
+    pub async fn run(&self) -> Result<(), DefragmentError> {
         let steps = async {
             self.purge_here().await.map_err(DefragmentError::Purge)?;
             // This needs no disk space, and frees some for the copy.
@@ -75,8 +85,8 @@ impl KvService {
 
     async fn disk_hangs(&self) -> KvError {
         loop {
-            if let Some(time) = self.0.parts.disk.hanging(Instant::now()) {
-                return KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) };
+            if let Some(time) = self.replica.disk.hanging(Instant::now()) {
+                return KvError::DiskStalled { node_id: self.replica.node_id(), waited_ms: millis(time) };
             }
             tokio::time::sleep(Duration::from_millis(DISK_WATCH_INTERVAL_MS)).await;
         }
@@ -85,16 +95,16 @@ impl KvService {
     /// Waits until this node has deleted the compacted history. It needs no quorum if nothing is left to delete.
     async fn purge_here(&self) -> Result<(), KvError> {
         // Another member may have acknowledged a compaction a moment ago.
-        if self.has_leader() {
-            self.catch_up().await.ok();
+        if self.replica.has_leader() {
+            self.state.catch_up().await.ok();
         }
-        if self.reader().is_purged().await.map_err(unreadable)? {
+        if self.replica.reader().is_purged().await.map_err(unreadable)? {
             return Ok(());
         }
         let mut attempts = 1;
         loop {
-            match compactor::purge_history(self).await {
-                Ok(()) => return self.catch_up().await,
+            match compactor::purge_history(&self.state).await {
+                Ok(()) => return self.state.catch_up().await,
                 Err(KvError::OutcomeUnknown { .. }) if attempts < PURGE_ATTEMPTS_MAX_COUNT => attempts += 1,
                 Err(error) => return Err(error),
             }
@@ -103,7 +113,7 @@ impl KvService {
 
     async fn shrink_state(&self) -> Result<(), ShrinkError> {
         loop {
-            let reader = self.reader().clone();
+            let reader = self.replica.reader().clone();
             match runtime::blocking(move || reader.shrink()).await? {
                 // The other copy may have begun before the purge.
                 Err(ShrinkError::Busy) => tokio::time::sleep(Duration::from_millis(BUSY_RETRY_MS)).await,
@@ -113,12 +123,13 @@ impl KvService {
     }
 
     async fn renew_snapshot(&self) -> io::Result<()> {
-        let (raft, applied) = (&self.0.parts.raft, self.reader().applied_index());
+        let (raft, applied) = (&self.replica.raft, self.replica.reader().applied_index());
         if observe::look(raft, snapshot_index) >= applied {
             return Ok(());
         }
-        self.reader().ensure_room_for_snapshot().await?;
-        let timeout_ms = SNAPSHOT_MIN_TIMEOUT_MS + self.reader().last_file_bytes() / SNAPSHOT_BYTES_PER_MS;
+        self.replica.reader().ensure_room_for_snapshot().await?;
+        let timeout_ms =
+            SNAPSHOT_MIN_TIMEOUT_MS + self.replica.reader().last_file_bytes() / SNAPSHOT_BYTES_PER_MS;
         match tokio::time::timeout(Duration::from_millis(timeout_ms), snapshot_up_to(raft, applied)).await {
             Ok(made) => made.map(drop).map_err(io::Error::other),
             Err(_) => {
@@ -128,7 +139,7 @@ impl KvService {
     }
 
     async fn purge_covered_log(&self) -> Result<(), KvError> {
-        let raft = &self.0.parts.raft;
+        let raft = &self.replica.raft;
         let Some(up_to) = observe::look(raft, purgeable_index) else { return Ok(()) };
         raft.trigger().purge_log(up_to).await.map_err(|fatal| stopping(&fatal.to_string()))?;
         let is_purged = |metrics: &Metrics| metrics.purged.as_ref().is_some_and(|last| last.index() >= up_to);

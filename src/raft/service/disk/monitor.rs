@@ -8,38 +8,36 @@
 //! - One line in the log when the disk's state changes, however long it stays.
 //! - A node that is well sends nothing and asks nothing of others.
 
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use aspen_model::{DiskState, DiskStatus, KvError, NodeId, limits};
+use aspen_model::{DiskState, DiskStatus, NodeId};
 use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, Syncs};
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use crate::consensus::disk_reports::{self, DISK_REPORT_INTERVAL_MS, Unwell};
-use crate::consensus::observe::{self, Route};
+use crate::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
+use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
-use crate::service::KvService;
-use crate::service::leader_view::millis;
+use crate::service::Services;
 
 /// Looks at the disk again and again. Runs until it is dropped.
-pub async fn watch(service: KvService) {
+pub async fn watch(services: Services) {
     let mut watch = Watch::new(Instant::now());
-    let heartbeats = Heartbeats(service.0.parts.disk.syncs());
+    let heartbeats = Heartbeats(services.replica.disk.syncs());
     let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         // A leader that hears late of a full disk has sent it more by then.
         tokio::select! {
             biased;
-            () = service.0.parts.disk.space().turned() => {}
+            () = services.replica.disk.space().turned() => {}
             _ = ticks.tick() => {}
         }
         let now = Instant::now();
         heartbeats.0.heartbeat(now);
-        watch.look(&service, now).await;
+        watch.look(&services, now).await;
     }
 }
 
@@ -73,50 +71,50 @@ impl Watch {
         Self { started, last: DiskState::Well, handed_over: None, reported: None, report: None }
     }
 
-    async fn look(&mut self, service: &KvService, now: Instant) {
-        let disk = &service.0.parts.disk;
+    async fn look(&mut self, services: &Services, now: Instant) {
+        let disk = &services.replica.disk;
         disk.space().look();
         let status = disk.status(now);
         publish(&status);
         if status.state != self.last {
-            say(service.node_id(), self.last, &status);
+            say(services.replica.node_id(), self.last, &status);
             self.last = status.state;
             self.reported = None;
         }
-        let may_campaign = self.may_campaign(service, &status, now) && !service.is_removed();
-        service.0.parts.raft.runtime_config().elect(may_campaign);
+        let may_campaign = self.may_campaign(services, &status, now) && !services.replica.is_removed();
+        services.replica.raft.runtime_config().elect(may_campaign);
         if !status.state.may_lead() {
-            match service.route() {
-                Route::Remote(leader) => self.report(service, leader, status, now),
-                _ => self.hand_over(service, now).await,
+            match services.replica.route() {
+                Route::Remote(leader) => self.report(services, leader, status, now),
+                _ => self.hand_over(services, now).await,
             }
         }
     }
 
     /// Whether this node may stand for election.
-    fn may_campaign(&self, service: &KvService, status: &DiskStatus, now: Instant) -> bool {
-        let parts = &service.0.parts;
-        let leaderless = parts.freshness.last_heard().unwrap_or(now - self.started);
-        let others_could = Duration::from_millis(parts.timings.quorum_lost_after_ms()) * 2;
-        status.state.may_lead() || (parts.disk.hanging(now).is_none() && leaderless >= others_could)
+    fn may_campaign(&self, services: &Services, status: &DiskStatus, now: Instant) -> bool {
+        let replica = &services.replica;
+        let leaderless = replica.freshness.last_heard().unwrap_or(now - self.started);
+        let others_could = Duration::from_millis(replica.timings.quorum_lost_after_ms()) * 2;
+        status.state.may_lead() || (replica.disk.hanging(now).is_none() && leaderless >= others_could)
     }
 
-    async fn hand_over(&mut self, service: &KvService, now: Instant) {
-        let again_after = Duration::from_millis(service.0.parts.timings.quorum_lost_after_ms());
+    async fn hand_over(&mut self, services: &Services, now: Instant) {
+        let again_after = Duration::from_millis(services.replica.timings.quorum_lost_after_ms());
         if self.handed_over.is_some_and(|at| now - at < again_after) {
             return;
         }
-        let unwell = service.0.disk_reports.unwell(now);
-        let Some(best) = service.successor(&unwell) else { return };
-        let successor = service.within_reach(best, unwell.into_keys().collect()).await;
+        let unwell = services.replica.disk_reports.unwell(now);
+        let Some(best) = services.replica.successor(&unwell) else { return };
+        let successor = services.transfer.within_reach(best, unwell.into_keys().collect()).await;
         self.handed_over = Some(now);
-        let own = service.node_id();
+        let own = services.replica.node_id();
         tracing::warn!(
             "node {own} hands the leadership over to node {successor}, for its own disk is {}",
             self.last.as_str()
         );
         metrics::counter!("aspen_disk_handovers_total").increment(1);
-        let trigger = service.0.parts.raft.trigger();
+        let trigger = services.replica.raft.trigger();
         let bound = Duration::from_millis(DISK_WATCH_INTERVAL_MS);
         match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
             Ok(Ok(())) => {}
@@ -127,14 +125,14 @@ impl Watch {
     }
 
     /// Tells the leader, beside the watch: it may be slow to answer.
-    fn report(&mut self, service: &KvService, leader: NodeId, status: DiskStatus, now: Instant) {
+    fn report(&mut self, services: &Services, leader: NodeId, status: DiskStatus, now: Instant) {
         let interval = Duration::from_millis(DISK_REPORT_INTERVAL_MS);
         if self.reported.is_some_and(|at| now - at < interval) {
             return;
         }
         self.reported = Some(now);
-        let forwarder = service.0.parts.forwarder.clone();
-        let request = ForwardRequest::ReportDisk { node_id: service.node_id(), status };
+        let forwarder = services.state.router.forwarder.clone();
+        let request = ForwardRequest::ReportDisk { node_id: services.replica.node_id(), status };
         let report = tokio::spawn(async move {
             let sent = forwarder.forward(leader, request, DISK_REPORT_INTERVAL_MS).await;
             if let Err(error) = sent {
@@ -145,43 +143,6 @@ impl Watch {
         if let Some(older) = self.report.replace(report) {
             older.abort();
         }
-    }
-}
-
-impl KvService {
-    /// Waits for a step of a read until the request's deadline. It fails sooner if a write to the disk is known to hang.
-    pub(crate) async fn read_in_time<T>(
-        &self,
-        until: tokio::time::Instant,
-        work: impl Future<Output = T>,
-    ) -> Result<T, KvError> {
-        let mut work = pin!(work);
-        loop {
-            let now = tokio::time::Instant::now();
-            let wait =
-                until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-            if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
-                return Ok(done);
-            }
-            if let Some(time) = self.0.parts.disk.hanging(Instant::now()) {
-                return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
-            }
-            if now + wait >= until {
-                let waited_ms = limits::REQUEST_TIMEOUT_MS;
-                return Err(KvError::ReadTimedOut { node_id: self.node_id(), waited_ms });
-            }
-        }
-    }
-
-    /// Whether this node's disk lets it lead.
-    pub(crate) fn is_well(&self) -> bool {
-        self.0.parts.disk.status(Instant::now()).state.may_lead()
-    }
-
-    /// The node that this one, which leads, should hand over to if its disk is not well.
-    pub(crate) fn successor(&self, unwell: &Unwell) -> Option<NodeId> {
-        let answered_within = Duration::from_millis(self.0.parts.timings.election_timeout_max_ms);
-        disk_reports::successor(&observe::metrics(&self.0.parts.raft), unwell, answered_within)
     }
 }
 

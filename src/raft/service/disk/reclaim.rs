@@ -18,7 +18,8 @@ use tokio::time::MissedTickBehavior;
 
 use crate::consensus::observe;
 use crate::consensus::snapshot_policy::snapshot_up_to;
-use crate::service::{KvService, ServiceParts};
+use crate::service::replica::Replica;
+use std::sync::Arc;
 
 /// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
 /// longer serves the next attempt.
@@ -29,54 +30,54 @@ const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 const ROOM_PAUSE_FACTOR: u32 = 4;
 
 /// Makes room whenever it is short. Runs until it is dropped.
-pub async fn make(service: KvService) {
-    let parts = &service.0.parts;
+pub async fn make(replica: Arc<Replica>) {
     let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tried: Option<(Revision, bool)> = None;
     loop {
         ticks.tick().await;
-        if parts.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
+        if replica.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
             tried = None;
             continue;
         }
         // A compaction frees its space only once the history is purged.
-        let compacted = (parts.reader.compacted_revision(), parts.reader.is_purged().await.unwrap_or(false));
+        let compacted =
+            (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
         if tried == Some(compacted) {
             continue;
         }
         tried = Some(compacted);
         let began = Instant::now();
-        give_back(parts).await;
+        give_back(&replica).await;
         tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
     }
 }
 
 /// Gives back what takes no room first.
-async fn give_back(parts: &ServiceParts) {
-    purge_log(parts).await;
-    let reader = parts.reader.clone();
+async fn give_back(replica: &Replica) {
+    purge_log(replica).await;
+    let reader = replica.reader.clone();
     match runtime::blocking(move || reader.give_back()).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!("the state's file was not made smaller to make room: {error}"),
         Err(error) => tracing::error!("making the state's file smaller ended early: {error}"),
     }
     // One that has no room would be put off, and waited for in vain.
-    if let Err(reason) = parts.reader.ensure_room_for_snapshot().await {
+    if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {
         tracing::debug!("no snapshot is made to shorten the log: {reason}");
         return;
     }
-    let made = snapshot_up_to(&parts.raft, parts.reader.applied_index());
+    let made = snapshot_up_to(&replica.raft, replica.reader.applied_index());
     // If Raft has ended, its actor says why.
     if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_millis(ROOM_SNAPSHOT_WAIT_MS), made).await {
-        purge_log(parts).await;
+        purge_log(replica).await;
     }
 }
 
 /// Removes all entries from the log that the current snapshot covers.
-async fn purge_log(parts: &ServiceParts) {
-    let covered = observe::look(&parts.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
+async fn purge_log(replica: &Replica) {
+    let covered = observe::look(&replica.raft, |metrics| metrics.snapshot.as_ref().map(|last| last.index()));
     if let Some(covered) = covered {
-        parts.raft.trigger().purge_log(covered).await.ok();
+        replica.raft.trigger().purge_log(covered).await.ok();
     }
 }

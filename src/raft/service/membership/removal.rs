@@ -11,12 +11,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aspen_model::{KvError, NodeId};
+use aspen_model::NodeId;
 use openraft::ServerState;
 use tokio::time::MissedTickBehavior;
 
 use crate::consensus::observe;
-use crate::service::KvService;
+use crate::service::replica::Replica;
+use std::sync::Arc;
 
 /// Pause between two checks whether the other members still admit this node.
 const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
@@ -26,22 +27,22 @@ const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
 /// Looks again and again whether others still let this node in. Runs until it is dropped.
-pub async fn watch(service: KvService) {
+pub async fn watch(replica: Arc<Replica>) {
     let mut ticks = tokio::time::interval(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        service.call_where_silent().await;
-        let before = service.0.removed.load(Ordering::Acquire);
-        let by = match service.shut_out_by() {
-            Some(by) if !before => service.ask_again(by).await,
+        call_where_silent(&replica).await;
+        let before = replica.removed.load(Ordering::Acquire);
+        let by = match shut_out_by(&replica) {
+            Some(by) if !before => ask_again(&replica, by).await,
             by => by,
         };
-        service.0.removed.store(by.is_some(), Ordering::Release);
+        replica.removed.store(by.is_some(), Ordering::Release);
         match by {
             Some(by) if !before => tracing::error!(
                 "this node ({}) was removed from its cluster: {} let it in no more. It stands for no election and serves nothing new. Stop it; to bring the machine back, let it join on an empty data directory with a ticket (`aspen ticket new`, `aspen-node --join`)",
-                service.node_id(),
+                replica.node_id(),
                 join(&by)
             ),
             None if before => tracing::info!("this node is let in by the members again"),
@@ -54,52 +55,39 @@ fn join(nodes: &BTreeSet<NodeId>) -> String {
     format!("nodes {}", observe::join(nodes.iter().copied()))
 }
 
-impl KvService {
-    /// Whether this node was removed, as far as it knows.
-    pub(crate) fn is_removed(&self) -> bool {
-        self.0.removed.load(Ordering::Acquire)
+/// Calls the other voters where no leader is heard. One that has lost its vote before it was removed stands
+/// for no election, and would never call those that could turn it away.
+async fn call_where_silent(replica: &Replica) {
+    let silent_after = Duration::from_millis(replica.timings.quorum_lost_after_ms());
+    let voters: Vec<NodeId> = observe::look(&replica.raft, |metrics| {
+        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+        others.filter(|_| metrics.state == ServerState::Learner).collect()
+    });
+    if replica.freshness.last_heard().is_none_or(|silent| silent > silent_after) {
+        futures::future::join_all(voters.into_iter().map(|voter| replica.peers.greet(voter))).await;
     }
+}
 
-    /// Refuses what a removed node cannot serve, now or later. Its state is of the past, so stale reads are too.
-    pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
-        if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
-    }
+/// Whether those that turned this node away still do, a while later: they may not have heard yet that it
+/// joined.
+async fn ask_again(replica: &Replica, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
+    let peers = &replica.peers;
+    futures::future::join_all(by.into_iter().map(|node_id| peers.greet(node_id))).await;
+    shut_out_by(replica)
+}
 
-    /// Calls the other voters where no leader is heard. One that has lost its vote before it was removed stands
-    /// for no election, and would never call those that could turn it away.
-    async fn call_where_silent(&self) {
-        let parts = &self.0.parts;
-        let silent_after = Duration::from_millis(parts.timings.quorum_lost_after_ms());
-        let voters: Vec<NodeId> = observe::look(&parts.raft, |metrics| {
-            let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
-            others.filter(|_| metrics.state == ServerState::Learner).collect()
-        });
-        if parts.freshness.last_heard().is_none_or(|silent| silent > silent_after) {
-            futures::future::join_all(voters.into_iter().map(|voter| parts.forwarder.greet(voter))).await;
-        }
+/// The members that do not let this node in, if they are a majority of the other voters.
+fn shut_out_by(replica: &Replica) -> Option<BTreeSet<NodeId>> {
+    let by = replica.peers.shut_out_by();
+    if by.is_empty() {
+        return None;
     }
-
-    /// Whether those that turned this node away still do, a while later: they may not have heard yet that it
-    /// joined.
-    async fn ask_again(&self, by: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        tokio::time::sleep(Duration::from_millis(REMOVAL_ASK_AGAIN_AFTER_MS)).await;
-        let forwarder = &self.0.parts.forwarder;
-        futures::future::join_all(by.into_iter().map(|node_id| forwarder.greet(node_id))).await;
-        self.shut_out_by()
-    }
-
-    /// The members that do not let this node in, if they are a majority of the other voters.
-    fn shut_out_by(&self) -> Option<BTreeSet<NodeId>> {
-        let by = self.0.parts.forwarder.shut_out_by();
-        if by.is_empty() {
-            return None;
-        }
-        let (others, against) = observe::look(&self.0.parts.raft, |metrics| {
-            let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
-            let others: BTreeSet<NodeId> = others.collect();
-            let against = others.intersection(&by).count();
-            (others.len(), against)
-        });
-        (against * 2 > others).then_some(by)
-    }
+    let (others, against) = observe::look(&replica.raft, |metrics| {
+        let others = metrics.membership_config.voter_ids().filter(|voter| *voter != metrics.id);
+        let others: BTreeSet<NodeId> = others.collect();
+        let against = others.intersection(&by).count();
+        (others.len(), against)
+    });
+    (against * 2 > others).then_some(by)
 }

@@ -9,19 +9,20 @@ use bytesize::ByteSize;
 
 use super::bootstrap_status::FoundingProgress;
 use crate::consensus::observe::{self, Metrics, Route};
-use crate::service::KvService;
+use crate::service::leader_view::LeaderViews;
+use crate::service::replica::Replica;
 
-pub(crate) fn status(
-    service: &KvService,
+pub(super) fn status(
+    replica: &Replica,
+    views: &LeaderViews,
     metadata: &Metadata,
     founding: Option<&FoundingProgress>,
 ) -> ClusterStatus {
-    let parts = &service.0.parts;
-    let metrics = observe::metrics(&parts.raft);
+    let metrics = observe::metrics(&replica.raft);
     let now = std::time::Instant::now();
-    let disk = parts.disk.status(now);
-    let (mut state, mut detail) = state(service, &metrics);
-    if service.is_removed() && state != NodeState::Stopping {
+    let disk = replica.disk.status(now);
+    let (mut state, mut detail) = state(replica, &metrics);
+    if replica.is_removed() && state != NodeState::Stopping {
         state = NodeState::Removed;
         detail = format!(
             "node {} was removed from the cluster: stop it, and let the machine join on an empty data directory",
@@ -36,7 +37,7 @@ pub(crate) fn status(
             }
         };
     }
-    if let Some(time) = parts.disk.hanging(now)
+    if let Some(time) = replica.disk.hanging(now)
         && matches!(state, NodeState::Serving | NodeState::NoLeader | NodeState::Recovering)
     {
         state = NodeState::DiskStalled;
@@ -45,7 +46,7 @@ pub(crate) fn status(
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
         detail.push_str(&full(&disk));
     }
-    if let Some(trouble) = parts.forwarder.refusal().or_else(|| parts.forwarder.trouble())
+    if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.trouble())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
     {
         detail = format!("{detail}; {trouble}");
@@ -57,18 +58,18 @@ pub(crate) fn status(
     {
         state = NodeState::DiskExhausted;
     }
-    let applied_index = parts.reader.applied_index();
+    let applied_index = replica.reader.applied_index();
     ClusterStatus {
         node_id: metrics.id,
         cluster_id: metadata.cluster_id(),
-        cluster_version: parts.reader.cluster_version().ok(),
+        cluster_version: replica.reader.cluster_version().ok(),
         state,
         detail,
         role: observe::role(&metrics),
         term: metrics.current_term,
         leader: metrics.current_leader,
-        revision: parts.reader.revision(),
-        compacted_revision: parts.reader.compacted_revision(),
+        revision: replica.reader.revision(),
+        compacted_revision: replica.reader.compacted_revision(),
         // openraft reports its indexes a moment later than an entry is applied.
         last_log_index: metrics.last_log_index.max(applied_index),
         committed_index: metrics.cluster_committed.as_ref().map(|log_id| log_id.index()).max(applied_index),
@@ -76,7 +77,7 @@ pub(crate) fn status(
         snapshot_index: metrics.snapshot.as_ref().map(|log_id| log_id.index()),
         purged_index: metrics.purged.as_ref().map(|log_id| log_id.index()),
         disk: Some(disk),
-        members: members(service, &metrics),
+        members: members(replica, views, &metrics),
     }
 }
 
@@ -103,8 +104,8 @@ fn full(disk: &DiskStatus) -> String {
     )
 }
 
-fn state(service: &KvService, metrics: &Metrics) -> (NodeState, String) {
-    let timings = &service.0.parts.timings;
+fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
+    let timings = &replica.timings;
     match observe::route(metrics, timings) {
         Route::Stopped(reason) => (NodeState::Stopping, format!("Raft has stopped: {reason}")),
         Route::NotInitialized => {
@@ -117,16 +118,16 @@ fn state(service: &KvService, metrics: &Metrics) -> (NodeState, String) {
             NodeState::NoLeader,
             format!("{reason}; waiting for a majority of the voters to reach each other"),
         ),
-        Route::Local if !service.is_recovered() => recovering(),
+        Route::Local if !replica.is_recovered() => recovering(),
         Route::Local => {
             (NodeState::Serving, format!("node {} leads in term {}", metrics.id, metrics.current_term))
         }
         Route::Remote(leader) => {
-            let (state, detail) = following(service, metrics, leader);
+            let (state, detail) = following(replica, metrics, leader);
             // Without a leader, the node does not wait for its own replay. A leader speaks soon after the start.
             let may_have_leader =
-                state == NodeState::Serving || service.0.started_at.elapsed() < silent_after(service);
-            if may_have_leader && !service.is_recovered() { recovering() } else { (state, detail) }
+                state == NodeState::Serving || replica.started_at.elapsed() < silent_after(replica);
+            if may_have_leader && !replica.is_recovered() { recovering() } else { (state, detail) }
         }
     }
 }
@@ -136,12 +137,12 @@ fn recovering() -> (NodeState, String) {
 }
 
 /// Why this node serves no reads of its own state yet: it has not caught up with its log.
-pub(crate) fn not_recovered(service: &KvService) -> KvError {
-    let (state, reason) = observe::look(&service.0.parts.raft, |metrics| state(service, metrics));
+pub(crate) fn not_recovered(replica: &Replica) -> KvError {
+    let (state, reason) = observe::look(&replica.raft, |metrics| state(replica, metrics));
     if state != NodeState::NoLeader {
         return KvError::Recovering;
     }
-    let silent = service.0.parts.freshness.last_heard().unwrap_or(service.0.started_at.elapsed());
+    let silent = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
     KvError::NoQuorum {
         waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
         reason: format!(
@@ -151,15 +152,15 @@ pub(crate) fn not_recovered(service: &KvService) -> KvError {
 }
 
 /// Time without a leader's word after which there is none.
-fn silent_after(service: &KvService) -> Duration {
-    Duration::from_millis(service.0.parts.timings.quorum_lost_after_ms())
+fn silent_after(replica: &Replica) -> Duration {
+    Duration::from_millis(replica.timings.quorum_lost_after_ms())
 }
 
 /// A follower names its last leader until there is a new one, and hears also a leader that has lost its majority. So what
 /// counts is when the leader was last heard, and last confirmed by a majority.
-fn following(service: &KvService, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
-    let silent_after = silent_after(service);
-    let freshness = &service.0.parts.freshness;
+fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState, String) {
+    let silent_after = silent_after(replica);
+    let freshness = &replica.freshness;
     let Some(silent) = freshness.last_heard() else {
         let detail = format!("node {} has not heard from leader {leader} since it was started", metrics.id);
         return (NodeState::NoLeader, detail);
@@ -189,15 +190,15 @@ fn following(service: &KvService, metrics: &Metrics, leader: NodeId) -> (NodeSta
     }
 }
 
-fn members(service: &KvService, metrics: &Metrics) -> Vec<Member> {
+fn members(replica: &Replica, views: &LeaderViews, metrics: &Metrics) -> Vec<Member> {
     let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
-    let recorded: BTreeMap<_, _> = service.recorded_members().into_iter().flatten().collect();
+    let recorded: BTreeMap<_, _> = replica.recorded_members().into_iter().flatten().collect();
     let mut members: Vec<Member> = metrics
         .membership_config
         .nodes()
         .map(|(node_id, info)| Member {
             supports_version: recorded.get(node_id).copied().flatten().map(|known| known.supports),
-            ..member(service, metrics, &voters, *node_id, info)
+            ..member(views, metrics, &voters, *node_id, info)
         })
         .collect();
     members.sort_by_key(|member| member.node_id);
@@ -205,7 +206,7 @@ fn members(service: &KvService, metrics: &Metrics) -> Vec<Member> {
 }
 
 fn member(
-    service: &KvService,
+    views: &LeaderViews,
     metrics: &Metrics,
     voters: &[NodeId],
     node_id: NodeId,
@@ -218,7 +219,7 @@ fn member(
     } else {
         Role::Learner
     };
-    let progress = service.progress_of(metrics, node_id);
+    let progress = views.progress_of(metrics, node_id);
     let NodeInfo { public_key, addresses, relay_url, http_addr } = info.clone();
     Member {
         node_id,

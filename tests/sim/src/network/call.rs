@@ -196,16 +196,18 @@ fn serve_client(handlers: Handlers, request: ClientRequest) -> BoxFuture<'static
     async move {
         match request {
             ClientRequest::Write(request) => {
-                ClientReply::Written(handlers.service.write(request).await.map(|written| written.reply))
+                ClientReply::Written(handlers.service.kv.write(request).await.map(|written| written.reply))
             }
-            ClientRequest::Read(request) => ClientReply::Read(handlers.service.read(request).await),
+            ClientRequest::Read(request) => ClientReply::Read(handlers.service.kv.read(request).await),
             ClientRequest::ReadStale(request) => {
                 let request = RangeRequest { serializable: true, ..request };
-                let reply = handlers.service.read(request).await;
+                let reply = handlers.service.kv.read(request).await;
                 ClientReply::ReadStale(reply, TimeHandle::current().elapsed())
             }
             ClientRequest::Watch(from, time) => ClientReply::Watched(watch(&handlers, from, time).await),
-            ClientRequest::KeepAlive(id) => ClientReply::KeptAlive(handlers.service.keep_alive(id).await),
+            ClientRequest::KeepAlive(id) => {
+                ClientReply::KeptAlive(handlers.service.leases.keep_alive(id).await)
+            }
         }
     }
     .boxed()

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Peer};
-use aspen_raft::forward::{
-    Acquaintance, ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder,
-};
+use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::{CONNECT_TIMEOUT, CallError, Handlers, Lane, Network};
+use aspen_raft::peers::{Acquaintance, Peers};
 
 /// The way from one node to other members.
 pub struct SimulatedForwarder {
@@ -26,7 +25,7 @@ impl SimulatedForwarder {
 }
 
 #[async_trait]
-impl Forwarder for SimulatedForwarder {
+impl Peers for SimulatedForwarder {
     async fn introduce(&self, peer: &Peer, _timeout_ms: u64) -> Result<Acquaintance, ForwardError> {
         let node_id = peer.node_id;
         let unreachable = |reason: &str| ForwardError::Unreachable { node_id, reason: reason.to_owned() };
@@ -45,7 +44,10 @@ impl Forwarder for SimulatedForwarder {
             station.forget(peer.node_id);
         }
     }
+}
 
+#[async_trait]
+impl Forwarder for SimulatedForwarder {
     async fn forward(
         &self,
         leader: NodeId,
@@ -69,5 +71,5 @@ fn serve(
     handlers: Handlers,
     request: ForwardRequest,
 ) -> BoxFuture<'static, Result<ForwardReply, ClusterError>> {
-    async move { handlers.service.handle(request).await }.boxed()
+    async move { handlers.service.forwarded.handle(request).await }.boxed()
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::Freshness;
-use aspen_raft::service::KvService;
+use aspen_raft::service::Services;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
 use aspen_store::types::{LogId, StoredMembership};
@@ -23,7 +23,7 @@ pub struct Handlers {
     /// Where snapshots are received.
     pub inbox: SnapshotInbox,
     /// Requests of clients and of other nodes.
-    pub service: KvService,
+    pub service: Services,
     /// Told whenever the leader speaks.
     pub freshness: Arc<Freshness>,
     /// How far the node has applied.

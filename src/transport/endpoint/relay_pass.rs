@@ -28,12 +28,12 @@ impl RelayPass {
         Self(HEXLOWER.encode(&digest))
     }
 
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Whether what was shown is the pass of this key for one of these tickets.
-    pub(super) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
+    pub(crate) fn is_good(shown: &str, key: &PublicKey, tickets: &[SecretHash]) -> bool {
         tickets.iter().any(|hash| bool::from(Self::new(hash, key).0.as_bytes().ct_eq(shown.as_bytes())))
     }
 }

@@ -19,13 +19,20 @@ use aspen_store::types::Proposal;
 
 use crate::consensus::disk_reports::{self, Unwell};
 use crate::consensus::observe::{self, Route};
+use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
-use crate::service::{KvService, unreadable};
+use crate::service::unreadable;
+use std::sync::Arc;
 
 /// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
 
-impl KvService {
+/// Reserves disk space for the leader's proposals.
+pub(crate) struct DiskAdmission {
+    pub(super) replica: Arc<Replica>,
+}
+
+impl DiskAdmission {
     /// Reserves disk room for a proposal, or returns how the attempt ends without it.
     pub(crate) async fn reserve_room(
         &self,
@@ -33,12 +40,12 @@ impl KvService {
     ) -> Result<ReservedRoom, Attempt<(u64, Reply)>> {
         let now = Instant::now();
         self.refuse_if_hanging(now)?;
-        let parts = &self.0.parts;
-        let unwell = self.0.disk_reports.unwell(now);
+        let replica = &self.replica;
+        let unwell = self.replica.disk_reports.unwell(now);
         let encoded = proposal.0.len() as u64 * DISK_BYTES_PER_REQUEST_BYTE;
         if unwell.is_empty()
-            && parts.disk.space().fits_any_request()
-            && let Ok(room) = parts.disk.space().reserve(Growth::Adds, encoded)
+            && replica.disk.space().fits_any_request()
+            && let Ok(room) = replica.disk.space().reserve(Growth::Adds, encoded)
         {
             return Ok(room);
         }
@@ -49,7 +56,7 @@ impl KvService {
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;
         let reserved = match self.refuse_without_quorum(&unwell, growth, needed_bytes) {
             Ok(()) => {
-                let reserved = parts.disk.reserve(growth, needed_bytes).await;
+                let reserved = replica.disk.reserve(growth, needed_bytes).await;
                 reserved.map_err(|no_room| self.refusal(no_room, growth, &unwell))
             }
             Err(refused) => Err(refused),
@@ -57,7 +64,7 @@ impl KvService {
         let can_be_split =
             request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
-            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
+            // The client library deletes in smaller replica when it gets this error, and so frees the disk.
             Err(Attempt::Done(_)) if can_be_split => {
                 let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
                 Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))
@@ -69,18 +76,18 @@ impl KvService {
     /// A change of the membership goes on for as long as deletes do.
     pub(crate) async fn reserve_room_for_membership<T>(&self) -> Result<ReservedRoom, Attempt<T>> {
         self.refuse_if_hanging(Instant::now())?;
-        let reserved = self.0.parts.disk.reserve(Growth::Frees, 0).await;
-        reserved.map_err(|no_room| self.refused(self.disk_full(no_room)))
+        let reserved = self.replica.disk.reserve(Growth::Frees, 0).await;
+        reserved.map_err(|no_room| self.refused(self.replica.disk_full(no_room)))
     }
 
     /// A disk that hangs keeps nothing: what is proposed now might be committed by the others, but
     /// nobody could be told.
     fn refuse_if_hanging<T>(&self, now: Instant) -> Result<(), Attempt<T>> {
-        match self.0.parts.disk.hanging(now) {
+        match self.replica.disk.hanging(now) {
             None => Ok(()),
             Some(time) => Err(Attempt::NotDelivered(format!(
                 "node {} leads, but its disk has not finished a write for {} ms",
-                self.node_id(),
+                self.replica.node_id(),
                 time.as_millis()
             ))),
         }
@@ -98,7 +105,7 @@ impl KvService {
             Growth::Frees => status.state == DiskState::Exhausted,
         };
         let takes = |node_id: NodeId| !unwell.get(&node_id).is_some_and(&lacks_room);
-        if observe::look(&self.0.parts.raft, |metrics| disk_reports::is_majority(metrics, takes)) {
+        if observe::look(&self.replica.raft, |metrics| disk_reports::is_majority(metrics, takes)) {
             return Ok(());
         }
         let (node_id, status) = unwell
@@ -117,15 +124,15 @@ impl KvService {
 
     /// While another node can take the leadership over, the write waits for it; otherwise it fails.
     fn refusal<T>(&self, no_room: NoRoom, growth: Growth, unwell: &Unwell) -> Attempt<T> {
-        let error = self.disk_full(no_room);
+        let error = self.replica.disk_full(no_room);
         // A busy follower may answer late, and still take over within the time that a write waits.
-        let answered_within = Duration::from_millis(self.0.parts.timings.quorum_lost_after_ms());
+        let answered_within = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let has_successor = || {
-            observe::look(&self.0.parts.raft, |metrics| {
+            observe::look(&self.replica.raft, |metrics| {
                 disk_reports::successor(metrics, unwell, answered_within).is_some()
             })
         };
-        if growth == Growth::Adds && !self.is_well() && has_successor() {
+        if growth == Growth::Adds && !self.replica.is_well() && has_successor() {
             return Attempt::NotDelivered(format!("{error}; it hands the leadership over"));
         }
         self.refused(error)
@@ -134,15 +141,10 @@ impl KvService {
     /// Fails a write for want of room, unless this node has lost the leadership since it took the write: another
     /// leader may have room.
     fn refused<T>(&self, error: KvError) -> Attempt<T> {
-        match self.route() {
+        match self.replica.route() {
             Route::Local => Attempt::Done(Err(error.into())),
             _ => Attempt::NotDelivered(format!("{error}; it does not lead any more")),
         }
-    }
-
-    pub(crate) fn disk_full(&self, no_room: NoRoom) -> KvError {
-        let NoRoom { free_bytes, kept_bytes, needed_bytes } = no_room;
-        KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
     }
 
     /// What a request does to the disk, and how many bytes it may write beside its own: the keys that it deletes, and values
@@ -154,7 +156,7 @@ impl KvService {
             }
             Op::LeaseGrant(_) => return Ok((Growth::Adds, 0)),
             Op::LeaseRevoke(revoke) => {
-                let (keys, _) = self.keys_of_lease(revoke.id, limits::DELETE_CEILING_KEYS).await?;
+                let (keys, _) = self.replica.keys_of_lease(revoke.id, limits::DELETE_CEILING_KEYS).await?;
                 let bytes = keys.iter().map(|key| key.len() + limits::KV_OVERHEAD_BYTES);
                 return Ok((Growth::Frees, bytes.sum::<usize>() as u64));
             }
@@ -171,14 +173,14 @@ impl KvService {
         // One of the lists runs.
         let mut most = 0;
         for ranges in lists.into_iter().filter(|ranges| !ranges.is_empty()) {
-            most = most.max(self.0.parts.reader.key_bytes(ranges).await.map_err(unreadable)?);
+            most = most.max(self.replica.reader.key_bytes(ranges).await.map_err(unreadable)?);
         }
         Ok((if adds { Growth::Adds } else { Growth::Frees }, most as u64 + self.copied_bytes(copies)))
     }
 
     /// The bytes that so many copies of values are expected to take at most.
     fn copied_bytes(&self, copies: usize) -> u64 {
-        copies.saturating_mul(self.0.parts.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
+        copies.saturating_mul(self.replica.limits.request_max_bytes).min(COPY_CEILING_BYTES) as u64
     }
 }
 

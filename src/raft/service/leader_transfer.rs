@@ -11,22 +11,29 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, KvError, MembershipChange, NodeId};
 
+use super::replica::Replica;
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::{disk_reports, membership};
-use crate::service::KvService;
+use std::sync::Arc;
 
 /// Time for the node that is to become the leader to answer a greeting. A slower node is tried after the
 /// others, because writes wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
 
-impl KvService {
+/// Transfers this node's leadership.
+#[derive(Clone)]
+pub struct LeaderTransfer {
+    pub(super) replica: Arc<Replica>,
+}
+
+impl LeaderTransfer {
     /// Hands the leadership, which this node has, over to a voter, or to the best one there is, and says who
     /// leads then.
     ///
     /// # Errors
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
     pub async fn hand_over(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        let (own, metrics) = (self.node_id(), observe::metrics(&self.0.parts.raft));
+        let (own, metrics) = (self.replica.node_id(), observe::metrics(&self.replica.raft));
         let to = match to {
             Some(to) if to == own => return Ok(own),
             Some(to) => {
@@ -49,13 +56,13 @@ impl KvService {
     /// # Errors
     /// Why the change cannot be made. This node leads on then.
     pub(crate) async fn leave_the_lead(&self, change: &MembershipChange) -> Result<bool, ClusterError> {
-        let own = self.node_id();
+        let own = self.replica.node_id();
         if change.voters_after(&BTreeSet::from([own])).contains(&own) {
             return Ok(false);
         }
-        membership::ensure_possible(&self.0.parts.raft, change).await?;
+        membership::ensure_possible(&self.replica.raft, change).await?;
         let successor = disk_reports::successor_without(
-            &observe::metrics(&self.0.parts.raft),
+            &observe::metrics(&self.replica.raft),
             &change.remove,
             self.answered_within(),
         );
@@ -71,7 +78,7 @@ impl KvService {
 
     /// Hands over because this node stops, if it leads and somebody else can. It ends within its bound.
     pub async fn leave(&self) {
-        if observe::look(&self.0.parts.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
+        if observe::look(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
             return;
         }
         let Some(best) = self.await_successor().await else { return };
@@ -89,16 +96,16 @@ impl KvService {
     /// One whose disk is well, in a cluster that can do without this node; or else the best that answers.
     fn best_successor(&self) -> Option<NodeId> {
         let answering = || {
-            let metrics = observe::metrics(&self.0.parts.raft);
+            let metrics = observe::metrics(&self.replica.raft);
             disk_reports::successor_without(&metrics, &BTreeSet::new(), self.answered_within())
         };
-        self.successor(&self.0.disk_reports.unwell(Instant::now())).or_else(answering)
+        self.replica.successor(&self.replica.disk_reports.unwell(Instant::now())).or_else(answering)
     }
 
     /// The same. A leader that was just elected, or a member that has just come back, may not have been heard
     /// from yet.
     async fn await_successor(&self) -> Option<NodeId> {
-        let raft = &self.0.parts.raft;
+        let raft = &self.replica.raft;
         let has_others =
             |metrics: &Metrics| metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
         if !observe::look(raft, has_others) {
@@ -113,7 +120,7 @@ impl KvService {
     }
 
     fn unwell(&self) -> BTreeSet<NodeId> {
-        self.0.disk_reports.unwell(Instant::now()).into_keys().collect()
+        self.replica.disk_reports.unwell(Instant::now()).into_keys().collect()
     }
 
     /// Returns `best` if it answers a greeting in time, otherwise the next best voter outside `unfit` that does, or `best`
@@ -123,19 +130,19 @@ impl KvService {
         let bound = Duration::from_millis(HANDOVER_GREETING_TIMEOUT_MS);
         let (mut passed_over, mut next) = (unfit, Some(best));
         while let Some(to) = next {
-            let greeted = tokio::time::timeout(bound, self.0.parts.forwarder.greet(to)).await;
+            let greeted = tokio::time::timeout(bound, self.replica.peers.greet(to)).await;
             if greeted == Ok(true) {
                 return to;
             }
             passed_over.insert(to);
-            let metrics = observe::metrics(&self.0.parts.raft);
+            let metrics = observe::metrics(&self.replica.raft);
             next = disk_reports::successor_without(&metrics, &passed_over, self.answered_within());
         }
         best
     }
 
     fn answered_within(&self) -> Duration {
-        Duration::from_millis(self.0.parts.timings.election_timeout_max_ms)
+        Duration::from_millis(self.replica.timings.election_timeout_max_ms)
     }
 
     fn ensure_can_lead(&self, metrics: &Metrics, to: NodeId) -> Result<(), ClusterError> {
@@ -154,9 +161,9 @@ impl KvService {
     }
 
     async fn hand_over_to(&self, to: NodeId) -> Result<NodeId, ClusterError> {
-        let raft = &self.0.parts.raft;
-        let own = self.node_id();
-        let bound = Duration::from_millis(self.0.parts.timings.quorum_lost_after_ms());
+        let raft = &self.replica.raft;
+        let own = self.replica.node_id();
+        let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
         let asked = raft.trigger().transfer_leader(to).await;
         asked.map_err(|fatal| KvError::Stopping { reason: fatal.to_string() })?;
         let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(|leader| leader != own);

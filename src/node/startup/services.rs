@@ -1,0 +1,88 @@
+//! Starts the actors and the services on top of Raft.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use aspen_cluster::agent::Agent;
+use aspen_cluster::control_plane::ActorCluster;
+use aspen_raft::actor::RaftActor;
+use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::membership::bootstrap_status::FoundingProgress;
+use aspen_raft::service::{ServiceParts, Services};
+use aspen_transport::discovery::peers::KnownPeers;
+use aspen_transport::raft::forward::Forwarding;
+use ractor::Actor;
+
+use super::raft::StartedRaft;
+use super::resources::Resources;
+use crate::error::NodeError;
+use crate::host::ProcessHost;
+use crate::supervisor::Supervision;
+
+/// What answers clients and other members.
+pub(crate) struct StartedServices {
+    pub services: Services,
+    pub cluster: Arc<RaftCluster>,
+    pub actors: ActorCluster,
+    /// What the node waits for, unless it may start a cluster by itself.
+    pub progress: Option<FoundingProgress>,
+}
+
+pub(crate) async fn start(
+    resources: &Resources,
+    started: &StartedRaft,
+    supervision: &Supervision,
+    host: ProcessHost,
+) -> Result<StartedServices, NodeError> {
+    let StartedRaft { raft, freshness, voters, reader, disk, dialer, timings, .. } = started.clone();
+    let (actor, _) = Actor::spawn(None, RaftActor, raft.clone()).await?;
+    supervision.adopt(actor.get_cell(), "raft");
+    let (actors, handler) = ActorCluster::start(dialer.clone()).await?;
+    supervision.adopt(actors.own.cell(), "the control actor");
+    supervision.adopt(actors.server.cell(), "the node server");
+
+    let services = Services::start(ServiceParts {
+        raft: raft.clone(),
+        operations: RaftActor::operations(actor),
+        reader: reader.clone(),
+        timings,
+        forwarder: Arc::new(Forwarding::new(dialer.clone())),
+        peers: Arc::new(KnownPeers::new(dialer.clone())),
+        control: Some(Arc::new(actors.clone())),
+        freshness,
+        voters,
+        disk,
+        limits: resources.config.kv.limits(),
+    });
+    let endpoint = resources.endpoint.clone();
+    let own_peer = Arc::new(move || endpoint.own_peer());
+    let cluster = RaftCluster::new(services.state.clone(), resources.metadata.clone(), own_peer);
+    let progress = waits_for(resources).map(FoundingProgress::new);
+    let cluster = Arc::new(match progress.clone() {
+        Some(progress) => cluster.founding(progress),
+        None => cluster,
+    });
+
+    let client_urls = resources.config.advertise_client_urls.iter().map(|url| url.as_str().to_owned());
+    handler.fill(Arc::new(Agent {
+        raft,
+        service: services.clone(),
+        reader,
+        cluster: cluster.clone(),
+        dialer,
+        host: Box::new(host),
+        started: Instant::now(),
+        client_urls: client_urls.collect(),
+    }));
+    Ok(StartedServices { services, cluster, actors, progress })
+}
+
+fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {
+    match founders {
+        Some(founders) => Some(format!("it contacts its peers to bootstrap a cluster of nodes {founders}")),
+        None if metadata.came_in() => {
+            Some("its join ticket was accepted, and it waits to be added as a member".to_owned())
+        }
+        None => None,
+    }
+}

@@ -1,0 +1,22 @@
+//! Ends the node when its data directory is gone, because nothing that it acknowledges would be kept.
+
+use std::time::Duration;
+
+use tokio::time::MissedTickBehavior;
+
+use crate::data_dir::Presence;
+use crate::supervisor::PartResult;
+
+/// Pause between two checks. What the node acknowledges in between may be lost on this member.
+const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// Returns only with the error.
+pub(super) async fn watch(presence: Presence) -> PartResult {
+    let mut ticks = tokio::time::interval(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let presence = presence.clone();
+        tokio::task::spawn_blocking(move || presence.ensure()).await??;
+    }
+}

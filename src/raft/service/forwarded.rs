@@ -1,0 +1,112 @@
+//! Serves the requests that reach this node as the leader, from other members and from control actors.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, JoinCall, KvError, LeaderHint, NodeId, TicketId, limits};
+use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::types::Proposal;
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::audit::AuditLog;
+use super::replica::Replica;
+use super::replicated_state::ReplicatedState;
+use super::retry::Attempt;
+use super::{deadline_of, left, millis};
+use crate::consensus::observe::{self, Route};
+use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
+
+/// Checks a forwarded request, and serves it if this node leads.
+pub struct ForwardedRequests {
+    pub(super) replica: Arc<Replica>,
+    pub(super) state: Arc<ReplicatedState>,
+    pub(super) audit: AuditLog,
+}
+
+impl ForwardedRequests {
+    /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
+    /// applied would stop every member, again after each start. Returns the write's deadline.
+    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<Instant, KvError> {
+        let refusal = |reason: String| KvError::LeaderVersion { node_id: self.replica.node_id(), reason };
+        let (bytes, max_bytes) = (proposal.0.len(), limits::ENTRY_MAX_BYTES);
+        if bytes > max_bytes {
+            return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
+        }
+        let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
+        request.validate().map_err(|error| refusal(error.to_string()))?;
+        self.state.ensure_supported(&request, until).await?;
+        Ok(if request.may_delete_many() { deadline_of(&request) } else { until })
+    }
+}
+
+#[async_trait]
+impl ForwardHandler for ForwardedRequests {
+    async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
+        let bound_ms = match &request {
+            ForwardRequest::Propose(_)
+            | ForwardRequest::ReadIndex(_)
+            | ForwardRequest::RenewLeases(_)
+            | ForwardRequest::LeaseTime(_)
+            | ForwardRequest::LeaderView
+            | ForwardRequest::ReportDisk { .. }
+            | ForwardRequest::IssueTicket { .. }
+            | ForwardRequest::RevokeTicket { .. } => limits::REQUEST_TIMEOUT_MS,
+            ForwardRequest::AddLearner(_)
+            | ForwardRequest::ChangeMembership(_)
+            | ForwardRequest::Join(_)
+            | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
+        };
+        let mut until = Instant::now() + Duration::from_millis(bound_ms);
+        match self.replica.route() {
+            Route::Local => {
+                if let ForwardRequest::Propose(proposal) = &request {
+                    until = self.check_request(proposal, until).await?;
+                    // The follower answers its client once it has applied the write itself.
+                    self.replica.freshness.commit_news.expect_reader();
+                }
+                let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
+                let joiner = match &request {
+                    ForwardRequest::Join(call) if call.info.is_some() => {
+                        Some((call.hash, call.joiner.public_key))
+                    }
+                    _ => None,
+                };
+                let served = self.state.router.serve_here(request, millis(left(until))).await;
+                if let (Some((hash, key)), Attempt::Done(Ok(ForwardReply::Joined { node_id }))) =
+                    (joiner, &served)
+                {
+                    let detail = format!("node {node_id} with key {}", key.short());
+                    self.audit.note(&format!("ticket {}", TicketId::of(&hash)), "member join", &detail);
+                }
+                if is_for_a_read {
+                    self.replica.freshness.commit_news.send();
+                }
+                served.into_result(bound_ms)
+            }
+            Route::Remote(node_id) => {
+                let metrics = observe::metrics(&self.replica.raft);
+                let http_addr = metrics.membership_config.get_node(&node_id).and_then(|node| node.http_addr);
+                let leader = LeaderHint { node_id, http_addr };
+                Err(KvError::NotLeader { leader, reason: "another node leads".to_owned() }.into())
+            }
+            Route::NoLeader(reason) => Err(KvError::NoQuorum { waited_ms: 0, reason }.into()),
+            Route::NotInitialized => Err(KvError::NotInitialized.into()),
+            Route::Stopped(reason) => Err(KvError::Stopping { reason }.into()),
+        }
+    }
+
+    async fn join(&self, call: JoinCall) -> Result<NodeId, ClusterError> {
+        // To come in again with the same ticket changes nothing.
+        let repeatable = true;
+        // An id is one write; to be made a member includes catching up.
+        let bound_ms = match call.info {
+            None => limits::REQUEST_TIMEOUT_MS,
+            Some(_) => limits::MEMBERSHIP_TIMEOUT_MS,
+        };
+        match self.state.router.lead_or_forward(ForwardRequest::Join(call), repeatable, bound_ms).await? {
+            ForwardReply::Joined { node_id } => Ok(node_id),
+            other => panic!("a node that comes in was answered with {other:?}"),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Leases: the leader counts their time, renews them, and revokes those that have expired.
+//!
+//! A renewal counts from a moment at which a majority still followed the leader. Who is elected later starts all times
+//! anew, so no leader revokes a lease before the time is over that any other has granted.
+//!
+//! # Invariants
+//! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
+
+use super::coalesce::Rounds;
+use super::kv_error;
+use super::leader::Leader;
+use super::replica::Replica;
+use super::retry::Attempt;
+use crate::consensus::observe;
+use crate::forward::ForwardReply;
+use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, reply};
+use aspen_store::apply::lease_clock::LeaseClock;
+use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::types::{Applied, LogId};
+use futures::{StreamExt, stream};
+use openraft::ServerState;
+use openraft::impls::ProgressResponder;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use tokio::time::MissedTickBehavior;
+
+/// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 250;
+
+/// Leases that are revoked at a time.
+const REVOCATIONS_MAX_COUNT: usize = 256;
+
+/// Counts the time of leases while this node leads.
+pub struct LeaseKeeper {
+    replica: Arc<Replica>,
+    leader: Arc<Leader>,
+    /// Confirms with a majority that this node leads.
+    leadership: Rounds<(), ()>,
+    /// The term in which this node last restarted the time of all leases.
+    term: Mutex<u64>,
+}
+
+impl LeaseKeeper {
+    pub(super) fn start(leader: Arc<Leader>) -> Self {
+        let confirming = leader.clone();
+        let leadership = Rounds::start(move |asked| confirm(confirming.clone(), asked));
+        Self { replica: leader.replica.clone(), leader, leadership, term: Mutex::default() }
+    }
+
+    /// Revokes leases that expire while this node leads. Runs until it is dropped.
+    pub async fn expire(&self) {
+        let mut ticks = tokio::time::interval(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let Some(last_applied) = self.leads_leases() else { continue };
+            let expired = self.replica.reader.leases().expired();
+            #[cfg(madsim)]
+            let expired = aspen_store::testing::planted::lost_by(
+                aspen_store::testing::planted::Bug::LeaseNeverExpires,
+                expired,
+            );
+            let end = |id| async move {
+                if let Err(reason) = self.end_lease(id, last_applied).await {
+                    tracing::debug!("lease {id:x} has expired, and was not revoked yet: {reason}");
+                }
+            };
+            stream::iter(expired).for_each_concurrent(REVOCATIONS_MAX_COUNT, end).await;
+        }
+    }
+
+    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. It starts the time of
+    /// all leases when that is first so.
+    fn leads_leases(&self) -> Option<LogId> {
+        let (applied, term) = observe::look(&self.replica.raft, |metrics| {
+            let applied = metrics.last_applied?;
+            let leads =
+                metrics.state == ServerState::Leader && applied.leader_id == *metrics.vote.leader_id();
+            leads.then_some((applied, metrics.current_term))
+        })?;
+        let mut begun = self.term.lock().expect("no code panics while it holds this lock");
+        if *begun != term {
+            self.replica.reader.leases().begin_anew();
+            *begun = term;
+        }
+        Some(applied)
+    }
+
+    pub(super) async fn renew_here(&self, ids: &[i64]) -> Attempt<ForwardReply> {
+        let renewed_at = Instant::now();
+        self.confirmed_here(|clock| {
+            let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
+            ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())
+        })
+        .await
+    }
+
+    pub(super) async fn lease_time_here(&self, id: i64) -> Attempt<ForwardReply> {
+        self.confirmed_here(|clock| ForwardReply::LeaseTime(clock.time_of(id))).await
+    }
+
+    /// Looks at the leases once a majority has confirmed this leader.
+    async fn confirmed_here(&self, look: impl FnOnce(&LeaseClock) -> ForwardReply) -> Attempt<ForwardReply> {
+        let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
+        if self.leads_leases().is_none() {
+            return not_ready();
+        }
+        match self.leadership.ask(()).await {
+            Ok(()) if self.leads_leases().is_some() => Attempt::Done(Ok(look(self.replica.reader.leases()))),
+            Ok(()) => not_ready(),
+            Err(error @ KvError::Stopping { .. }) => Attempt::Done(Err(error.into())),
+            Err(error) => Attempt::NotDelivered(error.to_string()),
+        }
+    }
+
+    /// Revokes a lease, if the leader of an entry still leads.
+    async fn end_lease(&self, id: i64, of_leader: LogId) -> Result<(), String> {
+        loop {
+            let mut request = Request::new(LeaseRevokeRequest { id });
+            let proposal = self.replica.choose_rules(&mut request).and_then(|()| encode_request(&request));
+            let proposal = proposal.map_err(|error| error.to_string())?;
+            // Held until the request is applied.
+            let _room = match self.leader.disk_admission.reserve_room(&proposal).await {
+                Ok(room) => room,
+                Err(refused) => return Err(format!("{refused:?}")),
+            };
+            let (responder, completed) = ProgressResponder::complete_only();
+            let write =
+                self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
+            write.await.map_err(|fatal| fatal.to_string())?;
+            let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
+            match written.map_err(|error| error.to_string())?.data {
+                Applied::Request(Ok(Reply {
+                    outcome: Some(reply::Outcome::LeaseRevoke(LeaseRevocation { more: true })),
+                    ..
+                })) => {}
+                Applied::Request(Ok(_) | Err(KvError::LeaseNotFound)) => return Ok(()),
+                other => return Err(format!("{other:?}")),
+            }
+        }
+    }
+}
+
+/// One confirmation for all who wait for one.
+async fn confirm(leader: Arc<Leader>, asked: Vec<()>) -> Result<Vec<()>, KvError> {
+    match leader.read_index_here(None).await {
+        Attempt::Done(Ok(_)) => Ok(asked),
+        Attempt::Done(Err(error)) => Err(kv_error(error)),
+        Attempt::NotDelivered(reason) | Attempt::Unknown(reason) => {
+            Err(KvError::NoQuorum { waited_ms: 0, reason })
+        }
+    }
+}

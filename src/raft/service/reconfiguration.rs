@@ -1,0 +1,65 @@
+//! The leader's side of the membership: it serves the calls that change members, tickets or the leader.
+
+mod addresses;
+mod changes;
+mod join;
+pub(super) mod version;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::changes::Changes;
+use self::join::Admissions;
+use super::leader::Leader;
+use super::leader_transfer::LeaderTransfer;
+use super::retry::Attempt;
+use crate::consensus::operations::{Operation, Operations};
+use crate::forward::{ForwardReply, ForwardRequest};
+
+/// Serves control calls while this node leads.
+pub struct Reconfiguration {
+    pub(super) changes: Arc<Changes>,
+    pub(super) admissions: Admissions,
+    transfer: LeaderTransfer,
+}
+
+impl Reconfiguration {
+    pub(super) fn new(leader: Arc<Leader>, operations: Operations, transfer: LeaderTransfer) -> Self {
+        let replica = leader.replica.clone();
+        let changes = Arc::new(Changes { replica: replica.clone(), leader, operations });
+        Self { admissions: Admissions { replica, changes: changes.clone() }, changes, transfer }
+    }
+
+    /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
+    pub async fn record_addresses(&self) {
+        addresses::keep_noted(&self.changes).await;
+    }
+
+    /// Serves a request for which [`ForwardRequest::is_control_call`] holds.
+    pub(super) async fn serve(&self, request: ForwardRequest, bound: Duration) -> Attempt<ForwardReply> {
+        let Self { changes, admissions, transfer } = self;
+        match request {
+            ForwardRequest::AddLearner(peer) => changes.meet_and_add(peer, bound).await,
+            ForwardRequest::IssueTicket { hash, ttl_ms, uses } => {
+                admissions.issue_ticket(hash, ttl_ms, uses).await
+            }
+            ForwardRequest::Join(call) => admissions.let_node_in(call, bound).await,
+            ForwardRequest::RevokeTicket { id } => admissions.revoke_ticket(id).await,
+            ForwardRequest::TransferLeader(to) => {
+                Attempt::Done(transfer.hand_over(to).await.map(|node_id| ForwardReply::Leads { node_id }))
+            }
+            ForwardRequest::ChangeMembership(change) => match transfer.leave_the_lead(&change).await {
+                Err(refusal) => Attempt::of_refusal(refusal),
+                Ok(true) => {
+                    Attempt::NotDelivered("the leader hands over, as it is to lose its vote".to_owned())
+                }
+                Ok(false) => {
+                    // A vote belongs to one data directory, which must be recorded first.
+                    admissions.note_members().await;
+                    changes.run(Operation::Change(change), bound).await
+                }
+            },
+            other => panic!("{other:?} is no control call"),
+        }
+    }
+}

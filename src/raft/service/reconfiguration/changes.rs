@@ -1,0 +1,68 @@
+//! Changes of the voters and learners, on the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterError, Peer, limits};
+
+use crate::consensus::observe;
+use crate::consensus::operations::{Operation, Operations};
+use crate::forward::{ForwardError, ForwardReply};
+use crate::peers::Acquaintance;
+use crate::service::leader::Leader;
+use crate::service::replica::Replica;
+use crate::service::retry::Attempt;
+
+/// Submits membership changes to the Raft actor.
+pub(crate) struct Changes {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) leader: Arc<Leader>,
+    pub(crate) operations: Operations,
+}
+
+impl Changes {
+    /// Runs an operation on the membership, if the disk has room for it.
+    pub(crate) async fn run(&self, operation: Operation, bound: Duration) -> Attempt<ForwardReply> {
+        let _room = match self.leader.disk_admission.reserve_room_for_membership().await {
+            Ok(room) => room,
+            Err(refused) => return refused,
+        };
+        let ended = tokio::select! {
+            ended = self.operations.run(operation, bound) => ended,
+            () = self.leader.deserted() => {
+                return Attempt::Unknown("no majority of the voters answers the leader any more".to_owned());
+            }
+        };
+        match ended {
+            Ok(Ok(changed)) => Attempt::Done(Ok(ForwardReply::Membership(changed))),
+            Ok(Err(error)) => Attempt::of_refusal(error),
+            Err(unfinished) => Attempt::Unknown(unfinished.to_string()),
+        }
+    }
+
+    /// Adds a node without a vote, once it has answered as itself. One that nobody knew and that is not added is
+    /// let in no more: its ticket may be revoked, and no membership that could tell of its removal has it.
+    pub(crate) async fn meet_and_add(&self, peer: Peer, bound: Duration) -> Attempt<ForwardReply> {
+        let met = self.replica.peers.introduce(&peer, limits::REQUEST_TIMEOUT_MS).await;
+        let before = match met {
+            Ok(before) => before,
+            Err(
+                ForwardError::Unreachable { node_id, reason } | ForwardError::NoAnswer { node_id, reason },
+            ) => return Attempt::Done(Err(ClusterError::Unreachable { node_id, reason })),
+        };
+        let added = self.run(Operation::AddLearner(peer.clone()), bound).await;
+        let is_refused = matches!(added, Attempt::Done(Err(_)) | Attempt::NotDelivered(_));
+        if is_refused && before == Acquaintance::New && !self.has_member(&peer) {
+            self.replica.peers.forget(&peer);
+        }
+        added
+    }
+
+    /// Whether a node is a member with its key: one that was added may still fail to catch up in time.
+    fn has_member(&self, Peer { node_id, info }: &Peer) -> bool {
+        observe::look(&self.replica.raft, |metrics| {
+            let known = metrics.membership_config.get_node(node_id);
+            known.is_some_and(|known| known.public_key == info.public_key)
+        })
+    }
+}

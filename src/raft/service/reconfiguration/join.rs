@@ -1,0 +1,142 @@
+//! Admission of nodes, on the leader: join tickets, and what members report about themselves.
+//!
+//! # Invariants
+//! A secret that the state does not know costs no entry in the log.
+
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_model::reply::Outcome;
+use aspen_model::{
+    Admission, ClusterError, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo, Peer, PublicKey,
+    Reply, Request, SecretHash, TicketId, limits,
+};
+use aspen_store::metadata::rollback::Process;
+use aspen_store::mvcc::encoding::encode_request;
+use bytes::Bytes;
+
+use super::changes::Changes;
+use crate::consensus::observe::{self};
+use crate::forward::ForwardReply;
+use crate::service::replica::Replica;
+use crate::service::retry::Attempt;
+use std::sync::Arc;
+
+const JUST_ELECTED: &str = "the leader was just elected, and has not applied the earlier entries yet";
+
+/// Writes the requests that decide which nodes may join.
+pub(crate) struct Admissions {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) changes: Arc<Changes>,
+}
+
+impl Admissions {
+    /// Has tickets with this secret taken.
+    pub(crate) async fn issue_ticket(
+        &self,
+        hash: SecretHash,
+        ttl_ms: u64,
+        uses: u32,
+    ) -> Attempt<ForwardReply> {
+        let expires_at_ms = now_ms().saturating_add(ttl_ms);
+        self.admit(Admission::issue(&hash, expires_at_ms, uses))
+            .await
+            .map(|_| ForwardReply::TicketIssued { expires_at_ms })
+    }
+
+    /// Revokes a ticket. Nodes that joined with it stay members.
+    pub(crate) async fn revoke_ticket(&self, id: TicketId) -> Attempt<ForwardReply> {
+        self.admit(Admission::revoke(id)).await.map(|_| ForwardReply::TicketRevoked)
+    }
+
+    /// Gives a node that comes with a ticket its id, and makes it a member once it can be reached.
+    pub(crate) async fn let_node_in(&self, call: JoinCall, bound: Duration) -> Attempt<ForwardReply> {
+        let JoinCall { hash, joiner, info } = call;
+        match self.replica.reader.knows_ticket(&hash) {
+            Ok(true) => {}
+            Ok(false) if !self.has_applied_an_own_entry() => {
+                return Attempt::NotDelivered(JUST_ELECTED.to_owned());
+            }
+            Ok(false) => return Attempt::Done(Err(JoinRefusal::UnknownTicket.into())),
+            Err(error) => return Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())),
+        }
+        let node_id = match self.admit(Admission::redeem(&hash, &joiner)).await {
+            Attempt::Done(Ok(node_id)) => node_id,
+            Attempt::Done(Err(error)) => return Attempt::Done(Err(error)),
+            Attempt::NotDelivered(reason) => return Attempt::NotDelivered(reason),
+            Attempt::Unknown(reason) => return Attempt::Unknown(reason),
+        };
+        let joined = ForwardReply::Joined { node_id };
+        match info {
+            None => Attempt::Done(Ok(joined)),
+            Some(info) => self.changes.meet_and_add(Peer { node_id, info }, bound).await.map(|_| joined),
+        }
+    }
+
+    /// Whether this leader has applied all that was committed before it was elected.
+    fn has_applied_an_own_entry(&self) -> bool {
+        observe::look(&self.replica.raft, |metrics| {
+            metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
+        })
+    }
+
+    /// Notes the data directories of members that have said hello, and what their programs support, as far as that is
+    /// not known yet.
+    pub(crate) async fn note_members(&self) {
+        let Ok(known) = self.replica.reader.admitted() else { return };
+        let is_news = |node_id: NodeId, key: &PublicKey, process: &Process| {
+            let known = known.iter().find(|(id, known)| (*id, &known.public_key) == (node_id, key));
+            // Every start is recorded, also of the same program: what a member said before it is then known to be old.
+            known.is_none_or(|(_, known)| {
+                known.incarnation == process.incarnation && known.starts < process.starts
+            })
+        };
+        let record = |(node_id, info): (&NodeId, &NodeInfo)| {
+            let process = self.replica.peers.process_of(&info.public_key)?;
+            is_news(*node_id, &info.public_key, &process).then(|| MemberRecord {
+                node_id: node_id.0,
+                public_key: Bytes::copy_from_slice(&info.public_key.0),
+                incarnation: process.incarnation,
+                starts: process.starts,
+                supports: process.supports.0,
+            })
+        };
+        let members: Vec<_> = observe::look(&self.replica.raft, |metrics| {
+            metrics.membership_config.nodes().filter_map(record).collect()
+        });
+        if members.is_empty() {
+            return;
+        }
+        let noted = self.admit(Admission::record(members)).await;
+        if let Err(error) = noted.into_result(limits::REQUEST_TIMEOUT_MS) {
+            tracing::debug!("what members said of themselves was not noted: {error}");
+        }
+    }
+
+    /// Has the cluster decide who may join. The answer is the id of the node that joins, if one does.
+    pub(crate) async fn admit(&self, admission: Admission) -> Attempt<NodeId> {
+        let request = Request { accepted_at_ms: now_ms(), ..Request::new(admission) };
+        // A leader that has applied an entry of its own term knows the cluster's version.
+        let is_current = self.has_applied_an_own_entry();
+        let supported = self.replica.ensure_supported(&request);
+        if supported.is_err() && !is_current {
+            return Attempt::NotDelivered(JUST_ELECTED.to_owned());
+        }
+        let proposal = match supported.and_then(|()| encode_request(&request)) {
+            Ok(proposal) => proposal,
+            Err(error) => return Attempt::Done(Err(error.into())),
+        };
+        match self.changes.leader.propose(proposal).await {
+            Attempt::Done(Ok((_, Reply { outcome: Some(Outcome::Admission(reply)), .. }))) => {
+                Attempt::Done(Ok(NodeId(reply.node_id)))
+            }
+            Attempt::Done(Ok((_, other))) => panic!("an admission was answered with {other:?}"),
+            Attempt::Done(Err(ClusterError::Kv(KvError::JoinRefused(refusal)))) => {
+                Attempt::Done(Err(refusal.into()))
+            }
+            Attempt::Done(Err(error)) => Attempt::Done(Err(error)),
+            Attempt::NotDelivered(reason) => Attempt::NotDelivered(reason),
+            Attempt::Unknown(reason) => Attempt::Unknown(reason),
+        }
+    }
+}

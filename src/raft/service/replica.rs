@@ -1,0 +1,234 @@
+//! This member's Raft node, state and disk, and what it knows without asking another member.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{Admitted, ClusterVersion, KvError, NodeId, Request, limits};
+use aspen_store::disk_space::NoRoom;
+use aspen_store::mvcc::error::StateError;
+use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, Pressure};
+use aspen_store::types::Vote;
+use bytes::Bytes;
+
+use super::{deadline, millis, stopping, unreadable};
+use crate::RaftHandle;
+use crate::consensus::disk_reports::{self, DiskReports, Unwell};
+use crate::consensus::observe::{self, Route};
+use crate::consensus::staleness::Freshness;
+use crate::consensus::timings::RaftTimings;
+use crate::peers::Peers;
+
+/// The local member. Every service is built on it.
+pub struct Replica {
+    pub(super) raft: RaftHandle,
+    pub(super) reader: StateReader,
+    pub(super) timings: RaftTimings,
+    pub(super) freshness: Arc<Freshness>,
+    pub(super) disk: Arc<Pressure>,
+    pub(super) peers: Arc<dyn Peers>,
+    pub(super) limits: limits::RequestLimits,
+    /// What other members have reported about their disks while this node led.
+    pub(super) disk_reports: DiskReports,
+    pub(super) started_at: std::time::Instant,
+    /// Set once the state includes all that was applied before the last stop.
+    pub(super) recovered: AtomicBool,
+    /// Set while the other members reject this node.
+    pub(super) removed: AtomicBool,
+}
+
+impl Replica {
+    /// Waits until the state includes all that was applied before the last stop, however long that
+    /// takes; local reads are refused until then.
+    pub async fn recover(&self) {
+        let raft = &self.raft;
+        let last_at_start = observe::metrics(raft).last_log_index;
+        let wait = raft.wait(None);
+        let caught_up = wait.metrics(
+            |metrics| {
+                // A log that is longer than the leader's is cut back: its old end may never be applied.
+                let target = last_at_start.min(metrics.last_log_index);
+                metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
+                    && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
+            },
+            "the state catches up with the log",
+        );
+        if caught_up.await.is_ok() {
+            self.recovered.store(true, Ordering::Release);
+        }
+    }
+
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.recovered.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn route(&self) -> Route {
+        observe::look(&self.raft, |metrics| {
+            // A deposed leader whose disk hangs cannot note the new term, and goes on calling itself leader.
+            match self.freshness.leader_after(metrics.current_term) {
+                Some(leader) if leader != metrics.id => Route::Remote(leader),
+                _ => observe::route(metrics, &self.timings),
+            }
+        })
+    }
+
+    /// Read access to this node's state.
+    pub fn reader(&self) -> &StateReader {
+        &self.reader
+    }
+
+    /// This node's id, and the term that it is in.
+    pub fn member_and_term(&self) -> (u64, u64) {
+        observe::look(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
+    }
+
+    /// Whether this node leads, and a majority has lately followed it.
+    pub fn is_leader(&self) -> bool {
+        self.route() == Route::Local
+    }
+
+    /// Whether this node leads, or has lately heard a leader that a majority follows.
+    pub fn has_leader(&self) -> bool {
+        match self.route() {
+            Route::Local => true,
+            Route::Remote(_) => {
+                let heard = self.freshness.last_heard();
+                heard.is_some_and(|silent| millis(silent) <= self.timings.quorum_lost_after_ms())
+            }
+            Route::NoLeader(_) | Route::NotInitialized | Route::Stopped(_) => false,
+        }
+    }
+
+    /// This node, and what it has voted for by now.
+    pub(crate) async fn own_vote(&self) -> Result<(NodeId, Vote), KvError> {
+        let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+        Ok((self.node_id(), vote.map_err(|fatal| stopping(&fatal.to_string()))?))
+    }
+
+    pub(crate) fn node_id(&self) -> NodeId {
+        observe::look(&self.raft, |metrics| metrics.id)
+    }
+
+    /// Corrects a report of a missing quorum if the cause lies in this node.
+    pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
+        let KvError::NoQuorum { waited_ms, reason } = error else { return error };
+        let peers = &self.peers;
+        // `NoQuorum` advises `recover`, which would make a second cluster of this node's old data.
+        if let Some(reason) = peers.refusal() {
+            return KvError::MemberRefused { node_id: self.node_id(), reason };
+        }
+        let reason = peers.trouble().map_or_else(|| reason.clone(), |trouble| format!("{reason}; {trouble}"));
+        KvError::NoQuorum { waited_ms, reason }
+    }
+
+    /// Gives a request the rules of cluster version 2, if they matter to it and the cluster has that version or the request
+    /// needs it anyway.
+    pub(crate) fn choose_rules(&self, request: &mut Request) -> Result<(), KvError> {
+        let do_matter =
+            !matches!(request.op(), Op::LeaseGrant(_) | Op::Auth(_) | Op::Admission(_) | Op::Noop(_));
+        request.follows_version_2 = do_matter
+            && (self.cluster_version()? >= ClusterVersion::SECOND
+                || request.needs() >= ClusterVersion::SECOND);
+        Ok(())
+    }
+
+    /// Whether this node was removed, as far as it knows.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Acquire)
+    }
+
+    /// Refuses what a removed node cannot serve, now or later. Its state is of the past, so stale reads are too.
+    pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
+        if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
+    }
+
+    /// Waits for a step of a read until the request's deadline. It fails sooner if a write to the disk is known to hang.
+    pub(crate) async fn read_in_time<T>(
+        &self,
+        until: tokio::time::Instant,
+        work: impl Future<Output = T>,
+    ) -> Result<T, KvError> {
+        let mut work = pin!(work);
+        loop {
+            let now = tokio::time::Instant::now();
+            let wait =
+                until.saturating_duration_since(now).min(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+            if let Ok(done) = tokio::time::timeout(wait, &mut work).await {
+                return Ok(done);
+            }
+            if let Some(time) = self.disk.hanging(std::time::Instant::now()) {
+                return Err(KvError::DiskStalled { node_id: self.node_id(), waited_ms: millis(time) });
+            }
+            if now + wait >= until {
+                let waited_ms = limits::REQUEST_TIMEOUT_MS;
+                return Err(KvError::ReadTimedOut { node_id: self.node_id(), waited_ms });
+            }
+        }
+    }
+
+    /// Whether this node's disk lets it lead.
+    pub(crate) fn is_well(&self) -> bool {
+        self.disk.status(std::time::Instant::now()).state.may_lead()
+    }
+
+    /// The node that this one, which leads, should hand over to if its disk is not well.
+    pub(crate) fn successor(&self, unwell: &Unwell) -> Option<NodeId> {
+        let answered_within = Duration::from_millis(self.timings.election_timeout_max_ms);
+        disk_reports::successor(&observe::metrics(&self.raft), unwell, answered_within)
+    }
+
+    pub(crate) fn disk_full(&self, no_room: NoRoom) -> KvError {
+        let NoRoom { free_bytes, kept_bytes, needed_bytes } = no_room;
+        KvError::DiskFull { node_id: self.node_id(), free_bytes, kept_bytes, needed_bytes }
+    }
+
+    /// The members, each with what it has said of itself; none where it has not said anything yet.
+    pub(crate) fn recorded_members(&self) -> Result<Vec<(NodeId, Option<Admitted>)>, StateError> {
+        let known = self.reader.admitted()?;
+        Ok(observe::look(&self.raft, |metrics| {
+            let members = metrics.membership_config.nodes().map(|(node_id, info)| {
+                let known =
+                    known.iter().find(|(id, known)| (id, known.public_key) == (node_id, info.public_key));
+                (*node_id, known.map(|(_, known)| *known))
+            });
+            members.collect()
+        }))
+    }
+
+    /// Refuses a request that needs a newer cluster version than this node has applied.
+    pub(crate) fn ensure_supported(&self, request: &Request) -> Result<(), KvError> {
+        let needed = request.needs();
+        if needed == ClusterVersion::FIRST || needed <= self.cluster_version()? {
+            return Ok(());
+        }
+        Err(self.lacks_version(needed))
+    }
+
+    /// The error for a request that needs a version which the cluster does not have.
+    pub(crate) fn lacks_version(&self, needed: ClusterVersion) -> KvError {
+        let (version, members) = match (self.cluster_version(), self.recorded_members()) {
+            (Ok(version), Ok(members)) => (version, members.into_iter()),
+            (Err(error), _) => return error,
+            (_, Err(error)) => return unreadable(error),
+        };
+        let is_outdated = |known: &Option<Admitted>| known.is_none_or(|known| known.supports < needed);
+        let outdated = members.filter(|(_, known)| is_outdated(known)).map(|(node_id, _)| node_id).collect();
+        KvError::ClusterVersion { needed, version, outdated }
+    }
+
+    pub(crate) fn cluster_version(&self) -> Result<ClusterVersion, KvError> {
+        self.reader.cluster_version().map_err(unreadable)
+    }
+
+    /// The first keys that are attached to a lease in this node's state, and whether there are more.
+    pub(crate) async fn keys_of_lease(
+        &self,
+        id: i64,
+        max_count: usize,
+    ) -> Result<(Vec<Bytes>, bool), KvError> {
+        self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_count)).await?.map_err(unreadable)
+    }
+}

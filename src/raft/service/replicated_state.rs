@@ -1,0 +1,134 @@
+//! The replicated state machine, from any member: running a request, and waiting until a read is linearizable.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_model::{ClusterError, KvError, Reply, Request, limits};
+use aspen_store::mvcc::encoding::encode_request;
+use tokio::time::Instant;
+
+use super::coalesce::Rounds;
+use super::replica::Replica;
+use super::router::Router;
+use super::{deadline, kv_error, left, millis};
+use crate::consensus::observe::Route;
+use crate::forward::{ForwardReply, ForwardRequest};
+
+/// How long a read that goes to another node waits to say what this one has voted for.
+const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long the answer to a write waits for this node, once the leader has applied the write.
+const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
+
+/// Orders this node's requests with those of all other members.
+pub struct ReplicatedState {
+    pub(super) replica: Arc<Replica>,
+    pub(super) router: Arc<Router>,
+    /// The log index that a read which begins now must wait for.
+    read_index: Rounds<(), u64>,
+}
+
+impl ReplicatedState {
+    pub(super) fn start(router: Arc<Router>) -> Self {
+        let confirming = router.clone();
+        let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
+        Self { replica: router.replica.clone(), router, read_index }
+    }
+
+    /// Waits until this node has applied all that was committed when the call began.
+    ///
+    /// # Errors
+    /// [`KvError`], where no leader confirms it.
+    pub async fn catch_up(&self) -> Result<(), KvError> {
+        self.await_linearizable(deadline()).await
+    }
+
+    /// Sends a validated request to the leader, here or on another node, and returns the reply once it is applied: there,
+    /// and on this node as well, so that its own reads and watches show what its clients have written.
+    pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
+        Ok(self.run_at_index(&mut request, until).await?.1)
+    }
+
+    /// The same with the request's log index. The request is left as it was logged.
+    pub(crate) async fn run_at_index(
+        &self,
+        request: &mut Request,
+        until: Instant,
+    ) -> Result<(u64, Reply), KvError> {
+        let repeatable = request.session.is_some() || request.is_idempotent();
+        request.accepted_at_ms = now_ms();
+        self.replica.choose_rules(request)?;
+        self.ensure_supported(request, until).await?;
+        let proposed = ForwardRequest::Propose(encode_request(request)?);
+        match self.router.lead_or_forward(proposed, repeatable, millis(left(until))).await {
+            Ok(ForwardReply::Proposed { index, reply }) => {
+                let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
+                // The write stands also where this node lags behind.
+                tokio::time::timeout(bound, self.replica.reader.applied(index)).await.ok();
+                Ok((index, reply))
+            }
+            Ok(other) => panic!("a proposal was answered with {other:?}"),
+            Err(error) => Err(kv_error(error)),
+        }
+    }
+
+    /// Waits until this node has applied all that was committed when the call began.
+    pub(crate) async fn await_linearizable(&self, until: Instant) -> Result<(), KvError> {
+        #[cfg(madsim)]
+        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
+            return Ok(());
+        }
+        let index = self.confirmed_index(until).await?;
+        self.replica.read_in_time(until, self.replica.reader.applied(index)).await?;
+        // All that this node had applied before its last stop was committed.
+        if !self.replica.is_recovered() {
+            self.replica.recovered.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// The commit index when the call began, from a leader that a quorum has confirmed since.
+    pub(crate) async fn confirmed_index(&self, until: Instant) -> Result<u64, KvError> {
+        let confirmed = tokio::time::timeout(left(until), self.read_index.ask(())).await;
+        confirmed.map_err(|_| {
+            let reason = "no quorum confirmed a leader".to_owned();
+            self.replica.with_own_cause(KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason })
+        })?
+    }
+
+    /// Refuses a request that a member may not know. Once the cluster has a version, it never loses it: what passes here
+    /// may be logged by whoever leads then.
+    pub(crate) async fn ensure_supported(&self, request: &Request, until: Instant) -> Result<(), KvError> {
+        if self.replica.ensure_supported(request).is_ok() {
+            return Ok(());
+        }
+        // This node may lag behind the one that raised the version.
+        self.await_linearizable(until).await?;
+        self.replica.ensure_supported(request)
+    }
+}
+
+/// One round of read index for all reads that wait for it.
+async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
+    let asker = match router.replica.route() {
+        // Raft gives no answer while it waits for a disk.
+        Route::Remote(_) => {
+            let vote = tokio::time::timeout(OWN_VOTE_TIMEOUT, router.replica.own_vote()).await;
+            vote.ok().transpose()?
+        }
+        _ => None,
+    };
+    let request = ForwardRequest::ReadIndex(asker);
+    match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
+        Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),
+        Ok(other) => panic!("a read index was answered with {other:?}"),
+        // It changes nothing, so nothing is uncertain but the leadership.
+        Err(ClusterError::Kv(KvError::OutcomeUnknown { waited_ms })) => {
+            let reason = "the leader could not confirm with a majority that it still leads".to_owned();
+            Err(KvError::NoQuorum { waited_ms, reason })
+        }
+        Err(error) => Err(kv_error(error)),
+    }
+}

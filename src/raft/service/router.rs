@@ -1,0 +1,183 @@
+//! Takes a request to the leader, on this node or on another one, and retries while that is harmless.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use aspen_model::{ClusterError, KvError, NodeId, limits};
+
+use super::leader::Leader;
+use super::leader_view::LeaderViews;
+use super::lease_keeper::LeaseKeeper;
+use super::reconfiguration::Reconfiguration;
+use super::replica::Replica;
+use super::retry::{Attempt, Retry};
+use crate::consensus::check_quorum::Silence;
+use crate::consensus::observe::Route;
+use crate::forward::{ControlPlane, ForwardError, ForwardReply, ForwardRequest, Forwarder};
+
+/// The way to the leader.
+pub(super) struct Router {
+    pub(super) replica: Arc<Replica>,
+    pub(super) leader: Arc<Leader>,
+    pub(super) lease_keeper: Arc<LeaseKeeper>,
+    pub(super) reconfiguration: Arc<Reconfiguration>,
+    pub(super) views: LeaderViews,
+    pub(super) forwarder: Arc<dyn Forwarder>,
+    pub(super) control: Option<Arc<dyn ControlPlane>>,
+}
+
+impl Router {
+    /// Has the leader serve a request, wherever it is, and tries again while that is harmless.
+    pub(super) async fn lead_or_forward(
+        &self,
+        request: ForwardRequest,
+        repeatable: bool,
+        bound_ms: u64,
+    ) -> Result<ForwardReply, ClusterError> {
+        let mut retry = Retry::within_ms(bound_ms);
+        loop {
+            self.replica.ensure_member().map_err(|removed| retry.refusal(removed.into()))?;
+            let attempt = match self.replica.route() {
+                Route::Local => self.lead(&request, retry.left_ms()).await,
+                Route::Remote(leader) => self.ask(leader, &request, repeatable, retry.left_ms()).await,
+                Route::NoLeader(reason) => Attempt::NotDelivered(reason),
+                Route::NotInitialized => return Err(KvError::NotInitialized.into()),
+                Route::Stopped(reason) => return Err(KvError::Stopping { reason }.into()),
+            };
+            match retry.settle(attempt, repeatable).await {
+                Ok(Some(reply)) => return Ok(reply),
+                Ok(None) => {}
+                Err(ClusterError::Kv(error)) => return Err(self.replica.with_own_cause(error).into()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Serves a request on this node, which leads. A control call passes its control actor like those of other members.
+    pub(super) async fn lead(&self, request: &ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
+        let Some(control) = self.control_for(request) else {
+            return self.serve_here(request.clone(), bound_ms).await;
+        };
+        let own = self.replica.node_id();
+        attempt_of(own, request, control.call_leader(own, request.clone(), bound_ms).await)
+    }
+
+    fn control_for(&self, request: &ForwardRequest) -> Option<&dyn ControlPlane> {
+        self.control.as_deref().filter(|_| request.is_control_call())
+    }
+
+    /// Asks the leader on another node.
+    async fn ask(
+        &self,
+        leader: NodeId,
+        request: &ForwardRequest,
+        repeatable: bool,
+        bound_ms: u64,
+    ) -> Attempt<ForwardReply> {
+        let Replica { freshness, raft, timings, .. } = &*self.replica;
+        // A leader that died leaves its connection silent for seconds: a new one is heard of sooner.
+        let deposed = async {
+            freshness.deposed(raft, leader).await;
+            // If any leader was heard just now, the old one may have handed over, and then it still answers. A request
+            // that cannot be sent again would fail without that answer.
+            let timeout = Duration::from_millis(timings.election_timeout_min_ms);
+            if !repeatable && freshness.last_heard().is_some_and(|silent| silent < timeout) {
+                tokio::time::sleep(timeout).await;
+            }
+        };
+        // A request with a long time limit must not wait for all of it for a leader that has gone silent.
+        let silent = async {
+            tokio::time::sleep(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)).await;
+            while self.replica.has_leader() || !matches!(request, ForwardRequest::Propose(_)) {
+                tokio::time::sleep(Duration::from_millis(timings.election_timeout_min_ms)).await;
+            }
+        };
+        let sent = match self.control_for(request) {
+            Some(control) => control.call_leader(leader, request.clone(), bound_ms),
+            None => self.forwarder.forward(leader, request.clone(), bound_ms),
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = sent => answer,
+            () = deposed => return Attempt::Unknown(format!("node {leader} lost the leadership")),
+            () = silent, if bound_ms > limits::REQUEST_TIMEOUT_MS => {
+                return Attempt::Unknown(format!("node {leader} does not answer"));
+            }
+        };
+        attempt_of(leader, request, answer)
+    }
+
+    /// Serves a request on this node, which leads as far as it knows.
+    pub(super) async fn serve_here(&self, request: ForwardRequest, bound_ms: u64) -> Attempt<ForwardReply> {
+        let bound = Duration::from_millis(bound_ms);
+        let served = async {
+            match request {
+                ForwardRequest::Propose(proposal) => {
+                    let proposed = match bound_ms > limits::REQUEST_TIMEOUT_MS {
+                        true => Box::pin(self.leader.propose_long(proposal)).await,
+                        false => self.leader.propose(proposal).await,
+                    };
+                    proposed.map(|(index, reply)| ForwardReply::Proposed { index, reply })
+                }
+                ForwardRequest::ReadIndex(asker) => {
+                    self.leader.read_index_here(asker).await.map(ForwardReply::ReadIndex)
+                }
+                ForwardRequest::RenewLeases(ids) => self.lease_keeper.renew_here(&ids).await,
+                ForwardRequest::LeaseTime(id) => self.lease_keeper.lease_time_here(id).await,
+                ForwardRequest::LeaderView => {
+                    let view = self.views.leader_view().map(ForwardReply::LeaderView);
+                    Attempt::Done(view.map_err(ClusterError::from))
+                }
+                ForwardRequest::ReportDisk { node_id, status } => {
+                    self.replica.disk_reports.note(node_id, status, std::time::Instant::now());
+                    Attempt::Done(Ok(ForwardReply::Noted))
+                }
+                // Boxed, so that the futures of reads and writes stay small.
+                control_call => Box::pin(self.reconfiguration.serve(control_call, bound)).await,
+            }
+        };
+        match tokio::time::timeout(bound, served).await {
+            Ok(attempt) => attempt,
+            Err(_) => Attempt::Unknown("the leader did not finish in time".to_owned()),
+        }
+    }
+
+    async fn poll_leader(&self) {
+        self.views.note_own_confirmation();
+        let Route::Remote(leader) = self.replica.route() else { return };
+        let (asked_at, repeatable) = (Instant::now(), true);
+        let bound_ms = self.replica.timings.election_timeout_max_ms;
+        let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
+        if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {
+            self.views.note(asked_at, view);
+        }
+    }
+}
+
+/// Keeps polling the leader, and silences this node while it leads without a majority, until the router is dropped.
+pub(super) async fn follow_leader(router: Weak<Router>) {
+    let mut silence = Silence::default();
+    while let Some(router) = router.upgrade() {
+        let Replica { raft, timings, .. } = &*router.replica;
+        silence.look(raft, timings);
+        let pause = Duration::from_millis(timings.heartbeat_interval_ms);
+        router.poll_leader().await;
+        drop(router);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// What the leader's answer, or the lack of one, says about a request.
+fn attempt_of(
+    leader: NodeId,
+    request: &ForwardRequest,
+    answer: Result<Result<ForwardReply, ClusterError>, ForwardError>,
+) -> Attempt<ForwardReply> {
+    match answer {
+        Ok(Ok(reply)) if reply.answers(request) => Attempt::Done(Ok(reply)),
+        Ok(Ok(_)) => Attempt::Unknown(format!("node {leader} answered another request")),
+        Ok(Err(error)) => Attempt::of_refusal(error),
+        Err(error @ ForwardError::Unreachable { .. }) => Attempt::NotDelivered(error.to_string()),
+        Err(error @ ForwardError::NoAnswer { .. }) => Attempt::Unknown(error.to_string()),
+    }
+}

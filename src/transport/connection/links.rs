@@ -1,0 +1,200 @@
+//! The table of a node's connections, and what it has learned from them about each peer.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures::FutureExt;
+use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::errors::Failures;
+use crate::endpoint::allowlist::STRANGER;
+use crate::ticket::node::public_key;
+use crate::wire::messages::REFUSED;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT};
+use aspen_model::{NodeId, NodeInfo, PublicKey};
+use iroh::TransportAddr;
+
+/// The code that a connection is closed with which is to be opened again.
+pub(super) const DIAL_AGAIN: u32 = 409;
+
+/// What the connections of a removed node are closed with.
+pub(super) const REMOVED: &[u8] = b"removed from the cluster";
+
+/// What a connection is for. Each purpose has its own, so that none waits behind another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Lane {
+    /// Log entries.
+    Append,
+    /// Votes and heartbeats.
+    Control,
+    /// Clients' requests.
+    Forward,
+    /// Snapshots.
+    Snapshot,
+    /// The session between two node servers.
+    Actor,
+    /// Calls to agents.
+    Agent,
+}
+
+impl Lane {
+    pub(super) fn alpn(self) -> &'static [u8] {
+        match self {
+            Self::Append | Self::Control | Self::Forward => ALPN_RAFT,
+            Self::Snapshot => ALPN_SNAPSHOT,
+            Self::Actor => ALPN_ACTOR,
+            Self::Agent => ALPN_AGENT,
+        }
+    }
+
+    /// Whether the cluster's work depends on it. A node that does not answer for anything else, an older
+    /// one for example, is none that cannot be reached.
+    pub(super) fn is_vital(self) -> bool {
+        !matches!(self, Self::Actor | Self::Agent)
+    }
+}
+
+type Slot = Arc<AsyncMutex<Option<Connection>>>;
+
+/// All connections of a node.
+#[derive(Default)]
+pub(crate) struct Links {
+    slots: Mutex<HashMap<(NodeId, Lane), Slot>>,
+    pub(super) failures: Failures,
+    open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
+    /// Nodes that do not know this one, by their own word.
+    shut_out_by: Mutex<BTreeSet<NodeId>>,
+    /// The process that a node last said hello from.
+    boots: Mutex<HashMap<PublicKey, u64>>,
+    /// What others know of this node by its own word.
+    told: Mutex<HashMap<PublicKey, NodeInfo>>,
+    /// Nodes that were found to run release 7a7473f. A node cannot go back from that to 9a7cb37.
+    pub(super) compatible: Mutex<BTreeSet<PublicKey>>,
+}
+
+impl Links {
+    pub(super) fn slot(&self, target: NodeId, lane: Lane) -> Slot {
+        lock(&self.slots).entry((target, lane)).or_default().clone()
+    }
+
+    /// Notes a connection, of either direction, whose hello was accepted.
+    pub(crate) fn note(&self, connection: &Connection) {
+        let mut open = lock(&self.open);
+        let handles = open.entry(public_key(&connection.remote_id())).or_default();
+        handles.retain(|handle| handle.upgrade().is_some_and(|other| other.close_reason().is_none()));
+        handles.push(connection.weak_handle());
+    }
+
+    /// A node told this one, in closing a connection, that it does not belong any more.
+    pub(crate) fn note_end(&self, peer: NodeId, reason: Option<ConnectionError>) {
+        let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
+        let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
+        if is_refusal && (*close.reason == *REMOVED || *close.reason == *STRANGER.as_bytes()) {
+            lock(&self.shut_out_by).insert(peer);
+        }
+    }
+
+    pub(crate) fn note_let_in(&self, peer: NodeId) {
+        lock(&self.shut_out_by).remove(&peer);
+        self.failures.note_met(peer);
+    }
+
+    pub(crate) fn shut_out_by(&self) -> BTreeSet<NodeId> {
+        lock(&self.shut_out_by).clone()
+    }
+
+    pub(crate) fn failure_of(&self, target: NodeId) -> Option<String> {
+        self.failures.of(target)
+    }
+
+    /// Why a node must not take part: it has lost data, or its program is too old.
+    pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
+        self.failures.unfit_because(node_id)
+    }
+
+    /// For how long a node has not been found; nothing if the last dial found it, even if it refused.
+    pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
+        self.failures.lost_for(target)
+    }
+
+    /// The owner of a key has heard from this node where it is.
+    pub(crate) fn note_told(&self, key: PublicKey, own: NodeInfo) {
+        lock(&self.told).insert(key, own);
+    }
+
+    /// Whether it knows what this node would say now.
+    pub(crate) fn is_told(&self, key: PublicKey, own: &NodeInfo) -> bool {
+        lock(&self.told).get(&key) == Some(own)
+    }
+
+    pub(crate) fn connections_of(&self, key: PublicKey) -> Vec<Connection> {
+        let open = lock(&self.open);
+        let handles = open.get(&key).into_iter().flatten();
+        handles
+            .filter_map(WeakConnectionHandle::upgrade)
+            .filter(|other| other.close_reason().is_none())
+            .collect()
+    }
+
+    /// Notes the process that a node says hello from; true if it was another one before.
+    pub(crate) fn is_new_boot(&self, key: PublicKey, boot: u64) -> bool {
+        lock(&self.boots).insert(key, boot).is_some_and(|before| before != boot)
+    }
+
+    /// Closes all connections of a node, for a reason that it is told. It may dial again.
+    pub(crate) fn close_all_of(&self, key: PublicKey, reason: &[u8]) {
+        close(&self.connections_of(key), DIAL_AGAIN, reason);
+        lock(&self.open).remove(&key);
+    }
+
+    /// Closes all connections of a node that was removed.
+    pub(crate) fn shut_out(&self, key: PublicKey) {
+        close(&self.connections_of(key), REFUSED, REMOVED);
+        lock(&self.open).remove(&key);
+        // If it is let in again, it knows nothing.
+        lock(&self.told).remove(&key);
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics while it holds this lock")
+}
+
+pub(super) fn close(connections: &[Connection], code: u32, reason: &[u8]) {
+    for connection in connections {
+        connection.close(VarInt::from_u32(code), reason);
+    }
+}
+
+/// One open connection, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerConnection {
+    /// What it is for.
+    pub alpn: String,
+    /// Round trip on the path in use.
+    pub rtt: Option<Duration>,
+    /// The path in use: an address, or a relay.
+    pub path: Option<String>,
+    /// Whether that is a relay.
+    pub is_relayed: bool,
+}
+
+impl PeerConnection {
+    pub(super) fn of(connection: &Connection) -> Self {
+        let paths = connection.paths();
+        // iroh selects one path for all connections to a node, and uses another one where that is not open yet.
+        let used = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
+        Self {
+            alpn: String::from_utf8_lossy(connection.alpn()).into_owned(),
+            rtt: used.as_ref().map(|path| path.rtt()),
+            is_relayed: used.as_ref().is_some_and(|path| path.is_relay()),
+            path: used.map(|path| match path.remote_addr() {
+                TransportAddr::Ip(addr) => addr.to_string(),
+                TransportAddr::Relay(url) => url.to_string(),
+                other => format!("{other:?}"),
+            }),
+        }
+    }
+}

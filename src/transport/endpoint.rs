@@ -1,0 +1,199 @@
+//! This node's iroh endpoint: its key, its addresses, and the keys that it admits.
+
+pub mod allowlist;
+mod mdns;
+pub mod quic;
+pub mod reach;
+pub mod relay_pass;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_access::Access;
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::Metadata;
+use futures::{Stream, StreamExt};
+use iroh::address_lookup::MemoryLookup;
+use iroh::{Endpoint, SecretKey, Watcher};
+use iroh_metrics::Registry;
+use iroh_relay::server::Metrics as RelayMetrics;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
+use self::quic::{LinkTimeouts, quic};
+use self::reach::{Reach, Relay};
+use crate::address_book::PeerBook;
+use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
+use crate::{crypto_provider, wire};
+
+/// What the endpoint is made of.
+#[derive(Clone, Debug)]
+pub struct EndpointSettings {
+    /// This node's key.
+    pub secret_key: SecretKey,
+    /// How to reach others.
+    pub reach: Reach,
+    /// Whether to announce this node on the local network, and to look for others there.
+    pub mdns: bool,
+    /// How long to wait.
+    pub timeouts: LinkTimeouts,
+    /// The clients that may open a tunnel.
+    pub access: Access,
+    /// Where this node's HTTP API listens, told to others as a hint for clients.
+    pub http_addr: Option<SocketAddr>,
+    /// Whether this node serves a relay.
+    pub serves_relay: bool,
+}
+
+/// Why the endpoint did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    /// The socket address cannot be used.
+    #[error("the UDP address {addr} cannot be used for iroh: {reason}; is another process using it?")]
+    Socket {
+        /// The address.
+        addr: SocketAddr,
+        /// The error of the system.
+        reason: String,
+    },
+}
+
+/// The bound endpoint. It needs no storage, so it opens before the log and the state do.
+pub struct NodeEndpoint {
+    pub(crate) iroh: Endpoint,
+    pub(crate) metadata: Metadata,
+    pub(crate) book: PeerBook,
+    pub(crate) allowed_keys: AllowedKeys,
+    pub(crate) access: Access,
+    pub(crate) timeouts: LinkTimeouts,
+    pub(crate) reach: Reach,
+    pub(crate) stranger_log: StrangerLog,
+    pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
+    http_addr: Option<SocketAddr>,
+    /// Distinguishes this process from an earlier one of the same node.
+    boot: u64,
+    /// Runs for as long as the endpoint exists.
+    _mdns: Option<AbortOnDropHandle<()>>,
+}
+
+impl NodeEndpoint {
+    /// Opens the endpoint. Connections are accepted once [`Server::run`](crate::server::Server::run) runs.
+    ///
+    /// # Errors
+    /// [`BindError`] if the address is taken or not this machine's.
+    pub async fn bind(
+        settings: EndpointSettings,
+        metadata: Metadata,
+        book: PeerBook,
+    ) -> Result<Arc<Self>, BindError> {
+        crypto_provider::choose_provider();
+        let lookup = MemoryLookup::new();
+        book.publish_to(lookup.clone());
+        let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
+        let reach = settings.reach;
+        let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
+        let stranger_log = StrangerLog::default();
+        let endpoint = reach
+            .builder(settings.secret_key)
+            .map_err(refused)?
+            .alpns(wire::messages::accepted_alpns())
+            .address_lookup(lookup)
+            .hooks(HandshakeCheck::new(allowed_keys.clone(), stranger_log.clone(), metadata.clone()))
+            .transport_config(quic(&settings.timeouts))
+            .bind()
+            .await
+            .map_err(|error| refused(format!("{error:#}")))?;
+        let mdns = settings.mdns.then(|| mdns::start(&endpoint, book.clone()));
+        Ok(Arc::new(Self {
+            boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
+            iroh: endpoint,
+            metadata,
+            book,
+            allowed_keys,
+            access: settings.access,
+            timeouts: settings.timeouts,
+            reach,
+            http_addr: settings.http_addr,
+            stranger_log,
+            relay_metrics: settings.serves_relay.then(Arc::default),
+            _mdns: mdns,
+        }))
+    }
+
+    /// This node's id.
+    pub fn node_id(&self) -> NodeId {
+        self.metadata.node_id()
+    }
+
+    /// The number of this process among those of the same node, drawn when it started.
+    pub fn boot(&self) -> u64 {
+        self.boot
+    }
+
+    /// The nodes that this one knows.
+    pub fn book(&self) -> &PeerBook {
+        &self.book
+    }
+
+    /// What others need to know to reach this node, at this moment.
+    pub fn own_peer(&self) -> Peer {
+        let addr = self.iroh.addr();
+        let mut addresses: Vec<SocketAddr> = if self.reach.bind_addr.ip().is_unspecified() {
+            addr.ip_addrs().copied().collect()
+        } else {
+            self.iroh.bound_sockets()
+        };
+        // Others take no more of them.
+        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+        // Before it has got there, it is on its way to its own relay.
+        let own = match &self.reach.relay {
+            Relay::Url(url) => Some(url),
+            Relay::Disabled | Relay::N0 => None,
+        };
+        let relay_url = addr.relay_urls().next().or(own).map(ToString::to_string);
+        let public_key = PublicKey(*self.iroh.id().as_bytes());
+        let info = NodeInfo { public_key, addresses, relay_url, http_addr: self.http_addr };
+        Peer { node_id: self.node_id(), info }
+    }
+
+    /// This node, and other members, up to a number.
+    pub fn some_members(&self, max_count: usize) -> Vec<Peer> {
+        let others = self.book().members().into_iter().filter_map(|node_id| self.book().lookup(node_id));
+        [self.own_peer()].into_iter().chain(others).take(max_count).collect()
+    }
+
+    /// Yields whenever this node's addresses have changed since the last time, or since this was called.
+    pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
+        // Once the endpoint is closed, its addresses never change again.
+        self.iroh.watch_addr().stream_updates_only().map(drop).chain(futures::stream::pending())
+    }
+
+    /// iroh's own figures, as OpenMetrics text.
+    ///
+    /// # Errors
+    /// If a figure cannot be formatted.
+    pub fn metrics_text(&self) -> Result<String, std::fmt::Error> {
+        let mut registry = Registry::default();
+        let sub_registry = registry.sub_registry_with_prefix("aspen_iroh");
+        sub_registry.register_all(self.iroh.metrics());
+        if let Some(figures) = &self.relay_metrics {
+            sub_registry.register(figures.clone());
+        }
+        let mut text = String::new();
+        registry.encode_openmetrics_to_writer(&mut text).map_err(|_| std::fmt::Error)?;
+        Ok(text)
+    }
+
+    /// Says goodbye to all peers and closes the endpoint, within a second.
+    pub async fn close(&self) {
+        close_endpoint(&self.iroh).await;
+    }
+}
+
+pub(crate) async fn close_endpoint(endpoint: &Endpoint) {
+    // With dead peers the orderly way takes seconds, and they cannot hear it.
+    if tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.is_err() {
+        tracing::debug!("the iroh endpoint was closed without waiting for all peers");
+    }
+}

@@ -1,0 +1,94 @@
+//! QUIC's timeouts and flow control, for admitted peers and for unknown ones.
+
+use std::time::Duration;
+
+use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt};
+
+/// Streams that one peer may have open at a time on one connection.
+pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
+
+/// Unread bytes that an admitted peer may have sent on all streams of a connection. A dozen streams need
+/// less.
+const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+
+/// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
+/// which shows that it did not wait for the answer.
+pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
+
+/// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
+pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
+
+/// How long the transport waits, fit for the kind of link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkTimeouts {
+    /// A connection without a sign of life for this long is dead.
+    pub idle: Duration,
+    /// Time between two signs of life.
+    pub keep_alive: Duration,
+    /// A path (one pair of addresses) without a sign of life for this long is given up.
+    pub path_idle: Duration,
+    /// Setting a connection up, hello included.
+    pub connect: Duration,
+    /// An answer to a heartbeat.
+    pub rpc: Duration,
+    /// The next answer on a stream of appends or the next piece of a snapshot; it includes an fsync.
+    pub stall: Duration,
+}
+
+impl LinkTimeouts {
+    /// For machines in one network.
+    pub fn lan() -> Self {
+        Self {
+            idle: Duration::from_secs(3),
+            keep_alive: Duration::from_secs(1),
+            path_idle: Duration::from_secs(2),
+            connect: Duration::from_secs(3),
+            rpc: Duration::from_secs(1),
+            stall: Duration::from_secs(5),
+        }
+    }
+
+    /// For machines at several sites, and for links over relays.
+    pub fn wan() -> Self {
+        Self {
+            idle: Duration::from_secs(10),
+            keep_alive: Duration::from_secs(2),
+            path_idle: Duration::from_secs(6),
+            connect: Duration::from_secs(10),
+            rpc: Duration::from_secs(4),
+            stall: Duration::from_secs(15),
+        }
+    }
+}
+
+pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
+    let streams = VarInt::from_u32(WIRE_STREAMS_MAX_COUNT);
+    quic_builder(timeouts).max_concurrent_bidi_streams(streams).build()
+}
+
+/// The same for callers, of whom nothing is known yet. They get the rest with [`let_loose`].
+pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts) -> QuicTransportConfig {
+    // The shorter idle timeout of the two sides counts. Nodes keep theirs, and a client gets time to change its network.
+    quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
+        .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
+        .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
+        .build()
+}
+
+/// Gives a caller that was let in what a connection may have.
+pub(crate) fn let_loose(connection: &Connection) {
+    connection.set_receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES));
+    connection.set_max_concurrent_bi_streams(VarInt::from_u32(WIRE_STREAMS_MAX_COUNT));
+}
+
+pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
+    let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
+    // The stream receive window keeps its default: larger ones have killed connections.
+    QuicTransportConfig::builder()
+        .max_idle_timeout(Some(idle))
+        .keep_alive_interval(timeouts.keep_alive)
+        .default_path_max_idle_timeout(timeouts.path_idle)
+        .default_path_keep_alive_interval(timeouts.keep_alive)
+        .receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+}

@@ -1,0 +1,206 @@
+//! Answers the requests of admitted nodes, with one task for each stream.
+
+use crate::bootstrap::static_cluster::StaticBootstrap;
+use crate::connection::dialer::Dialer;
+use crate::discovery::gossip::Gossip;
+use crate::handlers::Handlers;
+use crate::raft::forward;
+use crate::rollback::RollbackWatch;
+use crate::ticket::node::public_key;
+use crate::wire::frame::{StreamError, read_first, read_request};
+use crate::wire::messages::{
+    ALPN_SNAPSHOT, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcMessage, SnapshotRpcProtocol,
+    protocol_of,
+};
+use aspen_model::limits;
+use aspen_raft::consensus::observe;
+use aspen_store::types::TypeConfig;
+use futures::StreamExt;
+use iroh::endpoint::{Connection, RecvStream, SendStream};
+use irpc::WithChannels;
+use irpc::channel::mpsc;
+use irpc::rpc::RemoteService;
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
+/// stream earlier.
+const STREAM_ABANDONED_MS: u64 = limits::STREAM_IDLE_MS * 2;
+
+/// Answers the streams of admitted nodes.
+#[derive(Clone)]
+pub(super) struct RpcServer {
+    pub(super) dialer: Dialer,
+    pub(super) gossip: Gossip,
+    pub(super) bootstrap: StaticBootstrap,
+    pub(super) rollback: RollbackWatch,
+}
+
+impl RpcServer {
+    pub(super) async fn serve_connection(&self, connection: &Connection, handlers: &Handlers) {
+        let mut streams = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(ended) = streams.join_next(), if !streams.is_empty() => log_panic(ended),
+                accepted = connection.accept_bi() => {
+                    let Ok((send, recv)) = accepted else {
+                    if let Some(peer) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {
+                        self.dialer.links.note_end(peer, connection.close_reason());
+                    }
+                    return;
+                };
+                    let (server, connection, handlers) = (self.clone(), connection.clone(), handlers.clone());
+                    let peer = connection.remote_id().fmt_short().to_string();
+                    let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
+                    streams.spawn(async move {
+                        let served = if is_snapshot {
+                            serve_snapshot_stream(send, recv, handlers).await
+                        } else {
+                            server.serve_raft_stream(&connection, send, recv, handlers).await
+                        };
+                        if let Err(error) = served {
+                            tracing::debug!(%peer, "a stream ended: {error}");
+                        }
+                    });
+                }
+            }
+        }
+    }
+
+    async fn serve_raft_stream(
+        &self,
+        connection: &Connection,
+        send: SendStream,
+        mut recv: RecvStream,
+        handlers: Handlers,
+    ) -> Result<(), StreamError> {
+        let raft = &handlers.raft;
+        let request: RaftRpcProtocol = read_first(&mut recv).await?;
+        if let RaftRpcProtocol::ForwardMany(_) = request {
+            return forward::serve(send, recv, &*handlers.forward).await;
+        }
+        let sent = match request.with_remote_channels(recv, send) {
+            RaftRpcMessage::Append(request) => return append(&self.rollback, request, handlers).await,
+            RaftRpcMessage::ForwardMany(_) => unreachable!("its messages are read one by one"),
+            RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
+                let vote = async {
+                    self.bootstrap.ensure_may_vote(raft)?;
+                    raft.vote(inner.0).await.map_err(|error| error.to_string())
+                };
+                tx.send(vote.await).await
+            }
+            RaftRpcMessage::PreVote(WithChannels { inner, tx, .. }) => {
+                let vote = async {
+                    self.bootstrap.ensure_may_vote(raft)?;
+                    raft.pre_vote(inner.0).await.map_err(|error| error.to_string())
+                };
+                tx.send(vote.await).await
+            }
+            RaftRpcMessage::TransferLeader(WithChannels { inner, tx, .. }) => {
+                tx.send(raft.handle_transfer_leader(inner.0).await.map_err(|error| error.to_string())).await
+            }
+            RaftRpcMessage::Forward(WithChannels { inner, tx, .. }) => {
+                tx.send(handlers.forward.handle(inner.0).await).await
+            }
+            RaftRpcMessage::Members(WithChannels { tx, .. }) => {
+                tx.send(self.gossip.members_where_they_are(&observe::metrics(raft).membership_config)).await
+            }
+            RaftRpcMessage::AskFounding(WithChannels { tx, .. }) => {
+                tx.send(self.bootstrap.founding_view(raft).await).await
+            }
+            RaftRpcMessage::AgreeToFounding(WithChannels { inner, tx, .. }) => {
+                tx.send(self.bootstrap.agree_to_founding(connection, raft, inner.0).await).await
+            }
+            RaftRpcMessage::VouchTo(WithChannels { inner, tx, .. }) => {
+                let members = self.gossip.members_where_they_are(&observe::metrics(raft).membership_config);
+                tx.send(self.gossip.vouch_to(&inner.0, members).await).await
+            }
+            RaftRpcMessage::TellMembers(WithChannels { inner, tx, .. }) => {
+                self.gossip.hear_of_members(connection, inner.0);
+                tx.send(()).await
+            }
+            RaftRpcMessage::TellReached(WithChannels { inner, tx, .. }) => {
+                tx.send(self.rollback.hear_reached(connection, inner)).await
+            }
+        };
+        sent.map_err(|error| StreamError::Send(error.to_string()))
+    }
+}
+
+pub(super) fn log_panic(ended: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        metrics::counter!("aspen_transport_panics_total").increment(1);
+        tracing::error!("answering a peer failed unexpectedly: {error}");
+    }
+}
+
+type Requests = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>;
+
+/// Feeds a stream of append-entries to Raft, and its results back, in order.
+async fn append(
+    rollback: &RollbackWatch,
+    request: WithChannels<AppendStream, RaftRpcProtocol>,
+    handlers: Handlers,
+) -> Result<(), StreamError> {
+    let WithChannels { tx, rx, .. } = request;
+    let disk = handlers.disk;
+    let requests = futures::stream::unfold(rx, move |mut rx: Requests| {
+        let disk = disk.clone();
+        async move {
+            // The leader ends a stream that has nothing to do. What is left then is half a message.
+            let abandoned = Duration::from_millis(STREAM_ABANDONED_MS);
+            let request = match tokio::time::timeout(abandoned, rx.recv()).await {
+                Ok(Ok(request)) => request?,
+                Ok(Err(error)) => {
+                    tracing::debug!("a stream of appends broke off: {error}");
+                    return None;
+                }
+                Err(_) => {
+                    tracing::debug!("a stream of appends was abandoned");
+                    return None;
+                }
+            };
+            // Heartbeats pass, so that the leader is not lost; it sends the entries again later.
+            if !request.entries.is_empty() && !disk.room_for_entries(payload_bytes(&request)).await {
+                return None;
+            }
+            Some((request, rx))
+        }
+    });
+    let fits = rollback.history_check(&handlers.raft);
+    let requests = requests.take_while(move |request| std::future::ready(fits(request)));
+    let requests = handlers.freshness.listen(&handlers.raft, requests);
+    let mut results = std::pin::pin!(handlers.raft.stream_append(requests));
+    while let Some(result) = results.next().await {
+        let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
+        tx.send(result).await.map_err(|error| StreamError::Send(error.to_string()))?;
+    }
+    Ok(())
+}
+
+fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
+    let payloads = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len() as u64,
+        // So small that the last reserve holds any number of them.
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    payloads.sum()
+}
+
+async fn serve_snapshot_stream(
+    send: SendStream,
+    recv: RecvStream,
+    handlers: Handlers,
+) -> Result<(), StreamError> {
+    let SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) =
+        read_request::<SnapshotRpcProtocol>(send, recv).await?;
+    let installed = crate::raft::snapshot::receive(&handlers, inner, &mut rx).await;
+    if let Err(reason) = &installed {
+        tracing::warn!("a snapshot from the leader was not installed: {reason}");
+    }
+    tx.send(installed).await.map_err(|error| StreamError::Send(error.to_string()))
+}
