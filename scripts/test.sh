@@ -6,10 +6,9 @@
 #   scripts/test.sh STEP...    only these, by the names in the summary
 #
 # Needs Rust (rust-version of Cargo.toml) with rustfmt and clippy, a C compiler, git, curl and protoc; on Debian, as
-# root, it installs what else is missing. Two lines a step, the output of a step that fails, and PASS or FAIL at the end
-# with the exit code. The times that it names are those of a new machine with two cores, builds included.
-# Tests run under cargo-nextest where it is installed. With --all, builds and downloads run side by side, and the tests
-# start when they are done.
+# root, it installs what else is missing. It prints each step with its wall time and CPU time, the output of a step that
+# fails, and PASS or FAIL at the end. Tests run under cargo-nextest where it is installed. With --all, the lints and the
+# simulation use the CPU time that the tests leave idle, and the scripts that start clusters run two at a time.
 # CARGO_TARGET_DIR is honoured; ./target is the default.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -23,36 +22,39 @@ source scripts/rust-tool.sh
 source scripts/tested-build.sh
 QUICK=(format clippy units aspen-cluster-smoke)
 
-# What the longer steps do, and for how many minutes.
+# What the steps do.
 declare -A ABOUT=(
   [lint-scripts]='shellcheck, ruff and mypy on shell and Python files'
-  [clippy]='lints of all crates, 6 min'
-  [units]='unit tests, and Raft over a network in memory, 11 min'
-  [build]='the programs and their tests, 8 min'
-  [test]='all tests, those with whole clusters and an upgrade included, 10 min after the builds'
-  [benchmarks-clippy]='lints of the comparison with etcd, 3 min'
-  [nix]='flake, module and units, 2 min'
-  [simulation-clippy]='lints of the simulation, 4 min'
-  [simulation-test]='tests of the simulation itself, 3 min'
-  [simulate]='clusters under 200 seeds, 3 min'
+  [clippy]='lints of all crates'
+  [units]='unit tests, and Raft over a network in memory'
+  [build]='the programs and their tests'
+  [test]='all tests, those with whole clusters and an upgrade included'
+  [benchmarks-clippy]='lints of the comparison with etcd'
+  [nix]='flake, module and units'
+  [simulation-clippy]='lints of the simulation'
+  [simulation-test]='tests of the simulation itself'
+  [simulate]='clusters under 200 seeds'
   [simulate-planted]='looks for bugs that are put in on purpose'
   [aspen-cluster-smoke]='five nodes that lose their leader'
   [aspen-hiqlite-smoke]='three nodes on the backend Hiqlite'
-  [without-hiqlite]='a build without the feature hiqlite, 3 min'
+  [without-hiqlite]='a build without the feature hiqlite'
   [documents]='commands of the guides'
   [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
   [console]='every page of the web console in Chromium'
-  [etcd-clients]='test suites of four etcd clients, 5 min'
+  [etcd-clients]='test suites of four etcd clients'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
-  [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects, 3 min'
-  [rustdoc]='documentation of the crates for their users'
-  [rustdoc-private]='the same for those who change them'
+  [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
+  [openapi]='generated requests against the OpenAPI description'
+  [default-build]='type check with the features that a plain build uses'
+  [rustdoc]='documentation of the crates, private items included'
 )
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export CARGO_TERM_COLOR=never
 # What would make the next build quicker takes gigabytes, and a checkout is often built once.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+# A panic names its line without debug information, which would take a seventh of the build.
+export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
 LOGS="$(mktemp -d)"
 # The process groups that run in the background.
 lanes=()
@@ -62,8 +64,8 @@ finish() {
   rm -rf "$LOGS"
 }
 trap finish EXIT
-# Failed steps are listed in a file, because some run in other processes.
-touch "$LOGS/failed" "$LOGS/failed-tests"
+# Failed and skipped steps are listed in files, because some run in other processes.
+touch "$LOGS/failed" "$LOGS/failed-tests" "$LOGS/skipped"
 
 selected=("$@")
 if [[ $# == 0 ]]; then
@@ -73,7 +75,6 @@ if [[ $# == 0 ]]; then
 fi
 [[ ${1:-} != --all ]] || selected=()
 known=()
-skipped=()
 
 is_selected() {
   ((${#selected[@]} == 0)) && return 0
@@ -91,12 +92,12 @@ wanted() {
 
 # step NAME COMMAND...: runs the command, says so before and after, and prints its output if it failed.
 step() {
-  local name=$1 log="$LOGS/$1.log" began=$SECONDS
+  local name=$1 log="$LOGS/$1.log" began=$SECONDS TIMEFORMAT='%0U + %0S'
   wanted "$name" || return 0
   shift
   printf 'run           %s%s\n' "$name" "${ABOUT[$name]:+: ${ABOUT[$name]}}"
-  if "$@" >"$log" 2>&1 </dev/null; then
-    printf 'ok    %4d s  %s\n' $((SECONDS - began)) "$name"
+  if { time "$@" >"$log" 2>&1 </dev/null; } 2>"$log.cpu"; then
+    printf 'ok    %4d s  %s (CPU %d s)\n' $((SECONDS - began)) "$name" $(($(<"$log.cpu")))
     tell_skipped_tests "$name" "$log"
     # What a script left out by itself.
     sed -n "s/^skip  */skip          $name: /p" "$log"
@@ -138,7 +139,7 @@ tell_failure() {
 tell_skipped_tests() {
   local test
   while IFS= read -r test; do
-    skipped+=("${test%%: *}")
+    echo "${test%%: *}" >>"$LOGS/skipped"
     printf 'skip          %s: %s\n' "$1" "$test"
   done < <(sed -n 's/^.*skipped: //p' "$2" | sort -u)
 }
@@ -146,7 +147,7 @@ tell_skipped_tests() {
 # skip NAME WHY: says that a step was left out.
 skip() {
   wanted "$1" || return 0
-  skipped+=("$1")
+  echo "$1" >>"$LOGS/skipped"
   printf 'skip          %s: %s\n' "$1" "$2"
 }
 
@@ -172,12 +173,28 @@ in_background() {
   set +m
 }
 
+# when_idle COMMAND...: in the background, gives the command only the CPU and disk time that nothing else wants.
+when_idle() {
+  if ((BASHPID != $$)); then
+    local lane=$BASHPID
+    { chrt --idle --pid 0 "$lane" && ionice --class idle --pid "$lane"; } >/dev/null 2>&1 || true
+  fi
+  "$@"
+}
+
 await_background() {
   local lane
   for lane in "${lanes[@]}"; do
     wait "$lane" || stop "the steps in the background ended with exit code $?"
   done
   lanes=()
+}
+
+# Waits for the lane that was started first.
+await_oldest_lane() {
+  ((${#lanes[@]} > 0)) || return 0
+  wait "${lanes[0]}" || stop "the steps in the background ended with exit code $?"
+  lanes=("${lanes[@]:1}")
 }
 
 stop() {
@@ -202,33 +219,46 @@ in_simulation() {
     cargo "$1" --locked --manifest-path "$SIMULATION" "${@:2}"
 }
 
-build_tests() { cargo test --locked --no-run "${TESTED_BUILD[@]}"; }
-
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 
-# run_tests TARGET...: runs the tests of these targets, each of them once.
-# shellcheck disable=SC2120 # The step `units` passes targets.
-run_tests() {
-  if ! has_nextest; then
-    cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}" "$@"
-    return
+# The tested programs are built after that of the next version, whose place they take. What follows this step runs no
+# cargo, which would wait for the lock that the lints hold.
+build_tests() {
+  build_next_version && cargo test --locked --no-run "${TESTED_BUILD[@]}" || return
+  if has_nextest; then
+    cargo metadata --locked --format-version 1 --all-features >"$LOGS/cargo.json" &&
+      cargo nextest list --locked --list-type binaries-only --message-format json "${TESTED_BUILD[@]}" \
+        >"$LOGS/binaries.json" || return
   fi
+  # The first nodes' syncs would otherwise wait behind the gigabytes that the build has written.
+  sync --file-system "$CARGO_TARGET_DIR"
+  export ASPEN_BINARIES="$CARGO_TARGET_DIR/debug"
+  built=yes
+}
+
+# in_nextest ARGUMENT...: runs each selected test once.
+in_nextest() {
   local threads=$((2 * $(nproc)))
   # A test that skips itself passes, and says so only in its output.
   NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((threads < TEST_THREADS_MAX ? threads : TEST_THREADS_MAX))}" \
-    cargo nextest run --locked --retries 0 --success-output immediate --failure-output final "${TESTED_BUILD[@]}" "$@"
+    cargo nextest run --retries 0 --success-output immediate --failure-output final "$@"
 }
 
-# The tested programs are built behind that of the next version, whose place they take.
+unit_tests() {
+  if has_nextest; then
+    in_nextest --locked "${TESTED_BUILD[@]}" --lib --test router
+  else
+    cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}" --lib --test router
+  fi
+}
+
 all_tests() {
-  build_next_version && build_tests || return
-  # The first nodes' syncs would otherwise wait behind the gigabytes that the build has written.
-  sync --file-system "$CARGO_TARGET_DIR"
-  local code=0
-  run_tests || code=$?
-  # nextest runs no doctests.
-  ! has_nextest || cargo test --locked --no-fail-fast --doc "${TESTED_BUILD[@]}" || code=$?
-  return "$code"
+  [[ -n ${built:-} ]] || build_tests || return
+  if has_nextest; then
+    in_nextest --cargo-metadata "$LOGS/cargo.json" --binaries-metadata "$LOGS/binaries.json"
+  else
+    cargo test --locked --no-fail-fast "${TESTED_BUILD[@]}" --lib --bins --tests
+  fi
 }
 
 # A build without the feature has no warnings, and says what it lacks. Cargo repeats the warnings of what it has built.
@@ -244,22 +274,30 @@ refuses_hiqlite() {
 }
 
 # in_tested_build SCRIPT: a smoke test on the programs that are tested.
-in_tested_build() { build_tested && SMOKE_BUILD=no SMOKE_PROFILE=dev "$1"; }
+in_tested_build() { find_binaries && SMOKE_BUILD=no SMOKE_PROFILE=dev "$1"; }
 
 # find_cargo_deny: sets CARGO_DENY to the program on the PATH, or else to the pinned version.
 find_cargo_deny() {
   CARGO_DENY="$(command -v cargo-deny || find_tool cargo-deny cargo-deny "$CARGO_DENY_VERSION" cargo-deny)"
 }
 
-# Links that lead nowhere, and what else rustdoc finds wrong, for users of the crate and for those who change it.
+# Links that lead nowhere, and what else rustdoc finds wrong. It shares its dependencies with the step `default-build`.
 in_rustdoc() {
-  RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked "${TESTED_BUILD[@]}" --no-deps "$@"
+  RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked --no-deps --document-private-items
 }
 
-# The simulation has a target directory of its own and virtual time, so it can run beside the other builds.
+lint_steps() {
+  local benchmarks=benches/compare-etcd/Cargo.toml
+  step doctests cargo test --locked --no-fail-fast --doc "${TESTED_BUILD[@]}"
+  step clippy cargo clippy --locked "${TESTED_BUILD[@]}" --all-targets -- -D warnings
+  step default-build cargo check --locked --bins
+  step rustdoc in_rustdoc
+  step benchmarks-format cargo fmt --check --manifest-path "$benchmarks"
+  step benchmarks-clippy cargo clippy --locked --manifest-path "$benchmarks" --all-targets -- -D warnings
+}
+
+# The simulation has a target directory of its own and virtual time, so it can run beside anything.
 simulation_steps() {
-  # The other builds take longer, and go first.
-  ((BASHPID == $$)) || renice -n 5 -p "$BASHPID" >/dev/null 2>&1 || true
   step simulation-format cargo fmt --check --manifest-path "$SIMULATION"
   step simulation-clippy in_simulation clippy --all-targets -- -D warnings
   step simulation-test in_simulation test --lib
@@ -279,10 +317,51 @@ installing_steps() {
     scripts/test-console.sh --check || true
     scripts/test-nat.sh --check || true
     scripts/test-hosts.sh --root || true
-    for script in check-monitoring test-kubernetes check-nix etcd-clients; do
+    for script in check-monitoring test-openapi test-kubernetes check-nix etcd-clients; do
       "scripts/$script.sh" --prepare || true
     done
   } >/dev/null 2>&1
+}
+
+single_host_steps() {
+  local name
+  step nix scripts/check-nix.sh
+  for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
+    step "$name" in_tested_build "scripts/$name.sh"
+  done
+  step documents scripts/check-docs.sh
+  step monitoring scripts/check-monitoring.sh
+  step openapi scripts/test-openapi.sh
+  step_if_possible console
+  step etcd-clients scripts/etcd-clients.sh
+}
+
+network_steps() {
+  step_if_possible nat
+  step_if_possible kubernetes
+}
+
+# The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
+host_steps() {
+  local hosts_scenarios hosts_wanted no_hosts scenario
+  hosts_scenarios="$(scripts/test-hosts.sh --list)"
+  hosts_wanted=
+  for scenario in $hosts_scenarios; do
+    ! is_selected "hosts-$scenario" || hosts_wanted=yes
+  done
+  no_hosts=
+  if [[ -n $hosts_wanted ]] && ! no_hosts="$(scripts/test-hosts.sh --check 2>&1)"; then
+    no_hosts="${no_hosts:-hosts cannot be run here}"
+  else
+    no_hosts=
+  fi
+  for scenario in $hosts_scenarios; do
+    if [[ -n $no_hosts ]]; then
+      skip "hosts-$scenario" "${no_hosts##*$'\n'}"
+    else
+      step "hosts-$scenario" scripts/test-hosts.sh "$scenario"
+    fi
+  done
 }
 
 source scripts/debian.sh
@@ -297,19 +376,12 @@ fi
 require_rust
 
 step format cargo fmt --check
-# A build alone leaves a core idle while it waits for one large crate, and a download leaves both idle.
 in_background installing_steps
-in_background simulation_steps
-step clippy cargo clippy --locked "${TESTED_BUILD[@]}" --all-targets -- -D warnings
-step rustdoc in_rustdoc
-step rustdoc-private in_rustdoc --document-private-items
-BENCHMARKS=benches/compare-etcd/Cargo.toml
-step benchmarks-format cargo fmt --check --manifest-path "$BENCHMARKS"
-step benchmarks-clippy cargo clippy --locked --manifest-path "$BENCHMARKS" --all-targets -- -D warnings
+in_background when_idle simulation_steps
 step without-hiqlite refuses_hiqlite
 step build build_tests
-# The steps below depend on real time, so no compiler runs beside them.
-await_background
+in_background when_idle lint_steps
+await_oldest_lane
 
 if ! is_selected deny; then
   known+=(deny)
@@ -329,43 +401,18 @@ fi
 if ((${#selected[@]} == 0)); then
   known+=(units)
 else
-  step units run_tests --lib --test router
+  step units unit_tests
 fi
 step test all_tests
-step nix scripts/check-nix.sh
-for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
-  step "$name" in_tested_build "scripts/$name.sh"
-done
-step documents scripts/check-docs.sh
-step monitoring scripts/check-monitoring.sh
-step_if_possible console
-step etcd-clients scripts/etcd-clients.sh
-step_if_possible nat
-step_if_possible kubernetes
-
-# The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
-hosts_scenarios="$(scripts/test-hosts.sh --list)"
-hosts_wanted=
-for scenario in $hosts_scenarios; do
-  ! is_selected "hosts-$scenario" || hosts_wanted=yes
-done
-no_hosts=
-if [[ -n $hosts_wanted ]] && ! no_hosts="$(scripts/test-hosts.sh --check 2>&1)"; then
-  no_hosts="${no_hosts:-hosts cannot be run here}"
-else
-  no_hosts=
-fi
-for scenario in $hosts_scenarios; do
-  if [[ -n $no_hosts ]]; then
-    skip "hosts-$scenario" "${no_hosts##*$'\n'}"
-  else
-    step "hosts-$scenario" scripts/test-hosts.sh "$scenario"
-  fi
-done
+in_background single_host_steps
+network_steps
+host_steps
+await_background
 
 for name in ${selected[@]+"${selected[@]}"}; do
   [[ " ${known[*]} " == *" $name "* ]] || stop "no step is called '$name'. Steps: ${known[*]}"
 done
+mapfile -t skipped <"$LOGS/skipped"
 mapfile -t failed <"$LOGS/failed"
 if ((${#failed[@]} > 0)); then
   cat "$LOGS/failed-tests"

@@ -39,8 +39,8 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: >-
-          scripts/test.sh format lint-scripts clippy deny benchmarks-format benchmarks-clippy
-          simulation-format simulation-clippy rustdoc rustdoc-private
+          scripts/test.sh format lint-scripts imports messages clippy deny benchmarks-format benchmarks-clippy
+          simulation-format simulation-clippy default-build rustdoc
 
   advisories:
     name: security advisories
@@ -67,7 +67,7 @@ jobs:
       # root's as well, so it comes last. The step `nix` installs what it needs, and runs a program of this build.
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          scripts/test.sh test nix
+          scripts/test.sh test doctests nix
 
   storage:
     name: storage and power cuts
@@ -150,7 +150,7 @@ jobs:
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" scripts/test-hosts.sh
-      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh nat console monitoring
+      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh nat console monitoring openapi
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
       - if: failure()
