@@ -65,7 +65,7 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
             None => (None, format!("its agent gave no answer within {waited_ms} ms")),
         },
         // It is there, but does not say how it is.
-        Ok(_) => (None, "it answered something else".to_owned()),
+        Ok(_) => (None, "it answered another request".to_owned()),
         Err(error) => (None, error.to_string()),
     };
     let reachable = unreachable_since_ms.is_none();
@@ -81,7 +81,7 @@ impl NodeAgents for Agents {
         if state == NodeState::Removed {
             // To one that was removed, members look as if they had begun anew.
             for reason in views.iter_mut().filter_map(|view| view.reason.as_mut()) {
-                "it lets this node in no more".clone_into(reason);
+                "it no longer admits this node".clone_into(reason);
             }
         }
         let reports =

@@ -266,7 +266,7 @@ async fn lead(
 ) -> LeaderAnswer {
     let unknown = |reason: String| KvError::LeaderVersion { node_id, reason };
     let LeaderCall { from, request } = call.map_err(unknown)?;
-    let what = describe(&request).ok_or_else(|| unknown("it is no control call".to_owned()))?;
+    let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
     // A node that does not lead refuses the call, and its caller retries many times a second.
     if handler.is_leader() {

@@ -30,7 +30,7 @@ pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotM
 
 /// Copies the state into a file without free pages.
 pub(crate) async fn compact_files(parts: &Agent, bound: Duration) -> Result<FilesCompacted, AgentError> {
-    const WHAT: &str = "making the state's file smaller";
+    const WHAT: &str = "defragmentation";
     let node_id = parts.node_id();
     let reader = parts.reader.clone();
     // It goes on when its caller gives up, and is refused while it does.
@@ -63,7 +63,7 @@ pub(crate) async fn transfer_leader(
     to: Option<NodeId>,
     bound: Duration,
 ) -> Result<Election, AgentError> {
-    const WHAT: &str = "handing the leadership over";
+    const WHAT: &str = "a leadership transfer";
     let node_id = parts.node_id();
     let metrics = observe::metrics(&parts.raft);
     if metrics.state != ServerState::Leader {

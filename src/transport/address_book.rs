@@ -75,7 +75,7 @@ pub enum DeclareError {
     OwnId(NodeId),
     /// A known node has another key.
     #[error(
-        "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key comes back under another id"
+        "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key must join again with a new ID"
     )]
     OtherKey {
         /// The node.
@@ -86,7 +86,7 @@ pub enum DeclareError {
         given: PublicKey,
     },
     /// The configuration names a node that was a member and is none.
-    #[error("node {0} ({1}) was removed from the cluster: take it out of the configuration")]
+    #[error("node {0} ({1}) was removed from the cluster: remove it from `peers`")]
     Removed(NodeId, PublicKey),
     /// A known key has another id.
     #[error("the key {key:?} belongs to node {known}, not {given}")]
@@ -230,7 +230,7 @@ impl PeerBook {
         if !is_believed || members.log_id <= known {
             return;
         }
-        tracing::info!(peer = %by, "node {by} told of a newer membership than this node's log has yet");
+        tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
         state.vouched = members;
         state.forget_what_strangers_said();
         state.publish_members();
@@ -458,7 +458,7 @@ impl State {
             let is_removed = removed.contains(&info.public_key);
             if is_removed {
                 let why = DeclareError::Removed(*node_id, info.public_key);
-                tracing::warn!(peer = %node_id, "a peer is let in no more: {why}");
+                tracing::warn!(peer = %node_id, "a peer is no longer admitted: {why}");
             }
             !is_removed
         });

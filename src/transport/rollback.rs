@@ -39,7 +39,7 @@ const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 /// This machine was set back while the process ran, so that the node cannot go on with the others.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {by} has heard of more than this process knows to have written: this machine was set back to an earlier snapshot together with its memory. What node {node_id} has acknowledged since is lost here. Remove it on another member (`aspen member remove {node_id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+    "this machine was rolled back to a snapshot, memory included: node {by} has seen log entries from this process that it no longer has. The writes that node {node_id} acknowledged since are lost on this machine. Remove it on another member (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
 )]
 pub struct SetBack {
     /// This node.
@@ -51,7 +51,7 @@ pub struct SetBack {
 /// The cluster went on without writes that this node has.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {node_id} has committed writes that the leader, node {leader}, lacks: another member's data directory was rolled back unnoticed, and the cluster went on without them. This directory may hold their only copy: to read them, run `aspen-node recover` on a copy of it. Then remove this node (`aspen member remove {node_id}`) and let it join on an empty directory"
+    "node {node_id} has committed writes that the leader, node {leader}, lacks: another member's data directory was rolled back unnoticed, and the cluster continued without them. This directory may hold their only copy: to read them, run `aspen-node recover --data-dir COPY` on a copy of it. Then remove this node (`aspen member remove {node_id}`) and join it again with an empty data directory"
 )]
 pub struct Diverged {
     node_id: NodeId,
@@ -162,7 +162,7 @@ impl RollbackWatch {
         let metadata = self.dialer.endpoint.metadata.clone();
         let written = tokio::task::spawn_blocking(move || metadata.save_processes(&known)).await;
         if let Err(error) = written.expect("writing metadata does not panic") {
-            tracing::warn!("how far other members have got could not be written down: {error}");
+            tracing::warn!("could not store the log positions of the other members: {error}");
         }
     }
 }

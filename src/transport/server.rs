@@ -171,7 +171,7 @@ impl Server {
                 metrics::counter!("aspen_transport_strangers_refused_total").increment(1);
                 if let Some(count) = self.gate.note_refusal(now) {
                     tracing::warn!(
-                        "strangers keep calling: {count} more were refused unseen, the last one from {}",
+                        "rate limit: refused {count} connections from unknown peers before the handshake, the last one from {}",
                         place(&addr)
                     );
                 }
@@ -214,7 +214,7 @@ impl Server {
                 is_proven
             }
             Err(_) => {
-                tracing::debug!("a handshake was left half done by {}", place(&addr));
+                tracing::debug!("a handshake with {} timed out", place(&addr));
                 is_proven
             }
         };

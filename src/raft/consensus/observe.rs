@@ -50,13 +50,13 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
         Some(leader) if leader != metrics.id => Route::Remote(leader),
         // A leader that has restarted still finds its own vote, and leads no more.
         Some(_) if metrics.state != ServerState::Leader => Route::NoLeader(format!(
-            "node {} led in term {} before it was started again, and nobody leads since, as far as it knows",
+            "node {} was the leader in term {} before its restart, and knows of no leader since",
             metrics.id, metrics.current_term
         )),
         Some(_) => match quorum_lost_for(metrics, timings) {
             None => Route::Local,
             Some(lost) => Route::NoLeader(format!(
-                "node {} leads, but no majority of the voters has answered it for {} ms",
+                "node {} has lost its quorum: no majority of the voters has answered it for {} ms",
                 metrics.id,
                 lost.as_millis()
             )),

@@ -19,7 +19,7 @@ use crate::RaftHandle;
 
 /// An operation gave no answer in time. It may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the change of the membership was not finished in time")]
+#[error("the membership change timed out")]
 pub struct Unfinished;
 
 /// A change of the membership. All but `Init` need the leader.

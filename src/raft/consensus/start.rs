@@ -95,7 +95,7 @@ pub enum RaftStartError {
     #[error("the Raft settings are not valid: {0}")]
     Config(#[from] ConfigError),
     /// The stored log, vote or state could not be read.
-    #[error("Raft could not start from what is stored: {0}. {WHAT_TO_DO}")]
+    #[error("Raft could not start from the stored data: {0}. {WHAT_TO_DO}")]
     Storage(#[from] openraft::errors::Fatal<TypeConfig>),
 }
 

@@ -91,7 +91,7 @@ fn hand_over(
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {
                     let reason =
-                        format!("a piece of the backup was not taken within {} ms", bound.as_millis());
+                        format!("the client did not read the next chunk of the backup within {} ms", bound.as_millis());
                     return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
                 }
             }

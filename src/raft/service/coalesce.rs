@@ -27,7 +27,7 @@ impl<Q: Send + 'static, A: Send + 'static> Rounds<Q, A> {
 
     /// The answer of the next round.
     pub(super) async fn ask(&self, request: Q) -> Result<A, KvError> {
-        let ended = || KvError::Stopping { reason: "the service has ended".to_owned() };
+        let ended = || KvError::Stopping { reason: "the node is stopping".to_owned() };
         let (sender, receiver) = oneshot::channel();
         self.0.send((request, sender)).await.map_err(|_| ended())?;
         receiver.await.map_err(|_| ended())?

@@ -69,7 +69,7 @@ impl Leader {
         tokio::select! {
             biased;
             proposed = self.propose(proposal) => proposed,
-            () = deserted => Attempt::Unknown("no majority of the voters answers the leader any more".to_owned()),
+            () = deserted => Attempt::Unknown("the leader has lost its quorum".to_owned()),
         }
     }
 

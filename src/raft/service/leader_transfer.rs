@@ -42,7 +42,7 @@ impl LeaderTransfer {
             }
             None => {
                 let best = self.best_successor().ok_or_else(|| {
-                    let reason = "no other voter has answered it lately".to_owned();
+                    let reason = "no other voter has answered it recently".to_owned();
                     ClusterError::NotHandedOver { node_id: own, reason }
                 })?;
                 self.within_reach(best, self.unwell()).await
@@ -68,10 +68,10 @@ impl LeaderTransfer {
         );
         let Some(to) = successor else { return Ok(false) };
         let to = self.within_reach(to, change.remove.clone()).await;
-        tracing::info!("node {own} hands the leadership over to node {to}, as it is to lose its vote");
+        tracing::info!("node {own} transfers the leadership to node {to} before it is removed as a voter");
         let handed_over = self.hand_over_to(to).await;
         if let Err(error) = &handed_over {
-            tracing::warn!("the leadership was not handed over: {error}");
+            tracing::warn!("the leadership transfer failed: {error}");
         }
         Ok(handed_over.is_ok())
     }
@@ -86,10 +86,10 @@ impl LeaderTransfer {
         let started = Instant::now();
         match self.hand_over_to(to).await {
             Ok(leader) => tracing::info!(
-                "handed the leadership over to node {leader} within {} ms, as this node stops",
+                "transferred the leadership to node {leader} in {} ms, because this node is stopping",
                 started.elapsed().as_millis()
             ),
-            Err(error) => tracing::warn!("this node stops without having handed over: {error}"),
+            Err(error) => tracing::warn!("this node stops without a leadership transfer: {error}"),
         }
     }
 
@@ -152,10 +152,10 @@ impl LeaderTransfer {
         let own = metrics.id;
         let not = |reason: String| Err(ClusterError::NotHandedOver { node_id: own, reason });
         if !metrics.membership_config.voter_ids().any(|voter| voter == to) {
-            return not(format!("node {to} has no vote"));
+            return not(format!("node {to} is not a voter"));
         }
         if !observe::answers(metrics, to, self.answered_within()) {
-            return not(format!("node {to} has not answered it lately"));
+            return not(format!("node {to} has not answered it recently"));
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl LeaderTransfer {
         match raft.wait(Some(bound)).metrics(taken, "another node leads").await {
             Ok(metrics) => Ok(metrics.current_leader.unwrap_or(to)),
             Err(_) => {
-                let reason = format!("node {to} did not take it within {} ms", bound.as_millis());
+                let reason = format!("node {to} did not become the leader within {} ms", bound.as_millis());
                 Err(ClusterError::NotHandedOver { node_id: own, reason })
             }
         }

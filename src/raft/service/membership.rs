@@ -104,7 +104,7 @@ impl RaftCluster {
         // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
         // for a word that there is none.
         if let Err(error) = self.state.await_linearizable(deadline()).await {
-            tracing::warn!("the cluster is made, and does not serve yet: {error}");
+            tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
             return Ok(self.status());
         }
         // Before anybody votes with it: the first directory of the first member.
@@ -124,7 +124,7 @@ impl RaftCluster {
         }
         let node_id = self.replica.node_id();
         let waits_for = format!(
-            "it belongs to cluster {cluster_id}, and has none of its data. If it has lost its data directory, remove it on another member (`aspen member remove {node_id}`), and let it join with a ticket on an empty directory"
+            "it belongs to cluster {cluster_id}, and has none of its data. If it has lost its data directory, remove it on another member (`aspen member remove {node_id}`), and join it again with a ticket and an empty data directory"
         );
         Err(ClusterError::MakesNoCluster { waits_for })
     }

@@ -51,7 +51,7 @@ impl Reconfiguration {
             ForwardRequest::ChangeMembership(change) => match transfer.leave_the_lead(&change).await {
                 Err(refusal) => Attempt::of_refusal(refusal),
                 Ok(true) => {
-                    Attempt::NotDelivered("the leader hands over, as it is to lose its vote".to_owned())
+                    Attempt::NotDelivered("the leader is transferring the leadership before it is removed as a voter".to_owned())
                 }
                 Ok(false) => {
                     // A vote belongs to one data directory, which must be recorded first.

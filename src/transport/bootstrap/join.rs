@@ -136,7 +136,7 @@ impl JoinServer {
                 came_in
             }
             Err(error) => {
-                tracing::debug!(peer = %connection.remote_id().fmt_short(), "a stranger asked for nothing: {error}");
+                tracing::debug!(peer = %connection.remote_id().fmt_short(), "an unknown peer sent no valid join request: {error}");
                 false
             }
         };
@@ -157,12 +157,12 @@ impl JoinServer {
         let answer = self.join(key, inner, handlers).await;
         match &answer {
             Ok(Welcomed { node_id, .. }) => {
-                tracing::info!(%key, "a new node comes in with a ticket, as node {node_id}");
+                tracing::info!(%key, "a new node joins with a ticket, as node {node_id}");
                 // It calls before it is a member here, and comes again.
                 self.endpoint.stranger_log.expect_call_of(key);
             }
             Err(error) => {
-                tracing::warn!(%key, "a new node was not let in: {error}");
+                tracing::warn!(%key, "refused a join request: {error}");
             }
         }
         let came_in = answer.is_ok();
@@ -231,7 +231,7 @@ async fn ask_in_turn(
     request: &JoinRequest,
     connect_within: Duration,
 ) -> Result<Welcomed, JoinError> {
-    let mut failure = JoinError::NotYet("no member is known to ask".to_owned());
+    let mut failure = JoinError::NotYet("the ticket names no other member".to_owned());
     for Peer { node_id, info } in members {
         match ask(endpoint, info, request.clone(), connect_within).await {
             Ok(Ok(welcomed)) => return Ok(welcomed),
@@ -244,7 +244,7 @@ async fn ask_in_turn(
                 )));
             }
             Err(NoAnswer::Failed(reason)) => {
-                failure = JoinError::NotYet(format!("node {node_id} gives no answer: {reason}"));
+                failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
             }
         }
     }
@@ -271,7 +271,7 @@ async fn ask(
         Ok(Err(error)) => {
             Err(connection.close_reason().map_or_else(|| format!("{error:#}"), |why| why.to_string()).into())
         }
-        Err(_) => Err(format!("nothing within {} ms", limit.as_millis()).into()),
+        Err(_) => Err(format!("no answer within {} ms", limit.as_millis()).into()),
     };
     connection.close(VarInt::from_u32(0), b"answered");
     answer

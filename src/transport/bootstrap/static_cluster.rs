@@ -84,7 +84,7 @@ impl StaticBootstrap {
 
     /// Closes the connections to a founder: it learns of the cluster by the hello of the next one.
     pub fn meet_anew(&self, founder: &Peer) {
-        self.dialer.links.close_all_of(founder.info.public_key, b"a cluster was founded");
+        self.dialer.links.close_all_of(founder.info.public_key, b"the cluster was bootstrapped");
     }
 
     /// Decides on a founding that the first founder proposes.
@@ -128,7 +128,7 @@ impl StaticBootstrap {
             return Ok(());
         }
         Err(format!(
-            "node {} has no log of this cluster, so it has no say in who leads it",
+            "node {} has no log of this cluster, so it does not vote",
             self.dialer.endpoint.node_id()
         ))
     }

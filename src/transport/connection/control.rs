@@ -68,7 +68,7 @@ impl ControlConnection {
     ) {
         let Some(peer) = book.admitted(&public_key(&connection.remote_id())) else { return };
         if queue.try_send(ControlConnection { peer, protocol, connection }).is_err() {
-            tracing::debug!(%peer, "a control connection of node {peer} was closed: nothing takes it");
+            tracing::debug!(%peer, "a control connection of node {peer} was closed: the queue is full");
         }
     }
 }

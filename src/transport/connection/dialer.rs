@@ -59,7 +59,7 @@ impl Dialer {
         let hellos = Arc::new(Hellos::new(endpoint.clone(), links.clone(), storage));
         let dialer = Self { endpoint, links, hellos };
         if let Err(error) = dialer.disconnect_former_members() {
-            tracing::warn!("who was removed from the cluster cannot be read yet: {error}");
+            tracing::warn!("the list of removed members cannot be read yet: {error}");
         }
         dialer
     }
@@ -141,7 +141,7 @@ impl Dialer {
             match self.dial(target, lane).await {
                 Err(LinkError::Restarted) => {
                     // The goodbye of the other side went to where this node was.
-                    close(&before, DIAL_AGAIN, b"this node is elsewhere");
+                    close(&before, DIAL_AGAIN, b"this node has changed its address");
                     // Both sides have to see the old connections closed first.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                     self.dial(target, lane).await
@@ -259,7 +259,7 @@ impl Dialer {
                 () = self.found_elsewhere(&peer), if places < DIAL_PLACES_MAX_COUNT => {}
                 () = chosen_path_is_silent(&self.links, self.endpoint.timeouts.keep_alive, peer.info.public_key), if !path_given_up => {
                     path_given_up = true;
-                    self.links.close_all_of(peer.info.public_key, b"no answer where this leads");
+                    self.links.close_all_of(peer.info.public_key, b"the selected path is unresponsive");
                     // iroh has to see them closed before it tries other addresses.
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }

@@ -23,14 +23,14 @@ const UNKNOWN_CA: u8 = 48;
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("nothing is known about it; its ticket can be declared with POST /peers")]
+    #[error("its address is unknown; add its ticket with POST /peers")]
     Unknown,
     #[error("no connection: {0}")]
     Connect(String),
     #[error("no connection within {0} ms")]
     ConnectTimeout(u128),
     #[error(
-        "no connection: a node with another key answers where it was. If that is the same machine, it {}",
+        "no connection: a node with another key answers at its address. If that is the same machine, it {}",
         began_anew(.0)
     )]
     OtherKey(NodeId),
@@ -38,7 +38,7 @@ pub(crate) enum LinkError {
     Refused(String),
     /// A member that takes this one for a stranger.
     #[error(
-        "it turned this node away: {reason}. If the other members do the same, this node was removed from the cluster. If only node {target} does, either `aspen-node recover` was run there, and this node can join it on an empty directory, or node {target} {}",
+        "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },
@@ -49,13 +49,13 @@ pub(crate) enum LinkError {
     /// It runs a release whose messages this build does not speak.
     #[error("{0}")]
     Legacy(String),
-    #[error("it closed the connections of this node's former process, or to where it was, first")]
+    #[error("it first closed the stale connections of this node")]
     Restarted,
 }
 
 fn began_anew(node_id: &NodeId) -> String {
     format!(
-        "has lost its data directory, and may have founded a cluster of its own: stop it and bring the directory back, or remove it (`aspen member remove {node_id}`) and let it join on an empty one with a ticket (`aspen ticket new`, `aspen-node --join`)"
+        "has lost its data directory, and may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`) and join it again with an empty directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
@@ -160,7 +160,7 @@ impl Failures {
                     tracing::warn!(peer = %target, "node {target} cannot be reached: {error}");
                 }
                 Way::Refused | Way::TurnedAway => {
-                    tracing::warn!(peer = %target, "node {target} and this node do not talk: {error}");
+                    tracing::warn!(peer = %target, "node {target} and this node cannot connect: {error}");
                 }
             }
         }

@@ -126,7 +126,7 @@ impl Hellos {
     fn close_former_process(&self, key: PublicKey, boot: u64) -> bool {
         let left_open = self.links.is_new_boot(key, boot) && !self.links.connections_of(key).is_empty();
         if left_open {
-            self.links.close_all_of(key, b"another process with this key came");
+            self.links.close_all_of(key, b"the peer was restarted");
         }
         left_open
     }
@@ -143,7 +143,7 @@ impl Hellos {
         };
         let is_in_the_way = self.links.connections_of(key).iter().any(leads_there);
         if is_in_the_way {
-            self.links.close_all_of(key, b"the node that this led to is elsewhere");
+            self.links.close_all_of(key, b"the peer has changed its address");
         }
         is_in_the_way
     }

@@ -79,7 +79,7 @@ impl Announcer {
                     if let Err(error) = self.left_by_its_address()
                         && unseen.note(Instant::now()).is_some()
                     {
-                        tracing::warn!("it cannot be seen whether the machine has the address that iroh_addr names, as no socket opens: {error}");
+                        tracing::warn!("cannot check whether the machine still has the address in iroh_addr, because no socket can be opened: {error}");
                     }
                     let now = self.what_keeps_it_from_all_others();
                     match &now {
@@ -109,14 +109,14 @@ impl Announcer {
                 Ok(()) => self.dialer.endpoint.book.have_members_asked(),
                 // It says hello itself once it knows this node.
                 Err(error) if error.is_refusal() => {
-                    tracing::debug!(peer = %node_id, "node {node_id} was not told where this one is: {error}");
+                    tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::select! {
                         _ = moves.next() => {}
                         () = known_otherwise(&peer, &mut changes, self.dialer.book()) => {}
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(peer = %node_id, "node {node_id} was not told where this one is: {error}");
+                    tracing::debug!(peer = %node_id, "could not announce this node's addresses to node {node_id}: {error}");
                     tokio::time::sleep(Duration::from_millis(HELLO_RETRY_INTERVAL_MS)).await;
                 }
             }
@@ -153,7 +153,7 @@ impl Announcer {
         }
         let for_s = shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?.as_secs();
         Some(format!(
-            "no other member has been reached for {for_s} s where it was last: {}. If they have moved, give this node the ticket that each of them has in the file `endpoint` now (`--peer`, or POST /peers); with iroh_mdns = true, nodes in one local network find each other",
+            "no other member has been reachable for {for_s} s at its last known address: {}. If they have moved, give this node the current ticket from each member's file `endpoint` (`--peer`, or POST /peers); with iroh_mdns = true, nodes in one local network find each other",
             places.join("; ")
         ))
     }
@@ -181,7 +181,7 @@ fn left_by(addr: SocketAddr, opened: io::Result<()>) -> io::Result<Option<String
     match opened {
         Ok(()) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(Some(format!(
-            "the machine does not have the address {ip} any more that iroh_addr names, so no other node can be reached: set it to the new address, or to 0.0.0.0:{port}, which follows the machine's addresses, and restart this node"
+            "the machine no longer has the address {ip} that iroh_addr names, so no other node can be reached: set it to the new address, or to 0.0.0.0:{port}, which follows the machine's addresses, and restart this node"
         ))),
         Err(error) => Err(error),
     }

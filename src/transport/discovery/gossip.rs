@@ -90,7 +90,7 @@ impl Gossip {
                     }
                 }
                 Ok(None) | Err(_) => {
-                    tracing::debug!(peer = %node_id, "node {node_id} did not say who belongs");
+                    tracing::debug!(peer = %node_id, "node {node_id} did not report its membership");
                 }
             }
         });

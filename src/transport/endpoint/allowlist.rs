@@ -107,13 +107,13 @@ impl HandshakeCheck {
     /// What it may mean that a stranger calls a node which is alone in its cluster. A new node calls once, and waits
     /// until it is added. The members of a cluster that this node has forgotten do not stop calling.
     fn what_it_may_mean(&self, call: Call) -> String {
-        let to_add = "a new node becomes a member with `aspen member add-learner` and its ticket, or by itself with a join ticket (`aspen ticket new`)";
+        let to_add = "a new node becomes a member with `aspen member add-learner TICKET`, or by itself with a join ticket (`aspen ticket new`)";
         if call == Call::First {
             return to_add.to_owned();
         }
         let cluster = self.metadata.cluster_id().map(|id| id.to_string()).unwrap_or_default();
         format!(
-            "it keeps calling this node, which is alone in cluster {cluster}; {to_add}. If this node was in another cluster before, it lost its data directory and founded anew: stop it and bring the directory back, or remove it there (`aspen member remove`) and let it join on an empty one (`aspen-node --join`)"
+            "it keeps connecting to this node, which is the only member of cluster {cluster}; {to_add}. If this node was in another cluster before, it lost its data directory and bootstrapped a new one: stop it and restore the directory, or remove it there (`aspen member remove ID`) and join it again with an empty directory (`aspen-node --join TICKET`)"
         )
     }
 }
@@ -141,13 +141,13 @@ impl EndpointHooks for HandshakeCheck {
         let reason = reason(connection.alpn());
         if let Some(call) = self.log.line_for(key) {
             if self.allowed_keys.book.is_alone_and_never_knew(&key) {
-                tracing::warn!(%key, "a connection was turned away: {reason}; {}", self.what_it_may_mean(call));
+                tracing::warn!(%key, "rejected a connection: {reason}; {}", self.what_it_may_mean(call));
             } else {
                 let allowed_keys = self.allowed_keys.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(JOINING_GRACE_MS)).await;
                     if allowed_keys.book.admitted(&key).is_none() {
-                        tracing::warn!(%key, "a connection was turned away: {reason}");
+                        tracing::warn!(%key, "rejected a connection: {reason}");
                     }
                 });
             }

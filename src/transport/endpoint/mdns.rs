@@ -56,7 +56,7 @@ async fn announce(
                     lookup.publish(&data);
                     tokio::select! {
                         () = listen(&lookup, &book) => {
-                            tracing::warn!("this node is not announced on the local network any more, until its addresses change or it is restarted: the search by multicast DNS has ended");
+                            tracing::warn!("mDNS discovery has stopped: this node is not announced on the local network until its addresses change or it is restarted");
                         }
                         changed = addresses.changed() => match changed {
                             Ok(()) => continue,
@@ -65,7 +65,7 @@ async fn announce(
                     }
                 }
                 Err(error) => tracing::warn!(
-                    "this node is not announced on the local network, and looks for no others there, until its addresses change or it is restarted: {error:#}"
+                    "mDNS discovery could not start, so this node is not announced on the local network until its addresses change or it is restarted: {error:#}"
                 ),
             }
         }

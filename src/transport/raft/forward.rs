@@ -105,7 +105,7 @@ impl Forwarding {
                 Err(ForwardError::Unreachable { node_id: leader, reason: format!("{error:#}") })
             }
             Ok(Err(error)) => Err(ForwardError::NoAnswer { node_id: leader, reason: format!("{error:#}") }),
-            Err(_) => Err(ForwardError::NoAnswer { node_id: leader, reason: "its time is up".to_owned() }),
+            Err(_) => Err(ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() }),
         }
     }
 
@@ -145,7 +145,7 @@ fn messages(recv: RecvStream) -> impl Stream<Item = Numbered<ForwardRequest>> {
         match next_message(&mut recv).await {
             Ok(message) => message.map(|message| (message, recv)),
             Err(error) => {
-                tracing::debug!("a stream of requests broke off: {error}");
+                tracing::debug!("a stream of forwarded requests failed: {error}");
                 None
             }
         }

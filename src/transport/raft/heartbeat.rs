@@ -45,8 +45,8 @@ impl HeartbeatLine {
         let answer = match tokio::time::timeout(patience, line.exchange(beat)).await {
             Ok(answer) => answer?,
             Err(_) => {
-                line.connection.close(VarInt::from_u32(STALLED), b"answers stopped coming");
-                return Err(broken("answers stopped coming"));
+                line.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
+                return Err(broken("the peer stopped answering"));
             }
         };
         // A refusal is the last answer of a stream.

@@ -209,8 +209,8 @@ impl AppendPipe {
                             return None;
                         }
                     } else if owed_since.get_or_insert_with(Instant::now).elapsed() >= self.stall {
-                        self.connection.close(VarInt::from_u32(STALLED), b"answers stopped coming");
-                        return Some(Err(broken("answers stopped coming")));
+                        self.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
+                        return Some(Err(broken("the peer stopped answering")));
                     }
                 }
             }

@@ -44,7 +44,7 @@ pub(crate) async fn send(
         // Not before there is a way: for a node that is away it would be read in vain, again and again, and
         // could rot while that is waited for.
         let checked = dialer.hellos.storage.reader.check_snapshot(&snapshot).await;
-        checked.map_err(|damage| format!("it is not fit to be sent: {damage}"))?;
+        checked.map_err(|damage| format!("it is corrupt: {damage}"))?;
         let remote = irpc_iroh::IrohRemoteConnection::new(connection.clone());
         let client = irpc::Client::<SnapshotRpcProtocol>::boxed(remote);
         let header = InstallSnapshot { vote, meta: snapshot.meta, len: snapshot.snapshot.len() };
@@ -82,7 +82,7 @@ pub(crate) async fn receive(
     let needed = header.len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE);
     handlers.disk.space().fits_now(needed).map_err(|no_room| {
         format!(
-            "no room on its disk: it would take up to {}, and of the {} that are free {} must stay free",
+            "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
             ByteSize(needed),
             ByteSize(no_room.free_bytes),
             ByteSize(no_room.kept_bytes)
@@ -100,7 +100,7 @@ pub(crate) async fn receive(
     let snapshot = take_in(header.len, pieces, incoming).await?;
     let bytes = header.len;
     // Raft takes a snapshot that cannot be installed for a failed disk of this node, and ends.
-    snapshot.verify(&header.meta).await.map_err(|damage| format!("it did not arrive whole: {damage}"))?;
+    snapshot.verify(&header.meta).await.map_err(|damage| format!("it arrived corrupt or incomplete: {damage}"))?;
     tracing::info!(bytes, "a snapshot of {} arrived from the leader", ByteSize(bytes));
     let snapshot = Snapshot { meta: header.meta, snapshot };
     install_snapshot::install(&handlers.raft, &handlers.reader, header.vote, snapshot).await

@@ -52,7 +52,7 @@ pub(super) async fn accept(listener: TcpListener, service: &RelayService, figure
         let Some(place) = places.take_in(room, Source::at(addr)) else {
             if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
-                    "one address has more connections to the relay on which no key was let in than the {RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT} that it may have: {count} more were closed, the last one from {addr}"
+                    "relay connection limit: closed {count} connections, the last one from {addr}. One address may have {RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT} unauthenticated connections"
                 );
             }
             continue;
@@ -66,7 +66,7 @@ async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigu
     let tether = match Tether::to(&stream) {
         Ok(tether) => tether,
         Err(error) => {
-            tracing::warn!(%error, "the relay gave a connection up that it could not have ended later");
+            tracing::warn!(%error, "the relay dropped a connection, because its socket could not be duplicated");
             return;
         }
     };

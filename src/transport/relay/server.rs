@@ -41,10 +41,10 @@ use aspen_store::state::StateReader;
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
 /// What a stranger is told.
-const REFUSED: &str = "this relay serves a cluster's members, declared peers and clients alone";
+const REFUSED: &str = "this relay serves only a cluster's members, declared peers and clients";
 
 /// What is told to those for whom there is no room.
-const FULL: &str = "this relay has as many connections as it takes";
+const FULL: &str = "this relay has reached its connection limit";
 
 /// The relay that this node serves.
 pub struct RelayServer {
@@ -72,7 +72,7 @@ impl RelayServer {
         }
         let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
         if tokio::time::timeout(limit, service.shutdown()).await.is_err() {
-            tracing::debug!("the relay was ended without waiting for all connections");
+            tracing::debug!("the relay stopped without waiting for all connections");
         }
     }
 }
@@ -121,7 +121,7 @@ impl AccessControl for RelayAccess {
             }
             metrics::counter!("aspen_relay_rejected_total").increment(1);
             if self.endpoint.stranger_log.is_worth_a_line(key) {
-                tracing::warn!(%key, "the relay turned a connection away that it would let in: it has {RELAY_CLIENTS_MAX_COUNT} already, the most that it takes");
+                tracing::warn!(%key, "the relay rejected an admitted peer: it has reached its limit of {RELAY_CLIENTS_MAX_COUNT} connections");
             }
             return Access::Deny { reason: Some(FULL.to_owned()) };
         }
@@ -129,7 +129,7 @@ impl AccessControl for RelayAccess {
         self.endpoint.book().have_members_asked();
         metrics::counter!("aspen_relay_rejected_total").increment(1);
         if self.endpoint.stranger_log.is_worth_a_line(key) {
-            tracing::warn!(%key, "the relay turned a connection away: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
+            tracing::warn!(%key, "the relay rejected a connection: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
         }
         Access::Deny { reason: Some(REFUSED.to_owned()) }
     }
@@ -190,7 +190,7 @@ impl RelayAccess {
             let clients = self.clients().clone();
             for (connection_id, client) in clients.iter().filter(|(_, client)| !self.admits(client)) {
                 let peer = client.id.fmt_short();
-                tracing::info!(%peer, "the relay cuts {peer} off, which is let in no more");
+                tracing::info!(%peer, "the relay disconnects {peer}, which is no longer admitted");
                 service.clients().disconnect(client.id, Some(*connection_id));
             }
         }

@@ -156,7 +156,7 @@ async fn append(
             let request = match tokio::time::timeout(abandoned, rx.recv()).await {
                 Ok(Ok(request)) => request?,
                 Ok(Err(error)) => {
-                    tracing::debug!("a stream of appends broke off: {error}");
+                    tracing::debug!("a stream of appends failed: {error}");
                     return None;
                 }
                 Err(_) => {

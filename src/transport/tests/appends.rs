@@ -144,7 +144,7 @@ async fn answers_that_stop_coming_end_the_stream_and_its_connection() {
     assert!(next(&mut answers).await.is_none());
     let closed = tokio::time::timeout(PATIENCE, arrived.connection.closed()).await.unwrap();
     let ConnectionError::ApplicationClosed(close) = closed else { panic!("{closed}") };
-    assert_eq!(&close.reason[..], b"answers stopped coming");
+    assert_eq!(&close.reason[..], b"the peer stopped answering");
     drop(answers);
 
     let again = open(&mut client, futures::stream::iter([append(0)]));

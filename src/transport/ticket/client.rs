@@ -29,7 +29,7 @@ pub enum ParseClientTicketError {
     JoinTicket,
     /// It is something else, or only a part of a ticket.
     #[error(
-        "the ticket is not understood; a whole one is a single word that starts with '{CLIENT_TICKET_KIND}'"
+        "the ticket is invalid; a complete one is a single word that starts with '{CLIENT_TICKET_KIND}'"
     )]
     Malformed,
 }

@@ -23,7 +23,7 @@ pub enum ParseTicketError {
     )]
     JoinTicket,
     /// It is something else.
-    #[error("'{start}…' is no node ticket ({reason}): a ticket starts with '{kind}' and stands in the file `endpoint` of a node's data directory", kind = NodeTicket::KIND)]
+    #[error("'{start}…' is not a node ticket ({reason}): a ticket starts with '{kind}' and is stored in the file `endpoint` of a node's data directory", kind = NodeTicket::KIND)]
     Malformed {
         /// How it begins.
         start: String,

@@ -97,7 +97,7 @@ impl TunnelServer {
         if let End::Refused(error) = &end
             && self.dialer.endpoint.stranger_log.is_worth_a_line(key)
         {
-            tracing::warn!(%key, "a client was turned away: {error}");
+            tracing::warn!(%key, "rejected a client: {error}");
         }
         end.close(connection);
         None
@@ -121,9 +121,9 @@ impl TunnelServer {
         };
         // iroh would keep sending to where the older connection leads, so both have to go.
         if !self.dialer.links.connections_of(key).is_empty() {
-            let reason = "another connection with this key came";
+            let reason = "another connection with this key was opened";
             self.dialer.links.close_all_of(key, reason.as_bytes());
-            return Err(End::NotNow("an older connection with this key was in the way".to_owned()));
+            return Err(End::NotNow("an older connection with this key was still open".to_owned()));
         }
         self.dialer.links.note(connection);
         Ok(Admitted { client, listen, reports })
@@ -206,7 +206,7 @@ impl TunnelServer {
             match self.dialer.endpoint.access.client_with_key(&key) {
                 None => return End::Refused(AuthError::NotAdmitted),
                 Some(now) if *now != *client => {
-                    return End::NotNow("the client's rights were changed".to_owned());
+                    return End::NotNow("the client's permissions were changed".to_owned());
                 }
                 Some(_) => tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await,
             }

@@ -24,7 +24,7 @@ pub struct FoundingView {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum FoundingRefusal {
     /// It founds nothing, or with others.
-    #[error("it is to found a cluster with other nodes, or with none")]
+    #[error("its settings name other initial members, or none")]
     OtherFounders,
     /// It has a log.
     #[error("it has a log already")]
@@ -33,12 +33,12 @@ pub enum FoundingRefusal {
     #[error("it belongs to cluster {0}")]
     OtherCluster(ClusterId),
     /// It was started on another directory since it was asked.
-    #[error("it has another data directory by now")]
+    #[error("its data directory has changed")]
     OtherIncarnation,
     /// Somebody else than the first founder asks.
-    #[error("node {0} founds, and no other")]
+    #[error("only node {0} may start the bootstrap")]
     NotFirst(NodeId),
     /// It could not be written down.
-    #[error("it could not write it down: {0}")]
+    #[error("it could not store its agreement: {0}")]
     NotNoted(String),
 }

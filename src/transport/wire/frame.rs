@@ -32,9 +32,9 @@ const _: () = assert!(limits::CLIENT_ATTEMPT_TIMEOUT_MS < WIRE_ANSWER_TIMEOUT_MS
 /// Why one stream ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StreamError {
-    #[error("no whole message within {0} ms")]
+    #[error("no complete message within {0} ms")]
     TooSlow(u64),
-    #[error("a message of {0} bytes, more than a message may have")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLarge(u64),
     #[error("it ended inside a message")]
     Truncated,
@@ -44,7 +44,7 @@ pub(crate) enum StreamError {
     Malformed(#[from] postcard::Error),
     #[error("the caller runs release 9a7cb37")]
     Legacy,
-    #[error("answers were not taken within {0} ms")]
+    #[error("the peer did not read its answers within {0} ms")]
     NotTaken(u64),
     #[error("sending the answer failed: {0}")]
     Send(String),

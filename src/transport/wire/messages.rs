@@ -132,24 +132,24 @@ pub(crate) enum Refusal {
     OtherCluster { own: ClusterId, theirs: ClusterId },
     #[error("the caller's key is not known here")]
     Unknown,
-    #[error("this node could not note the cluster's id: {0}")]
+    #[error("this node could not store the cluster ID: {0}")]
     NotNoted(String),
     #[error(
-        "connections of the caller's former process, or to where it was, were in the way; they are closed now"
+        "stale connections of the caller were still open, and are closed now"
     )]
     Restarted,
     #[error("this node belongs to no cluster yet, the caller looks for cluster {0}")]
     NoCluster(ClusterId),
     #[error(
-        "node {node_id} has another data directory than the cluster knows it by: what it has voted for and acknowledged is lost, so it must not come back under this id. Remove it (`aspen member remove {node_id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+        "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     OtherIncarnation { node_id: NodeId },
     #[error(
-        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. What it has voted for and acknowledged since is lost there, so it must not come back under this id. Remove it (`aspen member remove {node_id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     RolledBack { node_id: NodeId },
     #[error(
-        "the cluster has version {version}, and the program of node {node_id} supports versions up to {supports}: it would not know all that the cluster logs. Install the program that the other members run on node {node_id}, and it continues where it stopped"
+        "the cluster has version {version}, and the binary of node {node_id} supports versions up to {supports}: it could not apply all log entries. Install the build that the other members run on node {node_id}, and it continues where it stopped"
     )]
     TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
 }

@@ -47,11 +47,11 @@ pub enum DefragmentError {
     #[error("nothing was defragmented, because the compacted history could not be deleted first: {0}")]
     Purge(KvError),
     /// No smaller file was made.
-    #[error("the state's file was not defragmented: {0}")]
+    #[error("state.redb was not defragmented: {0}")]
     Shrink(#[from] ShrinkError),
     /// The state's file is smaller, but the log and the snapshot are not.
     #[error(
-        "the state's file was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
+        "state.redb was defragmented, but the log was not shortened, because no snapshot could be made: {0}"
     )]
     Snapshot(io::Error),
 }

@@ -110,7 +110,7 @@ impl Watch {
         self.handed_over = Some(now);
         let own = services.replica.node_id();
         tracing::warn!(
-            "node {own} hands the leadership over to node {successor}, for its own disk is {}",
+            "node {own} transfers the leadership to node {successor}, because its disk is {}",
             self.last.as_str()
         );
         metrics::counter!("aspen_disk_handovers_total").increment(1);
@@ -119,8 +119,8 @@ impl Watch {
         match tokio::time::timeout(bound, trigger.transfer_leader(successor)).await {
             Ok(Ok(())) => {}
             // Its actor says why.
-            Ok(Err(fatal)) => tracing::debug!("the leadership was not handed over: {fatal}"),
-            Err(_) => tracing::warn!("Raft took no request to hand over within {} ms", bound.as_millis()),
+            Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
+            Err(_) => tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis()),
         }
     }
 
@@ -136,7 +136,7 @@ impl Watch {
         let report = tokio::spawn(async move {
             let sent = forwarder.forward(leader, request, DISK_REPORT_INTERVAL_MS).await;
             if let Err(error) = sent {
-                tracing::debug!("the leader was not told of this node's disk: {error}");
+                tracing::debug!("the disk report did not reach the leader: {error}");
             }
         });
         // A report that is still on its way is out of date.
@@ -162,23 +162,23 @@ fn say(own: NodeId, before: DiskState, status: &DiskStatus) {
     let sync_ms = status.sync_ms;
     match status.state {
         DiskState::Well => {
-            tracing::info!("the disk of node {own} is well again, after it was {}", before.as_str());
+            tracing::info!("the disk of node {own} is healthy again, after it was {}", before.as_str());
         }
         DiskState::Slow => tracing::warn!(
-            "a sync of node {own}'s disk has been under way for {sync_ms} ms: the disk is slow. Look at what else uses it, and at its health"
+            "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
         ),
         // The sync ended between two checks.
         DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
-            "the disk of node {own} is stalled (a sync took more than {SYNC_STALLED_MS} ms): the node must not lead for a while. Check the disk's health"
+            "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node must not lead for a while. Check the disk's health"
         ),
         DiskState::Stalled => tracing::error!(
-            "the disk of node {own} is stalled (a sync has been under way for {sync_ms} ms): the node must not lead. Look at the disk's health; if it does not come back, restart the node on another one"
+            "the disk of node {own} is stalled (an fsync has been in progress for {sync_ms} ms): the node must not lead. Check the disk's health; if it does not recover, restart the node on another disk"
         ),
         DiskState::Full => tracing::warn!(
-            "the disk of node {own} is full: {free} are free, and {reserve} are kept for deletes and compaction. Writes that add data are refused until there is room; reads go on"
+            "disk full on node {own}: {free} free, {reserve} reserved for deletes and compaction. Writes that add data are refused until space is freed; reads continue"
         ),
         DiskState::Exhausted => tracing::error!(
-            "the disk of node {own} is all but full: {free} are free, of {reserve} that should be. Make room: it takes neither deletes nor entries from a leader any more"
+            "disk exhausted on node {own}: {free} free of a reserve of {reserve}. Free disk space: the node accepts neither deletes nor log entries from the leader"
         ),
     }
 }

@@ -59,8 +59,8 @@ async fn give_back(replica: &Replica) {
     let reader = replica.reader.clone();
     match runtime::blocking(move || reader.give_back()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::warn!("the state's file was not made smaller to make room: {error}"),
-        Err(error) => tracing::error!("making the state's file smaller ended early: {error}"),
+        Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
+        Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
     }
     // One that has no room would be put off, and waited for in vain.
     if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {

@@ -133,7 +133,7 @@ impl DiskAdmission {
             })
         };
         if growth == Growth::Adds && !self.replica.is_well() && has_successor() {
-            return Attempt::NotDelivered(format!("{error}; it hands the leadership over"));
+            return Attempt::NotDelivered(format!("{error}; it is transferring the leadership"));
         }
         self.refused(error)
     }
@@ -143,7 +143,7 @@ impl DiskAdmission {
     fn refused<T>(&self, error: KvError) -> Attempt<T> {
         match self.replica.route() {
             Route::Local => Attempt::Done(Err(error.into())),
-            _ => Attempt::NotDelivered(format!("{error}; it does not lead any more")),
+            _ => Attempt::NotDelivered(format!("{error}; it is no longer the leader")),
         }
     }
 

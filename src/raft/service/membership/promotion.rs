@@ -42,10 +42,10 @@ pub async fn promote(Services { replica, state, reconfiguration, audit, .. }: Se
         let request = ForwardRequest::ChangeMembership(change);
         match state.router.lead(&request, limits::MEMBERSHIP_TIMEOUT_MS).await.into_result(0) {
             Ok(_) => {
-                tracing::info!("node {node_id} has caught up and got its vote");
+                tracing::info!("node {node_id} has caught up and was promoted to voter");
                 audit.note("leader", "member change", &format!("promote {node_id}"));
             }
-            Err(error) => tracing::warn!("node {node_id} has caught up and got no vote yet: {error}"),
+            Err(error) => tracing::warn!("node {node_id} has caught up, but could not be promoted yet: {error}"),
         }
     }
 }

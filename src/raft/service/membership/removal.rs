@@ -41,11 +41,11 @@ pub async fn watch(replica: Arc<Replica>) {
         replica.removed.store(by.is_some(), Ordering::Release);
         match by {
             Some(by) if !before => tracing::error!(
-                "this node ({}) was removed from its cluster: {} let it in no more. It stands for no election and serves nothing new. Stop it; to bring the machine back, let it join on an empty data directory with a ticket (`aspen ticket new`, `aspen-node --join`)",
+                "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. Stop it; to add the machine again, join it with an empty data directory and a new ticket (`aspen ticket new`, then `aspen-node --join TICKET`)",
                 replica.node_id(),
                 join(&by)
             ),
-            None if before => tracing::info!("this node is let in by the members again"),
+            None if before => tracing::info!("the other members accept this node again"),
             _ => {}
         }
     }

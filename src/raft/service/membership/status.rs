@@ -25,7 +25,7 @@ pub(super) fn status(
     if replica.is_removed() && state != NodeState::Stopping {
         state = NodeState::Removed;
         detail = format!(
-            "node {} was removed from the cluster: stop it, and let the machine join on an empty data directory",
+            "node {} was removed from the cluster: stop it, and join the machine again with an empty data directory",
             metrics.id
         );
     }
@@ -83,22 +83,22 @@ pub(super) fn status(
 
 fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
     let first = if has_peers {
-        "run `aspen member add-learner` with this node's ticket on a member. Where its peers have no cluster either, run `aspen init` on one node alone"
+        "run `aspen member add-learner TICKET` with this node's ticket on a member. If its peers have no cluster either, run `aspen init` on exactly one node"
     } else {
-        "run `aspen init` here to start one, or `aspen member add-learner` with this node's ticket on a member"
+        "run `aspen init` here to start one, or `aspen member add-learner TICKET` with this node's ticket on a member"
     };
     format!(
-        "{first}. A former member must not be added again: remove it there (`aspen member remove {id}`), then let it join with a ticket on an empty directory (`aspen ticket new`, `aspen-node --join`)"
+        "{first}. A former member must not be added again: remove it there (`aspen member remove {id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
 fn full(disk: &DiskStatus) -> String {
     let advice = match disk.state {
-        DiskState::Exhausted => "takes no writes, not even deletes: make room on the disk",
-        _ => "takes no writes that add data: make room, or delete keys and compact the history",
+        DiskState::Exhausted => "refuses all writes, including deletes: free disk space",
+        _ => "refuses writes that add data: free disk space, or delete keys and compact the history",
     };
     format!(
-        "; its disk is full ({} are free, {} are kept in reserve), so it {advice}",
+        "; its disk is full ({} free, {} reserved), so it {advice}",
         ByteSize(disk.free_bytes.unwrap_or(0)),
         ByteSize(disk.reserve_bytes.unwrap_or(0))
     )
@@ -112,7 +112,7 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
             (NodeState::WaitingForInit, format!("node {} belongs to no cluster yet", metrics.id))
         }
         Route::NoLeader(_) if metrics.membership_config.voter_ids().eq([metrics.id]) => {
-            (NodeState::NoLeader, format!("node {} is the only voter, and leads in a moment", metrics.id))
+            (NodeState::NoLeader, format!("node {} is the only voter, and is about to become the leader", metrics.id))
         }
         Route::NoLeader(reason) => (
             NodeState::NoLeader,
@@ -146,7 +146,7 @@ pub(crate) fn not_recovered(replica: &Replica) -> KvError {
     KvError::NoQuorum {
         waited_ms: u64::try_from(silent.as_millis()).unwrap_or(u64::MAX),
         reason: format!(
-            "{reason}. This node was started again, and learns only from a leader which entries of its log count"
+            "{reason}. This node was restarted, and needs a leader to learn which of its log entries are committed"
         ),
     }
 }
@@ -166,7 +166,7 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         return (NodeState::NoLeader, detail);
     };
     if silent > silent_after {
-        let detail = format!("leader {leader} has been silent for {} ms", silent.as_millis());
+        let detail = format!("leader {leader} has been unresponsive for {} ms", silent.as_millis());
         return (NodeState::NoLeader, detail);
     }
     match freshness.last_confirmed() {
@@ -177,14 +177,14 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         Some(unconfirmed) => (
             NodeState::NoLeader,
             format!(
-                "leader {leader} speaks, but no majority of the voters is known to have answered it for {} ms",
+                "leader {leader} sends heartbeats, but has had no quorum for {} ms",
                 unconfirmed.as_millis()
             ),
         ),
         None => (
             NodeState::NoLeader,
             format!(
-                "leader {leader} speaks, and is not known yet to be answered by a majority of the voters"
+                "leader {leader} sends heartbeats, but has not confirmed its quorum yet"
             ),
         ),
     }

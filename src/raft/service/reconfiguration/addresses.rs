@@ -51,11 +51,11 @@ async fn note_addresses(changes: &Changes) -> bool {
     let noted = changes.run(Operation::NoteAddresses(moved), bound).await;
     match noted.into_result(limits::MEMBERSHIP_TIMEOUT_MS) {
         Ok(_) => {
-            tracing::info!("the membership says now where these nodes are: {nodes}");
+            tracing::info!("recorded the new addresses of these nodes in the membership: {nodes}");
             true
         }
         Err(error) => {
-            tracing::debug!("the membership does not say yet where these nodes are: {nodes}: {error}");
+            tracing::debug!("could not record the new addresses of nodes {nodes} yet: {error}");
             false
         }
     }

@@ -30,7 +30,7 @@ impl Changes {
         let ended = tokio::select! {
             ended = self.operations.run(operation, bound) => ended,
             () = self.leader.deserted() => {
-                return Attempt::Unknown("no majority of the voters answers the leader any more".to_owned());
+                return Attempt::Unknown("the leader has lost its quorum".to_owned());
             }
         };
         match ended {

@@ -109,7 +109,7 @@ impl Admissions {
         }
         let noted = self.admit(Admission::record(members)).await;
         if let Err(error) = noted.into_result(limits::REQUEST_TIMEOUT_MS) {
-            tracing::debug!("what members said of themselves was not noted: {error}");
+            tracing::debug!("could not record the members' versions and data directories: {error}");
         }
     }
 

@@ -82,7 +82,7 @@ impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
         match tokio::time::timeout_at(until, answered).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(self.no_answer("the connection ended")),
-            Err(_) => Err(self.no_answer("its time is up")),
+            Err(_) => Err(self.no_answer("the request timed out")),
         }
     }
 
@@ -158,7 +158,7 @@ async fn send_all<Q: RpcMessage + Payload, A>(
             }
         }
     }
-    "this node stops".to_owned()
+    "this node is stopping".to_owned()
 }
 
 /// Hands answers to those who wait for them. Returns why it ended.
