@@ -27,7 +27,7 @@ RUST_TOKEN = re.compile(
     re.S,
 )
 SCRIPT_TOKEN = re.compile(r"""//[^\n]*|/\*.*?\*/|(["'`])(?P<text>(?:(?!\1)[^\\]|\\.)*)\1""", re.S)
-ASSERTION = re.compile(r"(?:\.expect|unreachable!|reason =)\s*\(?\s*$|assert(?:_eq|_ne)?!\([^;]*$")
+ASSERTION = re.compile(r"(?:\.expect|unreachable!|, reason =)\s*\(?\s*$|assert(?:_eq|_ne)?!\([^;]*$")
 SEVERAL_WORDS = re.compile(r"[A-Za-z]{2}[,.:;]? [A-Za-z{]|\} [A-Za-z]{2}")
 
 

@@ -321,7 +321,7 @@ impl Config {
     }
 
     /// Where that token is: in the configured file, or among systemd's credentials.
-    fn http_token_path(&self) -> Option<PathBuf> {
+    pub(crate) fn http_token_path(&self) -> Option<PathBuf> {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
     }
 

@@ -166,6 +166,14 @@ pub enum NodeError {
     /// Raft.
     #[error(transparent)]
     Raft(#[from] RaftStartError),
+    /// Raft could not read the stored log, vote or state.
+    #[error("{source}. {}", what_to_do(dir))]
+    RaftStorage {
+        /// The data directory.
+        dir: PathBuf,
+        /// Raft's error.
+        source: RaftStartError,
+    },
     /// The supervision tree.
     #[error("cannot start the node's background tasks: {0}")]
     Spawn(#[from] ractor::SpawnErr),

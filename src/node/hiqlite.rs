@@ -422,7 +422,7 @@ fn banner(
         peer: Peer { node_id, info: NodeInfo::default() },
         http_addr,
         has_tls: config.tls_cert.is_some(),
-        token_file: config.http_token_file.clone(),
+        token_file: config.http_token_path(),
         data_dir: data_dir.to_owned(),
         in_memory: false,
         status: cluster.status(),

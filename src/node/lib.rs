@@ -210,6 +210,7 @@ impl Node {
         Banner {
             peer: endpoint.own_peer(),
             http_addr: *http_addr,
+            token_file: config.http_token_path(),
             has_tls: config.tls_cert.is_some(),
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),

@@ -1,4 +1,4 @@
-"""Three nodes with TLS and a token, and a Prometheus that scrapes them as docs/operating.md describes."""
+"""Three nodes with TLS and a token, and a Prometheus that scrapes them as docs/operating/monitoring.md describes."""
 
 import json
 import os

@@ -7,7 +7,7 @@ use std::time::Duration;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::read_quorum::Voters;
 use aspen_raft::consensus::staleness::Freshness;
-use aspen_raft::consensus::start::{self, RaftSettings, Started};
+use aspen_raft::consensus::start::{self, RaftSettings, RaftStartError, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
@@ -98,7 +98,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     let dialer =
         Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });
     let network = Network::new(dialer.clone());
-    let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
+    let Started { raft, freshness, voters } =
+        start::start(&settings, network, log, state).await.map_err(|source| match source {
+            RaftStartError::Storage(_) => NodeError::RaftStorage { dir: data_dir.path().to_owned(), source },
+            RaftStartError::Config(_) => source.into(),
+        })?;
     Ok(StartedRaft { raft, freshness, voters, reader, inbox, disk, scrubber, dialer, timings })
 }
 

@@ -79,10 +79,10 @@ pub(crate) async fn start(
 
 fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {
     match founders {
-        Some(founders) => Some(format!("it contacts its peers to bootstrap a cluster of nodes {founders}")),
-        None if metadata.came_in() => {
-            Some("its join ticket was accepted, and it waits to be added as a member".to_owned())
-        }
+        Some(founders) => Some(format!("contacting its peers to bootstrap a cluster of nodes {founders}")),
+        None if metadata.came_in() => Some(
+            "it was admitted to a cluster with a ticket, and is waiting to be added as a member".to_owned(),
+        ),
         None => None,
     }
 }

@@ -70,14 +70,13 @@ fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .
     tasks.keep("room", &services.replica, reclaim::make);
     tasks.keep_fallible("scrub", &started.scrubber, move |scrubber| scrub(scrubber, scrub_interval));
     let scrubber = started.scrubber.clone();
-    tasks.vital("the disk", async move { Err(scrubber.damage().await.into()) });
+    tasks.vital("storage", async move { Err(scrubber.damage().await.into()) });
     if let Some(presence) = presence {
-        tasks.vital("the data directory", presence::watch(presence.clone()));
+        tasks.vital("the data directory check", presence::watch(presence.clone()));
     }
     if let Medium::Memory(disk) = medium {
         let (raft, dir, stop) = (started.raft.clone(), data_dir.path().to_owned(), tasks.stop.clone());
-        tasks
-            .serve("the storage in memory", medium::watch(disk.clone(), raft, metadata.node_id(), dir, stop));
+        tasks.serve("in-memory storage", medium::watch(disk.clone(), raft, metadata.node_id(), dir, stop));
     }
 }
 
@@ -92,7 +91,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     tasks.once("leaders", &started.raft, observe::log_leaders);
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
     let rollback = rollback.clone();
-    tasks.vital("the progress on disk", async move {
+    tasks.vital("the rollback check", async move {
         tokio::select! {
             Err(set_back) = rollback.keep_progress_known() => Err(set_back.into()),
             diverged = rollback.diverged() => Err(diverged.into()),

@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use aspen_model::{NodeId, limits};
-use aspen_store::corruption::WHAT_TO_DO;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::state::StateMachine;
 use aspen_store::types::TypeConfig;
@@ -95,7 +94,7 @@ pub enum RaftStartError {
     #[error("the Raft settings are not valid: {0}")]
     Config(#[from] ConfigError),
     /// The stored log, vote or state could not be read.
-    #[error("Raft could not start from the stored data: {0}. {WHAT_TO_DO}")]
+    #[error("Raft could not start from the stored data: {0}")]
     Storage(#[from] openraft::errors::Fatal<TypeConfig>),
 }
 

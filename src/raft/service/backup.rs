@@ -90,8 +90,10 @@ fn hand_over(
                 // Nobody takes it any more.
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {
-                    let reason =
-                        format!("the client did not read the next chunk of the backup within {} ms", bound.as_millis());
+                    let reason = format!(
+                        "the client did not read the next chunk of the backup within {} ms",
+                        bound.as_millis()
+                    );
                     return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
                 }
             }

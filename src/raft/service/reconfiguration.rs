@@ -50,9 +50,9 @@ impl Reconfiguration {
             }
             ForwardRequest::ChangeMembership(change) => match transfer.leave_the_lead(&change).await {
                 Err(refusal) => Attempt::of_refusal(refusal),
-                Ok(true) => {
-                    Attempt::NotDelivered("the leader is transferring the leadership before it is removed as a voter".to_owned())
-                }
+                Ok(true) => Attempt::NotDelivered(
+                    "the leader is transferring the leadership before it is removed as a voter".to_owned(),
+                ),
                 Ok(false) => {
                     // A vote belongs to one data directory, which must be recorded first.
                     admissions.note_members().await;

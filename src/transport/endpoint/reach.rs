@@ -25,7 +25,7 @@ pub enum Relay {
 
 /// Text that names no relay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is neither 'disabled', 'n0' nor the http(s) URL of a relay")]
+#[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]
 pub struct ParseRelayError(String);
 
 impl FromStr for Relay {

@@ -105,7 +105,9 @@ impl Forwarding {
                 Err(ForwardError::Unreachable { node_id: leader, reason: format!("{error:#}") })
             }
             Ok(Err(error)) => Err(ForwardError::NoAnswer { node_id: leader, reason: format!("{error:#}") }),
-            Err(_) => Err(ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() }),
+            Err(_) => {
+                Err(ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() })
+            }
         }
     }
 

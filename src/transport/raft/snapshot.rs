@@ -100,7 +100,10 @@ pub(crate) async fn receive(
     let snapshot = take_in(header.len, pieces, incoming).await?;
     let bytes = header.len;
     // Raft takes a snapshot that cannot be installed for a failed disk of this node, and ends.
-    snapshot.verify(&header.meta).await.map_err(|damage| format!("it arrived corrupt or incomplete: {damage}"))?;
+    snapshot
+        .verify(&header.meta)
+        .await
+        .map_err(|damage| format!("it arrived corrupt or incomplete: {damage}"))?;
     tracing::info!(bytes, "a snapshot of {} arrived from the leader", ByteSize(bytes));
     let snapshot = Snapshot { meta: header.meta, snapshot };
     install_snapshot::install(&handlers.raft, &handlers.reader, header.vote, snapshot).await

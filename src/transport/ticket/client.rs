@@ -28,9 +28,7 @@ pub enum ParseClientTicketError {
     #[error("the ticket is a join ticket, which makes a node a member")]
     JoinTicket,
     /// It is something else, or only a part of a ticket.
-    #[error(
-        "the ticket is invalid; a complete one is a single word that starts with '{CLIENT_TICKET_KIND}'"
-    )]
+    #[error("the ticket is invalid; a complete one is a single word that starts with '{CLIENT_TICKET_KIND}'")]
     Malformed,
 }
 

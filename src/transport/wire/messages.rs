@@ -134,9 +134,7 @@ pub(crate) enum Refusal {
     Unknown,
     #[error("this node could not store the cluster ID: {0}")]
     NotNoted(String),
-    #[error(
-        "stale connections of the caller were still open, and are closed now"
-    )]
+    #[error("stale connections of the caller were still open, and are closed now")]
     Restarted,
     #[error("this node belongs to no cluster yet, the caller looks for cluster {0}")]
     NoCluster(ClusterId),

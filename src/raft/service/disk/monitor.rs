@@ -120,7 +120,9 @@ impl Watch {
             Ok(Ok(())) => {}
             // Its actor says why.
             Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
-            Err(_) => tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis()),
+            Err(_) => {
+                tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis())
+            }
         }
     }
 

@@ -45,7 +45,9 @@ pub async fn promote(Services { replica, state, reconfiguration, audit, .. }: Se
                 tracing::info!("node {node_id} has caught up and was promoted to voter");
                 audit.note("leader", "member change", &format!("promote {node_id}"));
             }
-            Err(error) => tracing::warn!("node {node_id} has caught up, but could not be promoted yet: {error}"),
+            Err(error) => {
+                tracing::warn!("node {node_id} has caught up, but could not be promoted yet: {error}")
+            }
         }
     }
 }

@@ -111,9 +111,10 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
         Route::NotInitialized => {
             (NodeState::WaitingForInit, format!("node {} belongs to no cluster yet", metrics.id))
         }
-        Route::NoLeader(_) if metrics.membership_config.voter_ids().eq([metrics.id]) => {
-            (NodeState::NoLeader, format!("node {} is the only voter, and is about to become the leader", metrics.id))
-        }
+        Route::NoLeader(_) if metrics.membership_config.voter_ids().eq([metrics.id]) => (
+            NodeState::NoLeader,
+            format!("node {} is the only voter, and is about to become the leader", metrics.id),
+        ),
         Route::NoLeader(reason) => (
             NodeState::NoLeader,
             format!("{reason}; waiting for a majority of the voters to reach each other"),
@@ -183,9 +184,7 @@ fn following(replica: &Replica, metrics: &Metrics, leader: NodeId) -> (NodeState
         ),
         None => (
             NodeState::NoLeader,
-            format!(
-                "leader {leader} sends heartbeats, but has not confirmed its quorum yet"
-            ),
+            format!("leader {leader} sends heartbeats, but has not confirmed its quorum yet"),
         ),
     }
 }
