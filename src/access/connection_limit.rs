@@ -35,7 +35,7 @@ fn network(ip: Ipv6Addr) -> Ipv6Addr {
 
 /// A number of places.
 #[derive(Debug)]
-pub struct Places {
+pub struct ConnectionLimit {
     room: Arc<Semaphore>,
     max: usize,
     of_source_max: usize,
@@ -57,7 +57,7 @@ pub struct Place {
     _room: Room,
 }
 
-impl Places {
+impl ConnectionLimit {
     /// So many in all, and so many of them for one source.
     pub fn new(max: usize, of_source_max: usize) -> Self {
         Self { room: Arc::new(Semaphore::new(max)), max, of_source_max, taken: Arc::default() }
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn one_source_takes_its_part_and_leaves_the_rest_to_others() {
-        let places = Places::new(4, 3);
+        let places = ConnectionLimit::new(4, 3);
         let mut first: Vec<Place> = (0..3).map(|_| places.take(source(1)).unwrap()).collect();
         assert!(places.take(source(1)).is_none());
         let other = places.take(source(2)).unwrap();
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn they_are_half_taken_for_the_source_that_has_half_of_its_own_and_for_all_once_half_are_gone() {
-        let places = Places::new(8, 4);
+        let places = ConnectionLimit::new(8, 4);
         let mut held = vec![places.take(source(1)).unwrap()];
         assert!(!places.are_half_taken(source(1)));
         held.push(places.take(source(1)).unwrap());

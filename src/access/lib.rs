@@ -32,7 +32,7 @@ pub struct Configured {
 
 /// Looks up tokens and keys. Clones share it.
 #[derive(Clone, Default)]
-pub struct Access(Arc<Inner>);
+pub struct AccessList(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -48,7 +48,7 @@ struct Inner {
 #[error("turning the HTTP token on or off requires a restart")]
 pub struct TokenSwitched;
 
-impl Access {
+impl AccessList {
     /// Admits what the settings name.
     pub fn new(configured: Configured) -> Self {
         let needs_token = !configured.tokens.is_empty();
@@ -129,9 +129,9 @@ impl Access {
     }
 }
 
-impl std::fmt::Debug for Access {
+impl std::fmt::Debug for AccessList {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Access")
+        f.write_str("AccessList")
     }
 }
 

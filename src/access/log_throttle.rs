@@ -9,12 +9,12 @@ pub const STRANGER_LOG_INTERVAL_MS: u64 = 10_000;
 /// A line in the log about what strangers may cause as often as they like: it is written once in a while, with
 /// their number.
 #[derive(Debug, Default)]
-pub struct SeldomLine {
+pub struct LogThrottle {
     since: u64,
     last: Option<Instant>,
 }
 
-impl SeldomLine {
+impl LogThrottle {
     /// Notes one more, and says how many there were since the last line if one is due.
     pub fn note(&mut self, now: Instant) -> Option<u64> {
         let interval = Duration::from_millis(STRANGER_LOG_INTERVAL_MS);

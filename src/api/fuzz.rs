@@ -55,7 +55,7 @@ fn server() -> (Runtime, Router) {
         load: Arc::default(),
         render_metrics: Arc::new(String::new),
         render_iroh_metrics: Arc::new(String::new),
-        access: aspen_access::Access::default(),
+        access: aspen_access::AccessList::default(),
         host_names: Vec::new(),
         client_urls: Arc::default(),
     };

@@ -66,7 +66,7 @@ pub use server::{ClientPort, serve};
 
 use self::client_url::AllowedHost;
 use self::metrics::activity::Load;
-use aspen_access::Access;
+use aspen_access::AccessList;
 use aspen_access::open_files::HTTP_CONNECTIONS_MAX_COUNT;
 use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
@@ -123,7 +123,7 @@ pub struct ApiState {
     /// Cancelled when the node stops: streams end then, which would go on for ever.
     pub stopping: CancellationToken,
     /// The tokens and keys that are admitted.
-    pub access: Access,
+    pub access: AccessList,
     /// Host names, beside localhost and IP addresses, that requests without a token may be addressed to.
     pub host_names: Vec<AllowedHost>,
     /// The URLs that members advertise.

@@ -59,7 +59,7 @@ use self::tls::Tls;
 use self::write_coalescing::Gathered;
 use super::{Api, HTTP_HEADER_MAX_BYTES};
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place};
-use aspen_access::log_throttle::SeldomLine;
+use aspen_access::log_throttle::LogThrottle;
 use aspen_access::open_files;
 use aspen_access::tunneled::{Halves, Tunneled};
 use idle::HeadTimer;
@@ -120,7 +120,7 @@ impl ClientPort {
 struct Server {
     api: Api,
     tls: Option<Tls>,
-    failed_handshakes: Mutex<SeldomLine>,
+    failed_handshakes: Mutex<LogThrottle>,
     shutdown: CancellationToken,
 }
 
@@ -136,7 +136,7 @@ pub async fn serve(
     let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
     let max_count = open_files::connections_max_count();
     let mut places = ConnectionPlaces::new(max_count);
-    let (mut closed, mut full) = (SeldomLine::default(), SeldomLine::default());
+    let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {

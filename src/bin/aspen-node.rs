@@ -13,7 +13,7 @@ use aspen_node::config::{Config, Loaded, Sources};
 use aspen_node::data_dir::DataDirError;
 use aspen_node::os::malloc;
 use aspen_node::{
-    Banner, NodeError, SettingsSource, Surroundings, check_secrets, identity, logging, metrics, offline,
+    Banner, NodeError, ProcessContext, SettingsSource, check_secrets, identity, logging, metrics, offline,
 };
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::Builder;
@@ -133,7 +133,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         let stop = CancellationToken::new();
         stop_on_signals(stop.clone())?;
         let source = SettingsSource { load: Arc::new(move || load(&flags)), asked: reload_on_signal()? };
-        let around = Surroundings { figures, logs, settings, source };
+        let around = ProcessContext { figures, logs, settings, source };
         aspen_node::run(around, stop, announce).await?;
         tracing::info!("the node has stopped");
         anyhow::Ok(())

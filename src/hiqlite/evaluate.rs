@@ -35,7 +35,7 @@ pub(super) struct Outcome {
 }
 
 /// Where the spans of a transaction's parts are among those that were looked at.
-pub(super) struct Places {
+pub(super) struct ConnectionLimit {
     compare: Vec<usize>,
     success: Vec<Option<usize>>,
     failure: Vec<Option<usize>>,
@@ -87,7 +87,7 @@ fn put_step(op: &RequestOp) -> Option<Step> {
 }
 
 /// What must be looked at to run a transaction.
-pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, Places) {
+pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, ConnectionLimit) {
     let mut wanted = Vec::new();
     let mut place = |want: Wanted| {
         wanted.push(want);
@@ -116,7 +116,7 @@ pub(super) fn wanted(txn: &TxnRequest) -> (Vec<Wanted>, Places) {
     };
     let success = txn.success.iter().map(&mut of_op).collect();
     let failure = txn.failure.iter().map(&mut of_op).collect();
-    (wanted, Places { compare, success, failure })
+    (wanted, ConnectionLimit { compare, success, failure })
 }
 
 /// The most keys that one read returns.
@@ -129,7 +129,7 @@ pub(super) fn page_keys(request: &RangeRequest) -> usize {
 ///
 /// # Errors
 /// [`KvError::DeletesTooMuch`].
-pub(super) fn run(txn: &TxnRequest, places: &Places, seen: &Seen) -> Result<Outcome, KvError> {
+pub(super) fn run(txn: &TxnRequest, places: &ConnectionLimit, seen: &Seen) -> Result<Outcome, KvError> {
     let mut used: BTreeSet<usize> = places.compare.iter().copied().collect();
     let holds = |(compare, place): (&Compare, &usize)| holds(compare, seen.spans[*place].rows.first());
     let succeeded = txn.compare.iter().zip(&places.compare).all(holds);

@@ -29,13 +29,13 @@ use tokio_util::sync::CancellationToken;
 use super::data_dir::{DataDir, HIQLITE_DIR};
 use super::error::NodeError;
 use super::supervisor::{Part, PartResult, Supervision};
-use super::{Banner, Surroundings, stop_timeout};
+use super::{Banner, ProcessContext, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
 use crate::os::systemd;
 use crate::os::systemd::Systemd;
 use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
-use aspen_access::Access;
+use aspen_access::AccessList;
 use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 
 /// Size of one file of Hiqlite's log. An entry must fit into one file: a request, and the statement around
@@ -78,16 +78,16 @@ const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and c
 
 /// Runs a node on Hiqlite until `stop` is cancelled or a part of it fails for good.
 pub(super) async fn run(
-    around: Surroundings,
+    around: ProcessContext,
     stop: CancellationToken,
     announce: impl FnOnce(&Banner),
 ) -> Result<(), NodeError> {
-    let Surroundings { figures, logs, settings, .. } = around;
+    let ProcessContext { figures, logs, settings, .. } = around;
     let config = settings.config;
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
     refuse_other_backend(data_dir.path(), &home, config.hiqlite.mode)?;
-    let (access, port_tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
+    let (access, port_tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
     aspen_transport::crypto_provider::choose_provider();
     let secret_api = config.read_hiqlite_secret_api()?.expose().to_owned();
     let tls = config.hiqlite.tls;

@@ -60,7 +60,7 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_store::disk::METADATA_FILE;
 
 /// What a node shares with the rest of its process.
-pub struct Surroundings {
+pub struct ProcessContext {
     /// The figures of the process.
     pub figures: Metrics,
     /// Its logs.
@@ -77,7 +77,7 @@ pub struct Surroundings {
 /// # Errors
 /// [`NodeError`], which says what to do.
 pub fn run(
-    around: Surroundings,
+    around: ProcessContext,
     stop: CancellationToken,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
@@ -90,7 +90,7 @@ pub fn run(
 }
 
 async fn run_on_raft(
-    around: Surroundings,
+    around: ProcessContext,
     stop: CancellationToken,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
@@ -127,7 +127,7 @@ struct Node {
 
 impl Node {
     async fn start(
-        around: Surroundings,
+        around: ProcessContext,
         asked_to_stop: &CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
@@ -145,7 +145,7 @@ impl Node {
     async fn start_on(
         resources: Resources,
         listeners: Listeners,
-        Surroundings { figures, logs, settings, source }: Surroundings,
+        ProcessContext { figures, logs, settings, source }: ProcessContext,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let Resources { config, data_dir, metadata, .. } = &resources;

@@ -15,9 +15,9 @@ use crate::config::Loaded;
 use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::startup::resources::configured_access;
-use aspen_access::{Access, Configured};
+use aspen_access::{AccessList, Configured};
 use aspen_api::Tls;
-use aspen_transport::address_book::{DeclareError, PeerBook};
+use aspen_transport::address_book::{AddressBook, DeclareError};
 
 /// The settings that take effect without a restart.
 const RELOADED: [&str; 4] = ["log_filter", "peers", "client_keys", "http_token_file"];
@@ -41,10 +41,10 @@ pub(super) struct Reload {
     /// Those of the start, or read last.
     pub in_force: Arc<Mutex<Loaded>>,
     pub logs: LogControl,
-    pub access: Access,
+    pub access: AccessList,
     pub tls: Option<Tls>,
     pub service: Services,
-    pub book: PeerBook,
+    pub book: AddressBook,
     pub cluster: Arc<RaftCluster>,
 }
 

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, KvError, Request, limits};
 use aspen_store::state::StateReader;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use tokio::time::Instant;
 
 use self::audit::AuditLog;
@@ -88,7 +88,7 @@ pub struct ServiceParts {
     /// The voters, whom a leader asks for each round of reads.
     pub voters: Voters,
     /// How this node's disk is.
-    pub disk: Arc<Pressure>,
+    pub disk: Arc<DiskHealth>,
     /// The limits of the requests that this node accepts from clients.
     pub limits: limits::RequestLimits,
 }

@@ -33,7 +33,7 @@ pub fn what_to_do(dir: &Path) -> String {
 /// Something on disk is not what was written, or the disk does not give or take it, or it is of a newer Aspen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{}{place} {kind}: {problem}", file.display())]
-pub struct Damage {
+pub struct Corruption {
     /// The file.
     pub file: PathBuf,
     /// Where in it.
@@ -96,7 +96,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl Damage {
+impl Corruption {
     /// Damage of a file at a place.
     pub fn new(file: &Path, place: Place, problem: impl fmt::Display) -> Self {
         Self { file: file.to_owned(), place, problem: problem.to_string(), kind: Kind::Damaged }
@@ -144,24 +144,27 @@ impl Place {
 
 /// Looks at a database. It asserts what no file that it wrote can violate, so a page that was damaged
 /// before it was first read can make it panic: that is damage, and no reason to fall over.
-pub(super) fn looking_at<T>(file: &Path, look: impl FnOnce() -> Result<T, Damage>) -> Result<T, Damage> {
+pub(super) fn looking_at<T>(
+    file: &Path,
+    look: impl FnOnce() -> Result<T, Corruption>,
+) -> Result<T, Corruption> {
     catch_unwind(AssertUnwindSafe(look))
-        .unwrap_or_else(|panic| Err(Damage::new(file, Place::File, panic_message(&*panic))))
+        .unwrap_or_else(|panic| Err(Corruption::new(file, Place::File, panic_message(&*panic))))
 }
 
 /// Rings once, for all who hold a clone.
 #[derive(Clone, Debug, Default)]
-pub struct DamageAlarm(Arc<Alarm>);
+pub struct CorruptionAlarm(Arc<Alarm>);
 
 #[derive(Debug, Default)]
 struct Alarm {
-    first: OnceLock<Damage>,
+    first: OnceLock<Corruption>,
     raised: Notify,
 }
 
-impl DamageAlarm {
+impl CorruptionAlarm {
     /// Tells of damage, or of a disk that fails. What is found after the first is said only in the log.
-    pub fn raise(&self, damage: Damage) {
+    pub fn raise(&self, damage: Corruption) {
         if damage.is_damage() {
             metrics::counter!("aspen_storage_damage_total").increment(1);
         }
@@ -172,12 +175,12 @@ impl DamageAlarm {
     }
 
     /// The first damage, if there was any.
-    pub fn get(&self) -> Option<&Damage> {
+    pub fn get(&self) -> Option<&Corruption> {
         self.0.first.get()
     }
 
     /// Waits for damage.
-    pub async fn raised(&self) -> Damage {
+    pub async fn raised(&self) -> Corruption {
         loop {
             let raised = self.0.raised.notified();
             if let Some(damage) = self.get() {
@@ -213,8 +216,8 @@ pub(super) fn is_io_failure_kind(kind: io::ErrorKind) -> bool {
 mod tests {
     use super::*;
 
-    fn damage(place: Place) -> Damage {
-        Damage::new(Path::new("/d/state.redb"), place, "the checksum is wrong")
+    fn damage(place: Place) -> Corruption {
+        Corruption::new(Path::new("/d/state.redb"), place, "the checksum is wrong")
     }
 
     #[test]
@@ -234,9 +237,9 @@ mod tests {
     #[test]
     fn a_disk_that_fails_is_told_from_one_that_lies() {
         let file = Path::new("state.redb");
-        let of = |error| Damage::of_database(file, Place::File, &error);
+        let of = |error| Corruption::of_database(file, Place::File, &error);
         let both = |kind: io::ErrorKind| {
-            [of(redb::Error::Io(kind.into())), Damage::of_io(file, Place::File, &kind.into())]
+            [of(redb::Error::Io(kind.into())), Corruption::of_io(file, Place::File, &kind.into())]
         };
         for failed in both(io::ErrorKind::StorageFull).into_iter().chain([of(redb::Error::PreviousIo)]) {
             assert!(!failed.is_damage());
@@ -252,7 +255,7 @@ mod tests {
 
     #[test]
     fn what_a_newer_aspen_wrote_is_no_damage() {
-        let of = |problem| Damage::of_record(Path::new("metadata.redb"), Place::File, &problem);
+        let of = |problem| Corruption::of_record(Path::new("metadata.redb"), Place::File, &problem);
         let newer = of(SealProblem::Newer(2));
         assert!(!newer.is_damage());
         let begins = "metadata.redb cannot be read by this build: it was written by a newer Aspen";
@@ -268,7 +271,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_damage_is_told_to_who_waits_and_to_who_comes() {
-        let alarm = DamageAlarm::default();
+        let alarm = CorruptionAlarm::default();
         let waiting = tokio::spawn({
             let alarm = alarm.clone();
             async move { alarm.raised().await }

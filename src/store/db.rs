@@ -15,9 +15,9 @@ use std::sync::Arc;
 use redb::{Builder, Database, Durability, StorageBackend, WriteTransaction};
 use tracing::{debug, info};
 
-use self::checksummed_file::CheckedFile;
+use self::checksummed_file::ChecksummedFile;
 use super::disk::{self, Disk};
-use crate::corruption::{Damage, DamageAlarm, Place, is_io_failure_kind, panic_message, what_to_do};
+use crate::corruption::{Corruption, CorruptionAlarm, Place, is_io_failure_kind, panic_message, what_to_do};
 
 /// Why a database file could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ pub fn open_or_create(
     init: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
 ) -> Result<Database, OpenDatabaseError> {
     create_if_missing(disk, path, cache_bytes, init)?;
-    let file = CheckedFile::new(open_file(disk, path)?, None, path, DamageAlarm::default());
+    let file = ChecksummedFile::new(open_file(disk, path)?, None, path, CorruptionAlarm::default());
     guarded(path, || Ok(builder(path, cache_bytes).create_with_backend(file)?))
 }
 
@@ -77,16 +77,16 @@ pub(super) fn open_checked(
     disk: &Arc<dyn Disk>,
     path: &Path,
     cache_bytes: usize,
-    alarm: &DamageAlarm,
+    alarm: &CorruptionAlarm,
     whole_check_max_bytes: u64,
-) -> Result<(Database, CheckedFile), OpenDatabaseError> {
+) -> Result<(Database, ChecksummedFile), OpenDatabaseError> {
     let file = open_file(&**disk, path)?;
     let file_bytes = file.len().map_err(|source| OpenDatabaseError::Io { path: path.to_owned(), source })?;
     let check = file_bytes <= whole_check_max_bytes;
     if !check {
         info!(path = %path.display(), file_bytes, "the database is too large to verify at startup; it is verified while the node runs");
     }
-    on_checked(CheckedFile::new(file, Some(disk.clone()), path, alarm.clone()), path, cache_bytes, check)
+    on_checked(ChecksummedFile::new(file, Some(disk.clone()), path, alarm.clone()), path, cache_bytes, check)
 }
 
 /// Makes an empty database at `path`, where nothing may stand. Its blocks are checked whenever they are
@@ -96,19 +96,24 @@ pub(super) fn create_checked(
     path: &Path,
     final_path: &Path,
     cache_bytes: usize,
-    alarm: &DamageAlarm,
-) -> Result<(Database, CheckedFile), OpenDatabaseError> {
+    alarm: &CorruptionAlarm,
+) -> Result<(Database, ChecksummedFile), OpenDatabaseError> {
     let io = |source| OpenDatabaseError::Io { path: path.to_owned(), source };
     let file = disk.create_database(path).map_err(io)?;
-    on_checked(CheckedFile::new(file, Some(disk.clone()), final_path, alarm.clone()), path, cache_bytes, true)
+    on_checked(
+        ChecksummedFile::new(file, Some(disk.clone()), final_path, alarm.clone()),
+        path,
+        cache_bytes,
+        true,
+    )
 }
 
 fn on_checked(
-    file: CheckedFile,
+    file: ChecksummedFile,
     path: &Path,
     cache_bytes: usize,
     check: bool,
-) -> Result<(Database, CheckedFile), OpenDatabaseError> {
+) -> Result<(Database, ChecksummedFile), OpenDatabaseError> {
     let mut builder = builder(path, cache_bytes);
     builder.set_check_integrity_on_open(check);
     let database = guarded(path, || Ok(builder.create_with_backend(file.clone())?))?;
@@ -164,7 +169,7 @@ fn create(
     let unfinished = unfinished(path);
     disk::remove_if_there(disk, &unfinished).map_err(io)?;
     let file = disk.create_database(&unfinished).map_err(io)?;
-    let file = CheckedFile::new(file, None, path, DamageAlarm::default());
+    let file = ChecksummedFile::new(file, None, path, CorruptionAlarm::default());
     guarded(path, || {
         let database = builder(path, cache_bytes).create_with_backend(file)?;
         let mut transaction = database.begin_write()?;
@@ -209,7 +214,7 @@ pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
     }
 }
 
-impl Damage {
+impl Corruption {
     /// What the refusal to open a database tells of.
     pub(super) fn of_opening(file: &Path, place: Place, error: OpenDatabaseError) -> Self {
         match error {

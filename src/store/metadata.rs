@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::rollback::Process;
 use super::disk::{self, Disk, RealDisk};
-use crate::corruption::{Damage, Place, what_to_do};
+use crate::corruption::{Corruption, Place, what_to_do};
 use crate::db::{self, OpenDatabaseError, guarded};
 use crate::disk::METADATA_FILE;
 use crate::format::record::{self, SealError};
@@ -167,17 +167,17 @@ pub enum MetadataError {
 
 impl MetadataError {
     /// The damage of the metadata in `file` that this error tells of.
-    pub(super) fn damage_in(self, file: &Path) -> Damage {
+    pub(super) fn damage_in(self, file: &Path) -> Corruption {
         match self {
             Self::Record { source, .. } => {
                 let place = Place::row("metadata", source.what.as_bytes());
-                Damage::of_record(file, place, &source.problem)
+                Corruption::of_record(file, place, &source.problem)
             }
             Self::Missing { key, .. } => {
-                Damage::new(file, Place::row("metadata", key.as_bytes()), "it is missing")
+                Corruption::new(file, Place::row("metadata", key.as_bytes()), "it is missing")
             }
-            Self::Database(error) => Damage::of_opening(file, Place::File, error),
-            other => Damage::new(file, Place::File, other),
+            Self::Database(error) => Corruption::of_opening(file, Place::File, error),
+            other => Corruption::new(file, Place::File, other),
         }
     }
 }

@@ -59,7 +59,7 @@ use self::thread::Running;
 use self::view::{LogError, LogView, entry_bytes};
 use self::writer::Writer;
 use super::disk::{Disk, RealDisk};
-use crate::corruption::DamageAlarm;
+use crate::corruption::CorruptionAlarm;
 use crate::durability::watermarks::Progress;
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
@@ -92,7 +92,7 @@ pub struct DiskLog {
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
-    alarm: DamageAlarm,
+    alarm: CorruptionAlarm,
     progress: Arc<Progress>,
     state: Mutex<State>,
     /// Notified after each write, and when one fails.
@@ -143,7 +143,7 @@ impl DiskLog {
         };
         let shared = Arc::new(Shared {
             path: path.to_owned(),
-            alarm: DamageAlarm::default(),
+            alarm: CorruptionAlarm::default(),
             progress,
             state: Mutex::new(state),
             drained: Notify::new(),
@@ -172,7 +172,7 @@ impl DiskLog {
     }
 
     /// The alarm that is raised when a read finds damage.
-    pub fn alarm(&self) -> DamageAlarm {
+    pub fn alarm(&self) -> CorruptionAlarm {
         self.shared.alarm.clone()
     }
 

@@ -31,7 +31,7 @@ use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// The nodes that this one knows. Clones share it.
 #[derive(Clone, Debug)]
-pub struct PeerBook(Arc<Inner>);
+pub struct AddressBook(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -100,7 +100,7 @@ pub enum DeclareError {
     },
 }
 
-impl PeerBook {
+impl AddressBook {
     /// An empty book of the node with this id and key.
     pub fn new(node_id: NodeId, public_key: PublicKey) -> Self {
         let (changed, _) = watch::channel(());

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_access::Access;
+use aspen_access::AccessList;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::Metadata;
 use futures::{Stream, StreamExt};
@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::{crypto_provider, wire};
 
@@ -39,7 +39,7 @@ pub struct EndpointSettings {
     /// How long to wait.
     pub timeouts: LinkTimeouts,
     /// The clients that may open a tunnel.
-    pub access: Access,
+    pub access: AccessList,
     /// Where this node's HTTP API listens, told to others as a hint for clients.
     pub http_addr: Option<SocketAddr>,
     /// Whether this node serves a relay.
@@ -63,9 +63,9 @@ pub enum BindError {
 pub struct NodeEndpoint {
     pub(crate) iroh: Endpoint,
     pub(crate) metadata: Metadata,
-    pub(crate) book: PeerBook,
+    pub(crate) book: AddressBook,
     pub(crate) allowed_keys: AllowedKeys,
-    pub(crate) access: Access,
+    pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
     pub(crate) stranger_log: StrangerLog,
@@ -85,7 +85,7 @@ impl NodeEndpoint {
     pub async fn bind(
         settings: EndpointSettings,
         metadata: Metadata,
-        book: PeerBook,
+        book: AddressBook,
     ) -> Result<Arc<Self>, BindError> {
         crypto_provider::choose_provider();
         let lookup = MemoryLookup::new();
@@ -132,7 +132,7 @@ impl NodeEndpoint {
     }
 
     /// The nodes that this one knows.
-    pub fn book(&self) -> &PeerBook {
+    pub fn book(&self) -> &AddressBook {
         &self.book
     }
 

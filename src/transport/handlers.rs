@@ -7,7 +7,7 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::forward::ForwardHandler;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 
 use crate::connection::control::ControlConnection;
 use crate::tunnel::Tunnels;
@@ -28,7 +28,7 @@ pub struct Handlers {
     /// How far this node has applied.
     pub reader: StateReader,
     /// Whether its disk takes more entries.
-    pub disk: Arc<Pressure>,
+    pub disk: Arc<DiskHealth>,
     /// Takes the connections that members open for the control plane.
     pub control: tokio::sync::mpsc::Sender<ControlConnection>,
 }

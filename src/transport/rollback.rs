@@ -22,7 +22,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::MissedTickBehavior;
 
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{RaftRpcProtocol, TellReached};
 use std::sync::Arc;
@@ -141,7 +141,7 @@ impl RollbackWatch {
     /// Returns the furthest that a member has heard of this process; nothing if it did not answer.
     async fn tell_reached(&self, node_id: NodeId, reached: Reached) -> Option<Reached> {
         let told = async {
-            let connection = self.dialer.connection(node_id, Lane::Control).await.ok()?;
+            let connection = self.dialer.connection(node_id, ConnectionClass::Control).await.ok()?;
             let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
             client.rpc(TellReached { boot: self.dialer.endpoint.boot(), reached }).await.ok()
         };

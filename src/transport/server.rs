@@ -25,7 +25,7 @@ use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
 use crate::connection::dialer::Dialer;
-use crate::connection::rate_limit::Gate;
+use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
 use crate::discovery::gossip::Gossip;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
@@ -37,7 +37,7 @@ use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
 use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, HelloMessage, REFUSED, Refusal, protocol_of};
 use aspen_access::connection_limit::{Place, Source};
-use aspen_access::log_throttle::SeldomLine;
+use aspen_access::log_throttle::LogThrottle;
 use aspen_model::NodeId;
 use iroh::endpoint::ServerConfig;
 
@@ -53,11 +53,11 @@ pub enum ServeError {
 pub struct Server {
     dialer: Dialer,
     handlers: Handlers,
-    gate: Gate,
+    gate: RateLimit,
     /// What a connection may do before its caller is admitted.
     unknown: Arc<ServerConfig>,
     /// The log lines about callers whose hello was refused. Unknown callers share one.
-    refused: Mutex<BTreeMap<Option<NodeId>, SeldomLine>>,
+    refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
     tunnels: TunnelServer,
     rpc: RpcServer,
@@ -73,7 +73,7 @@ impl Server {
         let (gossip, rollback) = (Gossip::new(dialer.clone()), RollbackWatch::new(dialer.clone()));
         Self {
             handlers,
-            gate: Gate::new(),
+            gate: RateLimit::new(),
             unknown: Arc::new(unknown),
             refused: Mutex::default(),
             joins: JoinServer::new(endpoint),

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::peer_uid::SocketOwner;
 use super::tls::ClientCertificate;
 use super::untaken::Untaken;
-use aspen_access::connection_limit::{Place, Places, Source};
+use aspen_access::connection_limit::{ConnectionLimit, Place, Source};
 use aspen_access::open_files::HTTP_PROBES_MAX_COUNT;
 
 /// Connections from other machines on which no request was admitted yet. The rest is left to clients with the
@@ -40,8 +40,8 @@ const THIS_MACHINE: Source = Source::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 /// The places for connections.
 pub(crate) struct ConnectionPlaces {
     max_count: usize,
-    all: Places,
-    strangers: Places,
+    all: ConnectionLimit,
+    strangers: ConnectionLimit,
     /// The connections without a place, the oldest first. Each ends when its token is cancelled.
     probes: VecDeque<CancellationToken>,
 }
@@ -96,8 +96,9 @@ fn is_of_this_machine(addr: SocketAddr) -> bool {
 
 impl ConnectionPlaces {
     pub(crate) fn new(max_count: usize) -> Self {
-        let all = Places::new(max_count, of_source_max_count(max_count));
-        let strangers = Places::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
+        let all = ConnectionLimit::new(max_count, of_source_max_count(max_count));
+        let strangers =
+            ConnectionLimit::new(strangers_max_count(max_count), HTTP_STRANGERS_OF_SOURCE_MAX_COUNT);
         Self { max_count, all, strangers, probes: VecDeque::new() }
     }
 

@@ -11,7 +11,7 @@ use tonic::Code;
 use super::*;
 use crate::server::connection::Connection;
 use crate::server::peer_uid::SocketOwner;
-use aspen_access::connection_limit::{Places, Source};
+use aspen_access::connection_limit::{ConnectionLimit, Source};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -107,7 +107,7 @@ async fn request_for_a_lock_must_arrive_in_time_though_its_answer_may_take_long(
 async fn trying_to_log_in_authenticates_no_connection() {
     let state = ApiState { access: with_token(), ..state(FakeStore::default()) };
     let caller = SocketOwner { user: Arc::default(), ends: None };
-    let place = Places::new(1, 1).take(Source::Relay);
+    let place = ConnectionLimit::new(1, 1).take(Source::Relay);
     let connection = Arc::new(Connection::new(caller, place, false));
     let router = over(Api::new(state), connection.clone());
     let guess = r#"{"name":"root","password":"guess"}"#;

@@ -16,7 +16,7 @@ use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::membership::bootstrap_status::FoundingProgress;
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_store::metadata::Metadata;
 
 use aspen_transport::Dialer;
@@ -35,7 +35,7 @@ pub(crate) struct StaticStart {
     pub metadata: Metadata,
     pub cluster: Arc<RaftCluster>,
     pub founders: Founders,
-    pub progress: FoundingProgress,
+    pub progress: BootstrapStatus,
 }
 
 type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;

@@ -17,7 +17,7 @@ use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Reached;
 use aspen_store::snapshot::SnapshotInbox;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateMachine, StateReader, store};
 use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
@@ -46,7 +46,7 @@ pub(crate) struct StartedRaft {
     pub voters: Voters,
     pub reader: StateReader,
     pub inbox: SnapshotInbox,
-    pub disk: Arc<Pressure>,
+    pub disk: Arc<DiskHealth>,
     pub scrubber: Scrubber,
     pub dialer: Dialer,
     pub timings: RaftTimings,
@@ -93,7 +93,7 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     log_gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
     let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     let (reader, inbox) = (state.reader(), state.inbox());
-    let disk = Arc::new(Pressure::new(space, progress, reader.clone()));
+    let disk = Arc::new(DiskHealth::new(space, progress, reader.clone()));
     let scrubber = Scrubber::new(&log, &state);
     let dialer =
         Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });

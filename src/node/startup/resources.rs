@@ -21,9 +21,9 @@ use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
-use aspen_access::{Access, Configured};
+use aspen_access::{AccessList, Configured};
 use aspen_api::{ClientPort, Tls, TlsPaths};
-use aspen_transport::address_book::{DeclareError, PeerBook};
+use aspen_transport::address_book::{AddressBook, DeclareError};
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::{EndpointSettings, LinkTimeouts, NodeEndpoint};
@@ -37,7 +37,7 @@ pub(crate) struct Resources {
     pub(crate) endpoint: Arc<NodeEndpoint>,
     /// The initial members, if the settings ask for a static bootstrap.
     pub(crate) founders: Option<Founders>,
-    pub(crate) access: Access,
+    pub(crate) access: AccessList,
     pub(crate) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
     pub(crate) come_in: Option<ComeIn>,
@@ -94,7 +94,7 @@ impl Resources {
         }
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let book = book(&config, &metadata)?;
-        let (access, tls) = (Access::new(configured_access(&config)?), load_tls(&config)?);
+        let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
 
         let listener = ClientPort::listen(config.http_addr);
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
@@ -190,8 +190,8 @@ fn metadata(
 }
 
 /// The peers that the configuration names, and those that were known at the last stop.
-fn book(config: &Config, metadata: &Metadata) -> Result<PeerBook, NodeError> {
-    let book = PeerBook::new(metadata.node_id(), metadata.public_key());
+fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> {
+    let book = AddressBook::new(metadata.node_id(), metadata.public_key());
     for peer in metadata.peers() {
         if let Err(error) = book.declare(peer) {
             tracing::warn!("ignoring a peer stored by the previous run: {error}");
@@ -236,7 +236,7 @@ fn endpoint_settings(
     identity: &Identity,
     reach: Reach,
     http_addr: SocketAddr,
-    access: Access,
+    access: AccessList,
 ) -> EndpointSettings {
     EndpointSettings {
         secret_key: identity.secret_key().clone(),

@@ -7,7 +7,7 @@ use aspen_cluster::agent::Agent;
 use aspen_cluster::control_plane::ActorCluster;
 use aspen_raft::actor::RaftActor;
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::membership::bootstrap_status::FoundingProgress;
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_raft::service::{ServiceParts, Services};
 use aspen_transport::discovery::peers::KnownPeers;
 use aspen_transport::raft::forward::Forwarding;
@@ -25,7 +25,7 @@ pub(crate) struct StartedServices {
     pub cluster: Arc<RaftCluster>,
     pub actors: ActorCluster,
     /// What the node waits for, unless it may start a cluster by itself.
-    pub progress: Option<FoundingProgress>,
+    pub progress: Option<BootstrapStatus>,
 }
 
 pub(crate) async fn start(
@@ -57,7 +57,7 @@ pub(crate) async fn start(
     let endpoint = resources.endpoint.clone();
     let own_peer = Arc::new(move || endpoint.own_peer());
     let cluster = RaftCluster::new(services.state.clone(), resources.metadata.clone(), own_peer);
-    let progress = waits_for(resources).map(FoundingProgress::new);
+    let progress = waits_for(resources).map(BootstrapStatus::new);
     let cluster = Arc::new(match progress.clone() {
         Some(progress) => cluster.founding(progress),
         None => cluster,

@@ -24,12 +24,12 @@ const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
 /// Switches the heartbeats of one node off and on.
 #[derive(Debug, Default)]
-pub struct Silence {
+pub struct CheckQuorum {
     /// The term in which the node leads, and since when.
     elected: Option<(u64, InstantOf<TypeConfig>)>,
 }
 
-impl Silence {
+impl CheckQuorum {
     /// Looks at who has answered the node. It must be called about once in a heartbeat interval.
     pub fn look(&mut self, raft: &RaftHandle, timings: &RaftTimings) {
         let (term, answered) = observe::look(raft, |metrics| {

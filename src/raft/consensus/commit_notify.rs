@@ -17,12 +17,12 @@ pub(crate) const HELD: Duration = Duration::from_millis(1);
 
 /// Ends the wait of the requests that are held back.
 #[derive(Debug, Default)]
-pub(crate) struct CommitNews {
+pub(crate) struct CommitNotify {
     release: Notify,
     has_readers: AtomicBool,
 }
 
-impl CommitNews {
+impl CommitNotify {
     /// Sends at once what is held back.
     pub(crate) fn send(&self) {
         self.release.notify_waiters();
@@ -44,7 +44,7 @@ impl CommitNews {
 /// The requests of a stream, without those that only tell of a commit and are followed by entries.
 pub(crate) fn with_entries<S>(
     input: S,
-    news: std::sync::Arc<CommitNews>,
+    news: std::sync::Arc<CommitNotify>,
 ) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -101,7 +101,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn news_of_a_commit_travels_with_entries_that_follow_and_alone_if_none_do() {
         let (sender, input) = requests();
-        let news = Arc::<CommitNews>::default();
+        let news = Arc::<CommitNotify>::default();
         let mut output = with_entries(input, news.clone());
         for sent in
             [request(1, Some(2)), request(2, None), request(3, None), request(3, Some(4)), request(4, None)]

@@ -27,7 +27,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 
-use super::commit_notify::{CommitNews, with_entries};
+use super::commit_notify::{CommitNotify, with_entries};
 use super::observe::Metrics;
 
 /// Knows when each other node last accepted this one as its leader.
@@ -104,11 +104,11 @@ impl QuorumClock {
 pub(crate) struct TimedNetwork<N> {
     network: N,
     clock: Arc<QuorumClock>,
-    news: Arc<CommitNews>,
+    news: Arc<CommitNotify>,
 }
 
 impl<N> TimedNetwork<N> {
-    pub(crate) fn new(network: N, clock: Arc<QuorumClock>, news: Arc<CommitNews>) -> Self {
+    pub(crate) fn new(network: N, clock: Arc<QuorumClock>, news: Arc<CommitNotify>) -> Self {
         Self { network, clock, news }
     }
 
@@ -142,7 +142,7 @@ pub(crate) struct TimedClient<C> {
     target: NodeId,
     clock: Arc<QuorumClock>,
     /// Absent for heartbeats, which are not to wait.
-    news: Option<Arc<CommitNews>>,
+    news: Option<Arc<CommitNotify>>,
 }
 
 /// The requests of one stream that wait for their answers, which come in the same order.

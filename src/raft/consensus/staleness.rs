@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
-use super::commit_notify::CommitNews;
+use super::commit_notify::CommitNotify;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
 
@@ -25,7 +25,7 @@ pub struct Freshness {
     /// When a majority last followed this node.
     pub quorum: Arc<QuorumClock>,
     /// What this node has to tell its followers while it leads.
-    pub(crate) commit_news: Arc<CommitNews>,
+    pub(crate) commit_news: Arc<CommitNotify>,
     heard: Mutex<Heard>,
     /// Notified when a leader speaks that has not spoken before.
     new_leader: Notify,

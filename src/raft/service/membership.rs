@@ -19,7 +19,7 @@ use aspen_store::runtime;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use self::bootstrap_status::FoundingProgress;
+use self::bootstrap_status::BootstrapStatus;
 use super::reconfiguration::version::{self, Starts};
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
@@ -39,7 +39,7 @@ pub struct RaftCluster {
     state: Arc<ReplicatedState>,
     metadata: Metadata,
     own: OwnPeer,
-    founding: Option<FoundingProgress>,
+    founding: Option<BootstrapStatus>,
 }
 
 impl RaftCluster {
@@ -50,7 +50,7 @@ impl RaftCluster {
 
     /// The same on a node that makes no cluster by itself: it founds one with others, or was let into one.
     #[must_use]
-    pub fn founding(self, progress: FoundingProgress) -> Self {
+    pub fn founding(self, progress: BootstrapStatus) -> Self {
         Self { founding: Some(progress), ..self }
     }
 

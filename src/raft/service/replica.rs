@@ -10,7 +10,7 @@ use aspen_model::{Admitted, ClusterVersion, KvError, NodeId, Request, limits};
 use aspen_store::disk_space::NoRoom;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
-use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, Pressure};
+use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
 use aspen_store::types::Vote;
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ pub struct Replica {
     pub(super) reader: StateReader,
     pub(super) timings: RaftTimings,
     pub(super) freshness: Arc<Freshness>,
-    pub(super) disk: Arc<Pressure>,
+    pub(super) disk: Arc<DiskHealth>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) limits: limits::RequestLimits,
     /// What other members have reported about their disks while this node led.

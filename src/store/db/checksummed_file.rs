@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use redb::StorageBackend;
 
-use crate::corruption::{Damage, DamageAlarm, Place};
+use crate::corruption::{Corruption, CorruptionAlarm, Place};
 use crate::disk::Disk;
 use crate::disk::locks::locks_of;
 use crate::durability::fsync_monitor::SyncedFile;
@@ -39,7 +39,7 @@ const UNSYNCED_MAX_BYTES: usize = 2 * 1024 * 1024;
 
 /// A storage backend that checks what it reads. Clones are the same file.
 #[derive(Clone, Debug)]
-pub(crate) struct CheckedFile(Arc<Checked>);
+pub(crate) struct ChecksummedFile(Arc<Checked>);
 
 #[derive(Debug)]
 struct Checked {
@@ -47,7 +47,7 @@ struct Checked {
     /// Where the file is, for telling the system not to answer from memory.
     disk: Option<Arc<dyn Disk>>,
     path: PathBuf,
-    alarm: DamageAlarm,
+    alarm: CorruptionAlarm,
     sums: RwLock<Vec<AtomicU32>>,
     /// The first call of the database that failed.
     failure: OnceLock<(io::ErrorKind, String)>,
@@ -67,12 +67,12 @@ pub(crate) struct ScrubbedBlocks {
     pub(crate) bytes: u64,
 }
 
-impl CheckedFile {
+impl ChecksummedFile {
     pub(crate) fn new(
         inner: Box<dyn StorageBackend>,
         disk: Option<Arc<dyn Disk>>,
         path: &Path,
-        alarm: DamageAlarm,
+        alarm: CorruptionAlarm,
     ) -> Self {
         let (sums, failure, timed) = (RwLock::default(), OnceLock::new(), OnceLock::new());
         let path = path.to_owned();
@@ -112,11 +112,11 @@ impl CheckedFile {
     ///
     /// # Errors
     /// A block is not what it was, or cannot be read. The alarm is raised.
-    pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, Damage> {
+    pub(crate) fn scrub(&self, from: u64, max_bytes: usize) -> Result<ScrubbedBlocks, Corruption> {
         let file = &self.0;
         let offset = from * BLOCK_BYTES as u64;
         let unreadable =
-            |error: io::Error| file.raise(Damage::of_io(&file.path, Place::Offset(offset), &error));
+            |error: io::Error| file.raise(Corruption::of_io(&file.path, Place::Offset(offset), &error));
         let length = file.inner.len().map_err(unreadable)?.saturating_sub(offset).min(max_bytes as u64);
         let length = usize::try_from(length).expect("it is at most the bytes of a step");
         let length = length - length % BLOCK_BYTES;
@@ -198,7 +198,7 @@ impl Checked {
 
     /// Holds what was read against what was known before the read. A block whose checksum has changed
     /// meanwhile was being written, and says nothing.
-    fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), Damage> {
+    fn compare(&self, offset: u64, bytes: &[u8], before: &[u32]) -> Result<(), Corruption> {
         let Some(first) = block_of(offset) else { return Ok(()) };
         let sums = self.sums();
         for ((block, data), before) in (first..).zip(bytes.chunks_exact(BLOCK_BYTES)).zip(before) {
@@ -212,13 +212,13 @@ impl Checked {
                 let problem = format!(
                     "the block differs from what was last read or written (checksum {found:#010x}, expected {before:#010x})"
                 );
-                return Err(self.raise(Damage::new(&self.path, place, problem)));
+                return Err(self.raise(Corruption::new(&self.path, place, problem)));
             }
         }
         Ok(())
     }
 
-    fn raise(&self, damage: Damage) -> Damage {
+    fn raise(&self, damage: Corruption) -> Corruption {
         self.alarm.raise(damage.clone());
         damage
     }
@@ -270,7 +270,7 @@ fn sum(block: &[u8]) -> u32 {
     crc32c::crc32c(block).max(UNKNOWN + 1)
 }
 
-impl StorageBackend for CheckedFile {
+impl StorageBackend for ChecksummedFile {
     fn len(&self) -> io::Result<u64> {
         self.0.noted(self.0.inner.len())
     }
@@ -335,11 +335,15 @@ mod tests {
     }
 
     impl Disk {
-        fn new(blocks: u64) -> (Self, CheckedFile, DamageAlarm) {
+        fn new(blocks: u64) -> (Self, ChecksummedFile, CorruptionAlarm) {
             let disk = Self { bytes: Arc::new(InMemoryBackend::new()), fails: Arc::default() };
             disk.set_len(blocks * BLOCK).unwrap();
-            let alarm = DamageAlarm::default();
-            (disk.clone(), CheckedFile::new(Box::new(disk), None, Path::new("x.redb"), alarm.clone()), alarm)
+            let alarm = CorruptionAlarm::default();
+            (
+                disk.clone(),
+                ChecksummedFile::new(Box::new(disk), None, Path::new("x.redb"), alarm.clone()),
+                alarm,
+            )
         }
     }
 

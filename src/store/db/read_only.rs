@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use redb::{BackendError, Builder, Database, StorageBackend};
 
 use super::guarded;
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::disk::{Disk, DiskFile, RealDisk};
 
 const BLOCK_BYTES: u64 = super::checksummed_file::BLOCK_BYTES as u64;
@@ -46,18 +46,18 @@ struct Above {
 ///
 /// # Errors
 /// What is wrong with it, and where.
-pub(crate) fn open(path: &Path) -> Result<Database, Damage> {
+pub(crate) fn open(path: &Path) -> Result<Database, Corruption> {
     // Without a cache the last read is the one that met the damage.
     open_on(&RealDisk, path, 0)
 }
 
 /// The same on any disk, with a page cache.
-pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, Damage> {
-    let unreadable = |error: io::Error| Damage::of_io(path, Place::File, &error);
+pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Database, Corruption> {
+    let unreadable = |error: io::Error| Corruption::of_io(path, Place::File, &error);
     let file = disk.open(path).map_err(unreadable)?;
     let length = file.len().map_err(unreadable)?;
     if length == 0 {
-        return Err(Damage::new(path, Place::File, "the file is empty"));
+        return Err(Corruption::new(path, Place::File, "the file is empty"));
     }
     let above = Above { length, visible: length, blocks: BTreeMap::new() };
     let overlay = Overlay(Arc::new(Layers { file, last_read: AtomicU64::new(0), above: Mutex::new(above) }));
@@ -68,7 +68,7 @@ pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Resul
     });
     opened.map_err(|error| {
         let place = Place::Offset(overlay.0.last_read.load(Ordering::Relaxed));
-        Damage::of_opening(path, place, error)
+        Corruption::of_opening(path, place, error)
     })
 }
 

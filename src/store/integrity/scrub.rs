@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::{counter, gauge};
 
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::disk_space::Space;
 use crate::limits::SCRUB_STEP_MAX_BYTES;
 use crate::mvcc::table::Table;
@@ -80,7 +80,7 @@ impl Scrubber {
     }
 
     /// Waits for damage that anyone has met: a read, a write, or a pass.
-    pub async fn damage(&self) -> Damage {
+    pub async fn damage(&self) -> Corruption {
         tokio::select! {
             damage = self.log.alarm().raised() => damage,
             damage = self.state.alarm().raised() => damage,
@@ -100,7 +100,7 @@ impl Scrubber {
     ///
     /// # Errors
     /// The first damage; whoever waits for [`Self::damage`] is told as well.
-    pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, Damage> {
+    pub fn step(&self, pass: &mut Pass) -> Result<Option<u64>, Corruption> {
         let before = pass.tally;
         pass.stage = match std::mem::replace(&mut pass.stage, Stage::Done) {
             Stage::Log { from } => {

@@ -20,7 +20,7 @@ use super::log::{OLD_LOG_FILE, OldLog, next_index};
 use super::progress::Progress;
 use super::state::OldState;
 use crate::StorageOptions;
-use crate::corruption::{Damage, Place, looking_at};
+use crate::corruption::{Corruption, Place, looking_at};
 use crate::db::read_only;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk};
@@ -79,10 +79,10 @@ pub fn migrate(
 }
 
 /// Reads the metadata of a directory that has files of the old release or of a migration. Returns `None` for all others.
-pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, Damage> {
+pub(super) fn stage_of(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stage, Metadata)>, Corruption> {
     let exists = |name: &str| {
         let path = dir.join(name);
-        disk.exists(&path).map_err(|error| Damage::of_io(&path, Place::File, &error))
+        disk.exists(&path).map_err(|error| Corruption::of_io(&path, Place::File, &error))
     };
     let (has_old_log, has_new_state) = (exists(OLD_LOG_FILE)?, exists(MIGRATED_STATE_FILE)?);
     if !has_old_log && !has_new_state {
@@ -108,7 +108,7 @@ pub(super) fn state_ahead_of_log(
     dir: &Path,
     state: &OldState,
     log: &OldLog,
-) -> Result<Option<LogId>, Damage> {
+) -> Result<Option<LogId>, Corruption> {
     let applied = state.applied()?;
     let (next, first) = (next_index(applied), next_index(log.purged));
     if next < first {

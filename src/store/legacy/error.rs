@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::mvcc::error::StateError;
 use crate::{disk, suggest};
 
@@ -25,7 +25,7 @@ pub enum MigrationError {
         "cannot migrate the data of release 9a7cb37: {0}. The old data is unchanged. {advice}",
         advice = advice(.0)
     )]
-    Source(Damage),
+    Source(Corruption),
     /// The new files do not fit beside the old ones.
     #[error(
         "cannot migrate the data of release 9a7cb37: the disk is full. The old data is unchanged. Free about twice \
@@ -49,8 +49,8 @@ pub enum MigrationError {
     Stopped,
 }
 
-impl From<Damage> for MigrationError {
-    fn from(damage: Damage) -> Self {
+impl From<Corruption> for MigrationError {
+    fn from(damage: Corruption) -> Self {
         Self::Source(damage)
     }
 }
@@ -61,7 +61,7 @@ impl From<io::Error> for MigrationError {
     }
 }
 
-/// An error of the new state. Those of the old one are [`Damage`].
+/// An error of the new state. Those of the old one are [`Corruption`].
 impl From<StateError> for MigrationError {
     fn from(error: StateError) -> Self {
         match error {
@@ -74,7 +74,7 @@ impl From<StateError> for MigrationError {
     }
 }
 
-fn advice(damage: &Damage) -> String {
+fn advice(damage: &Corruption) -> String {
     if damage.is_damage() {
         if_corrupt(disk::parent(&damage.file))
     } else {

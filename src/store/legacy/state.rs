@@ -29,7 +29,7 @@ use super::command::{Totals, WriteReply};
 use super::error::MigrationError;
 use super::progress::Progress;
 use super::{history, sessions};
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::Disk;
 use crate::mvcc::admissions::VERSION_KEY;
@@ -119,14 +119,15 @@ pub(super) struct Converted {
 
 impl OldState {
     /// Opens the state of a data directory. Returns `None` if a later release wrote it.
-    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, Damage> {
+    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, Corruption> {
         let path = dir.join(STATE_FILE);
         if disk.exists(&path).is_ok_and(|exists| !exists) {
-            return Err(Damage::new(&path, Place::File, "it is missing"));
+            return Err(Corruption::new(&path, Place::File, "it is missing"));
         }
         let database = read_only::open_on(disk, &path, CACHE_BYTES)?;
-        let transaction =
-            database.begin_read().map_err(|error| Damage::of_database(&path, Place::File, &error.into()))?;
+        let transaction = database
+            .begin_read()
+            .map_err(|error| Corruption::of_database(&path, Place::File, &error.into()))?;
         let state = Self { path, transaction, _database: database };
         let mut tables = state.transaction.list_tables().map_err(|error| state.unreadable(error))?;
         let is_later = tables.any(|table| table.name() == Table::Keys.name());
@@ -135,7 +136,7 @@ impl OldState {
     }
 
     /// The last log entry in the state.
-    pub(super) fn applied(&self) -> Result<Option<LogId>, Damage> {
+    pub(super) fn applied(&self) -> Result<Option<LogId>, Corruption> {
         self.fact(b"applied")
     }
 
@@ -167,15 +168,15 @@ impl OldState {
         Ok(Converted { revision, keys, rows: conversion.rows })
     }
 
-    pub(super) fn corrupt(&self, problem: String) -> Damage {
-        Damage::new(&self.path, Place::File, problem)
+    pub(super) fn corrupt(&self, problem: String) -> Corruption {
+        Corruption::new(&self.path, Place::File, problem)
     }
 
-    fn table(&self, table: OldTable) -> Result<ReadOnlyTable<Raw, Raw>, Damage> {
+    fn table(&self, table: OldTable) -> Result<ReadOnlyTable<Raw, Raw>, Corruption> {
         self.transaction.open_table(TableDefinition::new(table.0)).map_err(|error| self.unreadable(error))
     }
 
-    pub(super) fn fact<T: Default + DeserializeOwned>(&self, name: &[u8]) -> Result<T, Damage> {
+    pub(super) fn fact<T: Default + DeserializeOwned>(&self, name: &[u8]) -> Result<T, Corruption> {
         let Some(sealed) = self.table(META)?.get(name).map_err(|error| self.unreadable(error))? else {
             return Ok(T::default());
         };
@@ -188,7 +189,7 @@ impl OldState {
         table: OldTable,
         key: &[u8],
         sealed: &'r [u8],
-    ) -> Result<(H, &'r [u8]), Damage> {
+    ) -> Result<(H, &'r [u8]), Corruption> {
         let start = crc32c::crc32c_append(crc32c::crc32c(&[table.1]), key);
         match sealed.split_first_chunk() {
             Some((stored, content))
@@ -200,12 +201,12 @@ impl OldState {
         }
     }
 
-    fn corrupt_row(&self, table: OldTable, key: &[u8], problem: impl std::fmt::Display) -> Damage {
-        Damage::new(&self.path, Place::row(table.0, key), problem)
+    fn corrupt_row(&self, table: OldTable, key: &[u8], problem: impl std::fmt::Display) -> Corruption {
+        Corruption::new(&self.path, Place::row(table.0, key), problem)
     }
 
-    fn unreadable(&self, error: impl Into<redb::Error>) -> Damage {
-        Damage::of_database(&self.path, Place::File, &error.into())
+    fn unreadable(&self, error: impl Into<redb::Error>) -> Corruption {
+        Corruption::of_database(&self.path, Place::File, &error.into())
     }
 }
 

@@ -8,7 +8,7 @@ use super::error::{MigrationError, if_corrupt};
 use super::log::{OLD_LOG_FILE, OldLog};
 use super::progress::Progress;
 use super::state::OldState;
-use crate::corruption::{Damage, looking_at};
+use crate::corruption::{Corruption, looking_at};
 use crate::disk::{METADATA_FILE, RealDisk};
 use crate::offline::verify::{Outcome, Report, state};
 use crate::state::store::STATE_FILE;
@@ -49,7 +49,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
             .to_owned(),
     );
 
-    let entries = log.as_ref().map_err(Damage::clone).and_then(|log| {
+    let entries = log.as_ref().map_err(Corruption::clone).and_then(|log| {
         reading(&dir.join(OLD_LOG_FILE), || log.copy(&mut progress, |_| Ok(())))?;
         report.committed_index = log.committed.map(|committed| committed.index);
         report.notes.extend(log.last.map(|last| format!("the last log entry is {last}")));
@@ -67,7 +67,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
         Ok(found.rows)
     });
     record(&mut report, STATE_FILE, STATE, rows);
-    if report.damage.iter().any(Damage::is_damage) {
+    if report.damage.iter().any(Corruption::is_damage) {
         report.notes.push(if_corrupt(dir));
     }
     Some(report)
@@ -77,7 +77,7 @@ fn verify_migrated(dir: &Path, mut report: Report) -> Report {
     report
         .notes
         .push("a migration from release 9a7cb37 was interrupted; the next start completes it".to_owned());
-    let first = |mut found: Vec<Damage>| found.swap_remove(0);
+    let first = |mut found: Vec<Corruption>| found.swap_remove(0);
     let entries = LogSurvey::of(&dir.join(LOG_DIR)).map(|log| log.facts.entries);
     record(&mut report, LOG_DIR, LOG, entries.map_err(first));
     let rows = state::survey(&dir.join(MIGRATED_STATE_FILE)).map(|state| state.records);
@@ -86,7 +86,7 @@ fn verify_migrated(dir: &Path, mut report: Report) -> Report {
 }
 
 /// Runs a part of the migration that writes nothing.
-fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, Damage> {
+fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> Result<T, Corruption> {
     looking_at(file, || match read() {
         Ok(found) => Ok(found),
         Err(MigrationError::Source(damage)) => Err(damage),
@@ -94,7 +94,7 @@ fn reading<T>(file: &Path, read: impl FnOnce() -> Result<T, MigrationError>) -> 
     })
 }
 
-fn record(report: &mut Report, name: &str, holds: &'static str, records: Result<u64, Damage>) {
+fn record(report: &mut Report, name: &str, holds: &'static str, records: Result<u64, Corruption>) {
     let path = report.data_dir.join(name);
     match records {
         Ok(records) => report.add(&path, holds, records, Outcome::Whole),

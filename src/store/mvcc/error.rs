@@ -6,8 +6,8 @@ use aspen_model::ClusterVersion;
 use bytes::Bytes;
 
 use super::table::Table;
-use crate::corruption::{Damage, Kind, Place, is_io_failure};
-use crate::db::checksummed_file::CheckedFile;
+use crate::corruption::{Corruption, Kind, Place, is_io_failure};
+use crate::db::checksummed_file::ChecksummedFile;
 
 /// The state cannot be read or written any more: the node must stop.
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +94,7 @@ impl StateError {
     }
 
     /// This error, or the earlier one in the state's file that it only points back to.
-    pub(crate) fn with_cause(self, file: &CheckedFile) -> Self {
+    pub(crate) fn with_cause(self, file: &ChecksummedFile) -> Self {
         match self {
             Self::Database(error) => Self::Database(Box::new(file.cause_of(*error))),
             other => other,
@@ -103,20 +103,20 @@ impl StateError {
 
     /// The damage of a state in `file`, or the failure of its disk, that this error tells of; none where it
     /// tells of something else.
-    pub(crate) fn damage_in(&self, file: &Path) -> Option<Damage> {
+    pub(crate) fn damage_in(&self, file: &Path) -> Option<Corruption> {
         let (place, problem) = match self {
             Self::Request(_) | Self::ClusterVersion { .. } | Self::NotInMemory => return None,
             Self::Database(error) if matches!(**error, redb::Error::DatabaseClosed) => return None,
-            Self::Database(error) => return Some(Damage::of_database(file, Place::File, error)),
+            Self::Database(error) => return Some(Corruption::of_database(file, Place::File, error)),
             Self::Checksum { table, key } => (Place::row(table, key), "checksum mismatch".to_owned()),
             Self::Malformed { table, key, reason } => (Place::row(table, key), reason.clone()),
             Self::NewerFormat { .. } => {
-                return Some(Damage { kind: Kind::Newer, ..Damage::new(file, Place::File, self) });
+                return Some(Corruption { kind: Kind::Newer, ..Corruption::new(file, Place::File, self) });
             }
             Self::Rows { .. } => (Place::File, self.to_string()),
             Self::BrokenHistory { key, .. } => (Place::row(Table::Changes, key), self.to_string()),
         };
-        Some(Damage::new(file, place, problem))
+        Some(Corruption::new(file, place, problem))
     }
 }
 

@@ -19,7 +19,7 @@ use aspen_model::{
 use openraft::EntryPayload;
 
 use super::verify::{self, Report, Survey, VerifyError, state};
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::metadata::{Metadata, MetadataError, Recovery};
 use crate::mvcc::encoding::encode_request;
 use crate::state::store::{SNAPSHOT_DIR, STATE_FILE};
@@ -37,7 +37,7 @@ pub enum RecoverError {
     Verify(#[from] VerifyError),
     /// Something in the directory is damaged, or cannot be read.
     #[error("{}. Recovery needs an intact data directory: {}", .0, way_out(.0))]
-    Damaged(Damage),
+    Damaged(Corruption),
     /// The node belongs to no cluster.
     #[error(
         "the node does not belong to a cluster, so there is nothing to recover: start it, and run `aspen init`"
@@ -51,7 +51,7 @@ pub enum RecoverError {
     Log(#[from] OpenLogError),
 }
 
-fn way_out(damage: &Damage) -> String {
+fn way_out(damage: &Corruption) -> String {
     if !damage.is_damage() {
         return "check the disk and the file's permissions, then run this command again".to_owned();
     }
@@ -162,7 +162,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
 }
 
 /// The last membership in the log, or that of the state where the log has none.
-fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<StoredMembership, Damage> {
+fn last_membership(log: &LogSurvey, of_state: StoredMembership) -> Result<StoredMembership, Corruption> {
     let mut found = of_state;
     // What the log says before that, the state says as well.
     let first = (*found.log_id()).max(log.facts.purged);

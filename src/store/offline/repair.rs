@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::verify::snapshots::SnapshotFacts;
 use super::verify::{self, Check, Outcome, Report, Survey, VerifyError, state};
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::disk::METADATA_FILE;
 use crate::disk::{self, Disk, RealDisk};
 use crate::mvcc::error::StateError;
@@ -50,7 +50,7 @@ pub enum RepairError {
     Apply(#[from] StateError),
     /// The log was whole, and now is not.
     #[error("{0}. Nothing was replaced")]
-    Damage(Damage),
+    Corruption(Corruption),
     /// Too many damaged files lie about.
     #[error("there are already {} corrupt copies next to {}. Move some of them elsewhere", REPAIR_KEPT_MAX_COUNT, path.display())]
     TooManyKept {
@@ -154,7 +154,7 @@ fn decide(survey: &Survey) -> (Action, Option<SnapshotFacts>) {
         );
     }
     if !(survey.metadata_is_whole && survey.log_is_whole) {
-        let is_in = |damage: &&Damage, name| damage.file.starts_with(report.data_dir.join(name));
+        let is_in = |damage: &&Corruption, name| damage.file.starts_with(report.data_dir.join(name));
         let mut findings = report.damage.iter();
         let first =
             findings.find(|damage| [METADATA_FILE, LOG_DIR].into_iter().any(|name| is_in(damage, name)));
@@ -217,8 +217,8 @@ impl Plan {
             }
             Action::RebuildState { from, to, damaged_snapshots, .. } => {
                 let new = self.rebuild(*from, *to, progress)?;
-                let state =
-                    state::survey(&new).map_err(|mut damage| RepairError::Damage(damage.swap_remove(0)))?;
+                let state = state::survey(&new)
+                    .map_err(|mut damage| RepairError::Corruption(damage.swap_remove(0)))?;
                 let dir = &self.report.data_dir;
                 let path = dir.join(STATE_FILE);
                 if path.exists() {
@@ -251,7 +251,7 @@ impl Plan {
         while next < to {
             progress(next - from, to - from);
             let log = self.log.as_ref().expect("a state is made anew from a log that is whole");
-            let entries = log.entries(next..to).map_err(RepairError::Damage)?;
+            let entries = log.entries(next..to).map_err(RepairError::Corruption)?;
             let last: Option<LogId> = entries.last().map(|entry| entry.log_id);
             next = last.expect("the log has no hole up to its committed entry").index + 1;
             rebuild.apply(entries)?;

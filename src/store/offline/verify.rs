@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
 use serde::Serialize;
 
-use crate::corruption::{Damage, Kind, Place};
+use crate::corruption::{Corruption, Kind, Place};
 use crate::db::{self, read_only};
 use crate::disk::{METADATA_FILE, RealDisk};
 use crate::integrity::foreign_state::KnownKeys;
@@ -39,7 +39,7 @@ pub enum VerifyError {
     NewerFormat(MetadataError),
     /// A newer Aspen wrote a part of it.
     #[error("{0}. The check stopped there, and nothing was changed")]
-    NewerRecord(Damage),
+    NewerRecord(Corruption),
     /// There is nothing to check.
     #[error(
         "not an Aspen data directory: it has none of metadata.redb, raft-log and state.redb. Set --data-dir to the data directory of a node"
@@ -78,7 +78,7 @@ pub struct Report {
     /// What was checked, file by file.
     pub checks: Vec<Check>,
     /// What is damaged, or cannot be read. Empty if all is well.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<Corruption>,
     /// What is no damage, and worth knowing.
     pub notes: Vec<String>,
 }
@@ -202,7 +202,7 @@ impl Survey {
         self.report.cluster_id.is_some() || self.log.as_ref().is_some_and(|log| log.facts.vote.is_some())
     }
 
-    fn add_faulty(&mut self, path: &Path, holds: &'static str, mut damage: Vec<Damage>) {
+    fn add_faulty(&mut self, path: &Path, holds: &'static str, mut damage: Vec<Corruption>) {
         damage.truncate(VERIFY_FINDINGS_MAX_COUNT);
         let outcome = if damage.iter().all(|damage| damage.kind == Kind::Failed) {
             Outcome::Unreadable
@@ -215,7 +215,7 @@ impl Survey {
 
     fn add_missing(&mut self, path: &Path, holds: &'static str, is_needed: bool) {
         if is_needed {
-            self.report.damage.push(Damage::new(path, Place::File, "it is missing"));
+            self.report.damage.push(Corruption::new(path, Place::File, "it is missing"));
         }
         self.report.add(path, holds, 0, if is_needed { Outcome::Missing } else { Outcome::Absent });
     }
@@ -387,7 +387,7 @@ impl Survey {
 
     /// Records damage in a file that is whole in itself.
     fn mark_damaged(&mut self, dir: &Path, name: &str, place: Place, problem: String) {
-        self.report.damage.push(Damage::new(&dir.join(name), place, problem));
+        self.report.damage.push(Corruption::new(&dir.join(name), place, problem));
         for check in self.report.checks.iter_mut().filter(|check| check.file == Path::new(name)) {
             check.outcome = Outcome::Damaged;
         }

@@ -23,7 +23,7 @@ const _: () = assert!(DISK_WATCH_INTERVAL_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
 /// The disk of one data directory.
-pub struct Pressure {
+pub struct DiskHealth {
     space: Arc<Space>,
     progress: Arc<Progress>,
     state: StateReader,
@@ -32,7 +32,7 @@ pub struct Pressure {
     saving: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Pressure {
+impl DiskHealth {
     /// Joins room, the syncs of the log and the state, and the state itself, which can be saved.
     pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
         Self { space, progress, state, saving: Arc::default() }

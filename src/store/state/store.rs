@@ -33,7 +33,7 @@ use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
 use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
-use crate::corruption::{Damage, DamageAlarm, Place, panic_message};
+use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
 use crate::disk::{self, Disk, RealDisk};
 use crate::durability::fsync_monitor::SyncedFile;
 use crate::durability::watermarks::Progress;
@@ -138,7 +138,7 @@ pub(crate) struct Store {
     path: PathBuf,
     options: StorageOptions,
     progress: Arc<Progress>,
-    alarm: DamageAlarm,
+    alarm: CorruptionAlarm,
     snapshots: Arc<SnapshotDir>,
     marks: PublishedMarks,
     leases: Arc<LeaseClock>,
@@ -239,7 +239,7 @@ impl Store {
         // A rename whose sync failed is seen by the next process, and undone by the next power cut: what is
         // found counts as being on disk from here on, and the log is purged by it.
         disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))?;
-        let alarm = DamageAlarm::default();
+        let alarm = CorruptionAlarm::default();
         let handle = open_existing(&disk, &path, options, &alarm, whole_check_max_bytes)?;
         let read = || -> Result<_, StateError> {
             let tables = Tables::on(handle.tables()?);
@@ -511,7 +511,7 @@ fn start_periodic(
     work: impl Fn(&Store) + Send + 'static,
 ) -> io::Result<PeriodicWork> {
     let (store, of_panic) = (store.clone(), store.clone());
-    let panicked = move |message| of_panic.alarm.raise(Damage::new(&of_panic.path, Place::File, message));
+    let panicked = move |message| of_panic.alarm.raise(Corruption::new(&of_panic.path, Place::File, message));
     PeriodicWork::start(name, trigger, interval, move || work(&store), panicked)
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::corruption::{self, Damage};
+use crate::corruption::{self, Corruption};
 use crate::disk;
 
 /// Why a log could not be opened.
@@ -25,13 +25,13 @@ pub enum OpenLogError {
     },
     /// What is on disk is not what was written, or cannot be read.
     #[error("{}{}", .0, what_to_do(.0))]
-    Disk(Damage),
+    Disk(Corruption),
     /// The operating system gave no thread.
     #[error("cannot start the thread that writes the log: {0}. Check the limits on processes and memory")]
     Thread(io::Error),
 }
 
-fn what_to_do(damage: &Damage) -> String {
+fn what_to_do(damage: &Corruption) -> String {
     if !damage.is_damage() {
         return String::new();
     }

@@ -21,7 +21,7 @@ use super::format::{Header, RecordKind, SECTOR_BYTES, Start, WriteBuffer, as_len
 use super::index::Catalog;
 use super::replay::{LastWrite, Replayed, replay};
 use super::segment::Segment;
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::disk::{self, DirLock, Disk, DiskFile};
 use crate::types::LogId;
 
@@ -126,7 +126,7 @@ impl Files {
         let last_name = segments.iter().map(|path| number_in(path)).max().unwrap_or(0);
         let open = |path: &PathBuf| match disk.open_to_write(path) {
             Ok(file) => Segment::open(path, file),
-            Err(error) => Err(Damage::of_io(path, crate::corruption::Place::File, &error)),
+            Err(error) => Err(Corruption::of_io(path, crate::corruption::Place::File, &error)),
         };
         let replayed = replay(dir, segments.iter().map(open).collect());
         let Replayed { mut catalog, last, next, left_over, unfit, unmarked_end } =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::format::{Location, Start, as_len};
 use super::segment::Segment;
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::types::{Entry, LogId};
 
 /// Maps each entry to its segment and offset.
@@ -102,7 +102,7 @@ impl Catalog {
     }
 
     /// Reads entries of a range, as many as fit into `max_bytes`, but at least one.
-    pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Damage> {
+    pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Corruption> {
         read(&self.locations(range, max_bytes))
     }
 
@@ -125,7 +125,7 @@ impl Catalog {
 }
 
 /// Reads entries from disk, each checked.
-pub(super) fn read(runs: &[Run]) -> Result<Vec<Entry>, Damage> {
+pub(super) fn read(runs: &[Run]) -> Result<Vec<Entry>, Corruption> {
     let mut entries = Vec::with_capacity(runs.iter().map(|(_, locations)| locations.len()).sum());
     runs.iter().try_for_each(|(segment, locations)| segment.entries(locations, &mut entries))?;
     Ok(entries)

@@ -9,7 +9,7 @@ use super::error::OpenLogError;
 use super::files;
 use super::index::Catalog;
 use super::view::LogView;
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::disk::Disk;
 use crate::types::LogId;
 
@@ -35,7 +35,7 @@ pub(super) fn view_of(catalog: &Catalog) -> Result<LogView, OpenLogError> {
 }
 
 /// The id of the last entry, or of the last purged one where there is none.
-pub(super) fn last_id(catalog: &Catalog) -> Result<Option<LogId>, Damage> {
+pub(super) fn last_id(catalog: &Catalog) -> Result<Option<LogId>, Corruption> {
     let next = catalog.start.next;
     if catalog.first() == next {
         return Ok(catalog.start.purged);

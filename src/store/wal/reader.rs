@@ -16,7 +16,7 @@ use openraft::storage::RaftLogReader;
 
 use super::view::{LogError, half_open, refuse_purged};
 use super::{Shared, index};
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::metadata::rollback::Reached;
 use crate::runtime;
 use crate::types::{Entry, TypeConfig, Vote};
@@ -63,7 +63,7 @@ impl DiskLogReader {
         }
         // These entries stay readable even if they are purged meanwhile: no file is used again while a reader holds it.
         let read = runtime::blocking(move || index::read(&on_disk)).await;
-        let read = read.map_err(|error| Damage::of_io(&self.shared.path, Place::File, &error)).flatten();
+        let read = read.map_err(|error| Corruption::of_io(&self.shared.path, Place::File, &error)).flatten();
         let mut entries = read.map_err(|damage| {
             self.shared.alarm.raise(damage.clone());
             LogError::Disk(damage)

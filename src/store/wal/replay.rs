@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::format::{Header, Location, Record, SECTOR_BYTES};
 use super::index::Catalog;
 use super::segment::{NoWrite, Segment, Write};
-use crate::corruption::{Damage, Kind, Place};
+use crate::corruption::{Corruption, Kind, Place};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 
 /// A log that was read.
@@ -26,7 +26,7 @@ pub(super) struct Replayed {
     /// Files of purged segments.
     pub(super) left_over: Vec<Arc<Segment>>,
     /// Files that are no segment, and that the log does not need.
-    pub(super) unfit: Vec<Damage>,
+    pub(super) unfit: Vec<Corruption>,
     pub(super) unmarked_end: Option<UnmarkedEnd>,
 }
 
@@ -50,13 +50,16 @@ struct Replay<'d> {
     dir: &'d Path,
     catalog: Catalog,
     last: Option<LastWrite>,
-    damage: Vec<Damage>,
+    damage: Vec<Corruption>,
     is_marked: bool,
-    unfit: Vec<Damage>,
+    unfit: Vec<Corruption>,
 }
 
 /// Reads what is in the files of a directory, each a segment or the reason why it is none.
-pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<Replayed, Vec<Damage>> {
+pub(super) fn replay(
+    dir: &Path,
+    files: Vec<Result<Segment, Corruption>>,
+) -> Result<Replayed, Vec<Corruption>> {
     let (mut segments, mut left_over, mut unfit) = (BTreeMap::new(), Vec::new(), Vec::new());
     for file in files {
         match file {
@@ -65,7 +68,7 @@ pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<
                 if let Some(twin) = segments.insert(segment.number, Arc::new(segment)) {
                     let problem =
                         format!("another file also claims to be segment {} of the log", twin.number);
-                    return Err(vec![Damage::new(&twin.path, Place::File, problem)]);
+                    return Err(vec![Corruption::new(&twin.path, Place::File, problem)]);
                 }
             }
             Err(damage) if damage.kind == Kind::Damaged => unfit.push(damage),
@@ -100,7 +103,7 @@ pub(super) fn replay(dir: &Path, files: Vec<Result<Segment, Damage>>) -> Result<
 
 impl Replay<'_> {
     /// Reads the segments, and returns the one behind the end of the log.
-    fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, Damage> {
+    fn read(&mut self, run: Vec<Arc<Segment>>) -> Result<Option<Arc<Segment>>, Corruption> {
         let mut run = run.into_iter().peekable();
         while let Some(segment) = run.next() {
             if self.damage.is_empty() {
@@ -118,7 +121,11 @@ impl Replay<'_> {
     }
 
     /// Reads a segment, and returns whether the log goes on in the next one.
-    fn read_segment(&mut self, segment: &Arc<Segment>, next: Option<&Arc<Segment>>) -> Result<bool, Damage> {
+    fn read_segment(
+        &mut self,
+        segment: &Arc<Segment>,
+        next: Option<&Arc<Segment>>,
+    ) -> Result<bool, Corruption> {
         let mut at = SECTOR_BYTES;
         while self.damage.len() < VERIFY_FINDINGS_MAX_COUNT {
             let torn = match segment.write_at(at)? {
@@ -178,7 +185,7 @@ impl Replay<'_> {
                 let (index, next) = (entry.log_id.index, catalog.start.next);
                 if !catalog.append(index, location) {
                     let problem = format!("found entry {index} where entry {next} was expected");
-                    self.damage.push(Damage::new(
+                    self.damage.push(Corruption::new(
                         &segment.path,
                         Place::Offset(location.range().start),
                         problem,
@@ -204,14 +211,14 @@ impl Replay<'_> {
                 "entry {} is committed, but the log ends before entry {}",
                 committed.index, start.next
             );
-            self.damage.push(Damage::new(self.dir, Place::File, problem));
+            self.damage.push(Corruption::new(self.dir, Place::File, problem));
         }
     }
 
     /// Reports a missing part of the log. If there are files that are no segments, they are the cause.
     fn miss(&mut self, problem: &str) {
         if self.unfit.is_empty() {
-            self.damage.push(Damage::new(self.dir, Place::File, problem));
+            self.damage.push(Corruption::new(self.dir, Place::File, problem));
         }
         self.damage.append(&mut self.unfit);
     }

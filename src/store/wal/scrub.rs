@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Shared;
 use super::format::{Record, SECTOR_BYTES};
-use crate::corruption::{Damage, DamageAlarm};
+use crate::corruption::{Corruption, CorruptionAlarm};
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 
 /// Reads the log from the disk again.
@@ -43,16 +43,16 @@ impl LogScrub {
         Self { shared }
     }
 
-    pub(crate) fn alarm(&self) -> &DamageAlarm {
+    pub(crate) fn alarm(&self) -> &CorruptionAlarm {
         &self.shared.alarm
     }
 
     /// Checks writes from a position on: each must be whole.
-    pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Damage> {
+    pub(crate) fn writes(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Corruption> {
         self.check(from).inspect_err(|damage| self.shared.alarm.raise(damage.clone()))
     }
 
-    fn check(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Damage> {
+    fn check(&self, from: ScrubPosition) -> Result<ScrubbedWrites, Corruption> {
         let mut done = ScrubbedWrites::default();
         let Some((segment, end)) = self.shared.lock().catalog.segment_from(from.segment) else {
             return Ok(done);

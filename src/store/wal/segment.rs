@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::format::{
     self, Head, Header, HeaderProblem, Location, Record, RecordProblem, SECTOR_BYTES, as_len,
 };
-use crate::corruption::{Damage, Kind, Place};
+use crate::corruption::{Corruption, Kind, Place};
 use crate::disk::DiskFile;
 use crate::types::Entry;
 
@@ -56,14 +56,14 @@ pub(super) struct NoWrite {
 
 impl Segment {
     /// Opens a file that should be a segment.
-    pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, Damage> {
-        let unreadable = |error| Damage::of_io(path, Place::File, &error);
+    pub(super) fn open(path: &Path, file: Arc<dyn DiskFile>) -> Result<Self, Corruption> {
+        let unreadable = |error| Corruption::of_io(path, Place::File, &error);
         let length = file.len().map_err(unreadable)?;
         let mut sector = vec![0; as_len(length.min(SECTOR_BYTES))];
         file.read_exact_at(0, &mut sector).map_err(unreadable)?;
         let header = Header::decode(&sector, length).map_err(|problem| {
             let kind = if matches!(problem, HeaderProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
-            Damage { kind, ..Damage::new(path, Place::Offset(0), problem) }
+            Corruption { kind, ..Corruption::new(path, Place::Offset(0), problem) }
         })?;
         Ok(Self { number: header.number, length, seed: header.seed(), path: path.to_owned(), file })
     }
@@ -75,7 +75,7 @@ impl Segment {
     }
 
     /// Reads the write that begins at `at`.
-    pub(super) fn write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, Damage> {
+    pub(super) fn write_at(&self, at: u64) -> Result<Result<Write, NoWrite>, Corruption> {
         if at + SECTOR_BYTES > self.length {
             return Ok(Err(NoWrite::at(at)));
         }
@@ -106,7 +106,7 @@ impl Segment {
     }
 
     /// Whether a write begins anywhere behind `at`. If so, all up to `at` was on disk before it was written.
-    pub(super) fn goes_on_behind(&self, at: u64) -> Result<Option<u64>, Damage> {
+    pub(super) fn goes_on_behind(&self, at: u64) -> Result<Option<u64>, Corruption> {
         let mut from = at + SECTOR_BYTES;
         while from < self.length {
             let bytes = self.read(from, READ_MAX_BYTES.min(self.length - from))?;
@@ -122,7 +122,7 @@ impl Segment {
     }
 
     /// Reads entries, which stand one behind the other.
-    pub(super) fn entries(&self, locations: &[Location], entries: &mut Vec<Entry>) -> Result<(), Damage> {
+    pub(super) fn entries(&self, locations: &[Location], entries: &mut Vec<Entry>) -> Result<(), Corruption> {
         let mut rest = locations;
         while let Some(first) = rest.first() {
             let start = first.range().start;
@@ -142,19 +142,19 @@ impl Segment {
     }
 
     /// Damage at an offset, for which no torn write can be the reason.
-    pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> Damage {
+    pub(super) fn damage(&self, offset: u64, problem: &RecordProblem) -> Corruption {
         let kind = if matches!(problem, RecordProblem::Newer(_)) { Kind::Newer } else { Kind::Damaged };
-        Damage { kind, ..Damage::new(&self.path, Place::Offset(offset), problem) }
+        Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }
     }
 
-    pub(super) fn damage_of(&self, no_write: &NoWrite) -> Damage {
+    pub(super) fn damage_of(&self, no_write: &NoWrite) -> Corruption {
         self.damage(no_write.offset, &no_write.problem)
     }
 
-    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Damage> {
+    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Corruption> {
         let mut bytes = vec![0; as_len(length)];
         let read = self.file.read_exact_at(offset, &mut bytes);
-        read.map_err(|error| Damage::of_io(&self.path, Place::Offset(offset), &error))?;
+        read.map_err(|error| Corruption::of_io(&self.path, Place::Offset(offset), &error))?;
         Ok(bytes)
     }
 }

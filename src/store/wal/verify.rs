@@ -10,7 +10,7 @@ use super::replay::{Replayed, UnmarkedEnd, replay};
 use super::segment::Segment;
 use super::{files, open};
 use crate::batch::{APPLY_BATCH_MAX_BYTES, APPLY_BATCH_MAX_ENTRIES};
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
 use crate::types::{Entry, LogId, Vote};
@@ -36,12 +36,12 @@ pub(crate) struct LogFacts {
 
 impl LogSurvey {
     /// Reads all of a log, and changes nothing.
-    pub(crate) fn of(path: &Path) -> Result<Self, Vec<Damage>> {
-        let unreadable = |error| vec![Damage::of_io(path, Place::File, &error)];
+    pub(crate) fn of(path: &Path) -> Result<Self, Vec<Corruption>> {
+        let unreadable = |error| vec![Corruption::of_io(path, Place::File, &error)];
         let (segments, _) = files::list(&RealDisk, path).map_err(unreadable)?;
         let open = |path: &PathBuf| match RealDisk.open(path) {
             Ok(file) => Segment::open(path, file),
-            Err(error) => Err(Damage::of_io(path, Place::File, &error)),
+            Err(error) => Err(Corruption::of_io(path, Place::File, &error)),
         };
         let Replayed { catalog, unmarked_end, .. } = replay(path, segments.iter().map(open).collect())?;
         let last = open::last_id(&catalog).map_err(|damage| vec![damage])?;
@@ -58,7 +58,7 @@ impl LogSurvey {
     }
 
     /// Entries of a range, as many as go into one batch, one at least.
-    pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, Damage> {
+    pub(crate) fn entries(&self, range: Range<u64>) -> Result<Vec<Entry>, Corruption> {
         let (first, next) = (self.catalog.first(), self.catalog.start.next);
         let start = range.start.clamp(first, next);
         let most = start.saturating_add(APPLY_BATCH_MAX_ENTRIES as u64);
@@ -66,7 +66,7 @@ impl LogSurvey {
     }
 
     /// The id of an entry in the log.
-    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, Damage> {
+    pub(crate) fn id_at(&self, index: u64) -> Result<Option<LogId>, Corruption> {
         if let Some(purged) = self.facts.purged.filter(|purged| purged.index == index) {
             return Ok(Some(purged));
         }
@@ -74,7 +74,7 @@ impl LogSurvey {
     }
 
     /// Looks whether the records fit together. That they are whole is known.
-    fn look(&self) -> Result<Vec<Damage>, Damage> {
+    fn look(&self) -> Result<Vec<Corruption>, Corruption> {
         let LogFacts { vote, committed, purged, last, .. } = self.facts;
         let mut problems = Vec::new();
         let mut before = purged;
@@ -101,6 +101,6 @@ impl LogSurvey {
                 .push(format!("the stored vote has term {term}, which is older than the last entry {last}"));
         }
         problems.truncate(VERIFY_FINDINGS_MAX_COUNT);
-        Ok(problems.into_iter().map(|problem| Damage::new(&self.path, Place::File, problem)).collect())
+        Ok(problems.into_iter().map(|problem| Corruption::new(&self.path, Place::File, problem)).collect())
     }
 }

@@ -17,7 +17,7 @@ use aspen_model::limits;
 use openraft::EntryPayload;
 use tracing::info;
 
-use crate::corruption::Damage;
+use crate::corruption::Corruption;
 use crate::types::{Entry, LogId, Vote};
 
 /// Time for which replication waits after it asked for purged entries. The network ends an idle stream earlier.
@@ -70,7 +70,7 @@ pub enum LogError {
     Removed(u64),
     /// An entry cannot be read, or trusted.
     #[error(transparent)]
-    Disk(#[from] Damage),
+    Disk(#[from] Corruption),
     /// An earlier write failed. Since then it is unknown what is on disk, so nothing is written any more.
     #[error(
         "the log accepts no more writes after a failed one: {0}. Fix the storage problem, then restart the node"

@@ -16,8 +16,8 @@ fn members<const N: usize>(index: u64, peers: [Peer; N]) -> Members {
     Members { log_id: Some(LogId { leader_id, index }), nodes }
 }
 
-fn book() -> PeerBook {
-    PeerBook::new(NodeId(1), PublicKey([1; 32]))
+fn book() -> AddressBook {
+    AddressBook::new(NodeId(1), PublicKey([1; 32]))
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn tickets_that_contradict_what_is_known_are_refused() {
     assert!(matches!(book.declare(peer(9, 2, 1)), Err(DeclareError::OtherId { .. })));
 }
 
-fn ports(book: &PeerBook) -> Vec<u16> {
+fn ports(book: &AddressBook) -> Vec<u16> {
     let addresses = book.lookup(NodeId(2)).unwrap().info.addresses;
     addresses.iter().map(SocketAddr::port).collect()
 }

@@ -15,7 +15,7 @@ use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
 
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
 use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
@@ -71,8 +71,11 @@ impl StaticBootstrap {
         node_id: NodeId,
         ask: impl AsyncFnOnce(irpc::Client<RaftRpcProtocol>) -> Result<T, irpc::Error>,
     ) -> Result<T, String> {
-        let connection =
-            self.dialer.connection(node_id, Lane::Control).await.map_err(|error| error.to_string())?;
+        let connection = self
+            .dialer
+            .connection(node_id, ConnectionClass::Control)
+            .await
+            .map_err(|error| error.to_string())?;
         let client = irpc::Client::boxed(IrohRemoteConnection::new(connection));
         // It includes a write to the disk.
         let limit: Duration = self.dialer.endpoint.timeouts.stall;

@@ -9,8 +9,8 @@ use iroh::endpoint::{Connection, VarInt};
 use tokio::sync::mpsc;
 
 use super::dialer::Dialer;
-use super::links::Lane;
-use crate::address_book::PeerBook;
+use super::links::ConnectionClass;
+use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT};
 
@@ -52,8 +52,8 @@ impl ControlConnection {
     /// Why there is no connection.
     pub async fn dial(dialer: &Dialer, peer: NodeId, protocol: ControlProtocol) -> Result<Self, String> {
         let lane = match protocol {
-            ControlProtocol::Actors => Lane::Actor,
-            ControlProtocol::Legacy => Lane::Agent,
+            ControlProtocol::Actors => ConnectionClass::Actor,
+            ControlProtocol::Legacy => ConnectionClass::Agent,
         };
         let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
         Ok(ControlConnection { peer, protocol, connection })
@@ -61,7 +61,7 @@ impl ControlConnection {
 
     /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.
     pub(crate) fn pass_on(
-        book: &PeerBook,
+        book: &AddressBook,
         connection: Connection,
         protocol: ControlProtocol,
         queue: &mpsc::Sender<ControlConnection>,

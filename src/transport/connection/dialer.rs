@@ -10,8 +10,8 @@
 use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
 use super::hello::{Hellos, OpenedStorage};
-use super::links::{DIAL_AGAIN, Lane, Links, PeerConnection, REMOVED, close, lock};
-use crate::address_book::PeerBook;
+use super::links::{ConnectionClass, DIAL_AGAIN, Links, PeerConnection, REMOVED, close, lock};
+use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::ticket::node::{endpoint_addr, public_key};
@@ -70,7 +70,7 @@ impl Dialer {
     }
 
     /// The nodes that this one knows.
-    pub fn book(&self) -> &PeerBook {
+    pub fn book(&self) -> &AddressBook {
         &self.endpoint.book
     }
 
@@ -93,7 +93,11 @@ impl Dialer {
     }
 
     /// The connection to a node for a purpose; dials it if there is none.
-    pub(crate) async fn connection(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
+    pub(crate) async fn connection(
+        &self,
+        target: NodeId,
+        lane: ConnectionClass,
+    ) -> Result<Connection, LinkError> {
         let slot = self.links.slot(target, lane).lock_owned().await;
         if let Some(open) = slot.as_ref().filter(|open| open.close_reason().is_none()) {
             return Ok(open.clone());
@@ -103,18 +107,18 @@ impl Dialer {
 
     /// Says hello to a node on a new connection, unless it has been told meanwhile where this node is.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
-        let slot = self.links.slot(peer.node_id, Lane::Control).lock_owned().await;
+        let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;
         if self.links.is_told(peer.info.public_key, &self.endpoint.own_peer().info) {
             return Ok(());
         }
-        self.dial_into(slot, peer.node_id, Lane::Control).await.map(drop)
+        self.dial_into(slot, peer.node_id, ConnectionClass::Control).await.map(drop)
     }
 
     async fn dial_into(
         &self,
         mut slot: OwnedMutexGuard<Option<Connection>>,
         target: NodeId,
-        lane: Lane,
+        lane: ConnectionClass,
     ) -> Result<Connection, LinkError> {
         // In a task of its own: what a caller with little patience began serves the next one.
         let dialer = self.clone();
@@ -132,7 +136,11 @@ impl Dialer {
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
     }
 
-    async fn dial_within_bound(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
+    async fn dial_within_bound(
+        &self,
+        target: NodeId,
+        lane: ConnectionClass,
+    ) -> Result<Connection, LinkError> {
         let limit = self.endpoint.timeouts.connect;
         let before =
             self.endpoint.book.lookup(target).map(|peer| self.links.connections_of(peer.info.public_key));
@@ -160,7 +168,7 @@ impl Dialer {
         dialed
     }
 
-    pub(crate) async fn dial(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
+    pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
         let connection = self.connect(target, lane).await?;
         let told = self.exchange_hellos(&connection, target).await?;
         if !self.keep(&connection) {
@@ -241,7 +249,7 @@ impl Dialer {
     }
 
     /// Connects to a node wherever it is known to be, and where it is found while that takes.
-    async fn connect(&self, target: NodeId, lane: Lane) -> Result<Connection, LinkError> {
+    async fn connect(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
         let mut places = 0;
         let mut path_given_up = false;
         loop {

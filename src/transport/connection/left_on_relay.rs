@@ -8,7 +8,7 @@ use std::time::Duration;
 use aspen_model::Peer;
 
 use super::dialer::Dialer;
-use super::links::Lane;
+use super::links::ConnectionClass;
 
 /// Pause between two checks. It is longer than iroh takes to open a path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
@@ -25,9 +25,12 @@ pub async fn move_off_relay(dialer: Dialer) {
             if is_relayed && is_direct {
                 tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
                 // The next check repeats a dial that fails.
-                tokio::time::timeout(dialer.endpoint.timeouts.connect, dialer.dial(node_id, Lane::Control))
-                    .await
-                    .ok();
+                tokio::time::timeout(
+                    dialer.endpoint.timeouts.connect,
+                    dialer.dial(node_id, ConnectionClass::Control),
+                )
+                .await
+                .ok();
             }
         }
     }

@@ -24,7 +24,7 @@ pub(super) const REMOVED: &[u8] = b"removed from the cluster";
 
 /// What a connection is for. Each purpose has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum ConnectionClass {
     /// Log entries.
     Append,
     /// Votes and heartbeats.
@@ -39,7 +39,7 @@ pub(crate) enum Lane {
     Agent,
 }
 
-impl Lane {
+impl ConnectionClass {
     pub(super) fn alpn(self) -> &'static [u8] {
         match self {
             Self::Append | Self::Control | Self::Forward => ALPN_RAFT,
@@ -61,7 +61,7 @@ type Slot = Arc<AsyncMutex<Option<Connection>>>;
 /// All connections of a node.
 #[derive(Default)]
 pub(crate) struct Links {
-    slots: Mutex<HashMap<(NodeId, Lane), Slot>>,
+    slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
     pub(super) failures: Failures,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
     /// Nodes that do not know this one, by their own word.
@@ -75,7 +75,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(super) fn slot(&self, target: NodeId, lane: Lane) -> Slot {
+    pub(super) fn slot(&self, target: NodeId, lane: ConnectionClass) -> Slot {
         lock(&self.slots).entry((target, lane)).or_default().clone()
     }
 

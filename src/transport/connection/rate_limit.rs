@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use iroh::endpoint::IncomingAddr;
 
 pub(super) use aspen_access::connection_limit::Source;
-use aspen_access::connection_limit::{Place, Places};
-pub(super) use aspen_access::log_throttle::SeldomLine;
+use aspen_access::connection_limit::{ConnectionLimit, Place};
+pub(super) use aspen_access::log_throttle::LogThrottle;
 
 /// Connections of strangers in their handshake at a time.
 const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
@@ -82,10 +82,10 @@ pub(crate) enum Entry {
 
 /// Who may begin a handshake.
 #[derive(Debug)]
-pub(crate) struct Gate {
-    handshakes: Places,
+pub(crate) struct RateLimit {
+    handshakes: ConnectionLimit,
     /// Those that are left for nodes that are known where they are.
-    of_known: Places,
+    of_known: ConnectionLimit,
     strangers: Mutex<Strangers>,
 }
 
@@ -95,7 +95,7 @@ struct Strangers {
     sources: HashMap<Source, Debt>,
     /// Where somebody came from who was let in.
     welcome: HashSet<Source>,
-    line: SeldomLine,
+    line: LogThrottle,
 }
 
 /// Strangers that were turned away, as the time by which another one may be.
@@ -112,19 +112,19 @@ impl Debt {
     }
 }
 
-impl Gate {
+impl RateLimit {
     pub(crate) fn new() -> Self {
         let strangers = Strangers {
             all: Debt(Instant::now()),
             sources: HashMap::new(),
             welcome: HashSet::new(),
-            line: SeldomLine::default(),
+            line: LogThrottle::default(),
         };
         let of_known = WIRE_HANDSHAKES_OF_KNOWN_MAX_COUNT;
         Self {
-            handshakes: Places::new(WIRE_HANDSHAKES_MAX_COUNT, WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT),
+            handshakes: ConnectionLimit::new(WIRE_HANDSHAKES_MAX_COUNT, WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT),
             // All members may be behind one address.
-            of_known: Places::new(of_known, of_known),
+            of_known: ConnectionLimit::new(of_known, of_known),
             strangers: Mutex::new(strangers),
         }
     }
@@ -206,13 +206,13 @@ mod tests {
         Source::Ip(IpAddr::V4((0x0a00_0000 + number).into()))
     }
 
-    fn is_granted(gate: &Gate, source: Source, now: Instant) -> bool {
+    fn is_granted(gate: &RateLimit, source: Source, now: Instant) -> bool {
         matches!(gate.knock(source, true, now, || false), Entry::Granted(_))
     }
 
     #[test]
     fn a_source_of_strangers_is_refused_until_its_time_is_served_and_others_are_not() {
-        let (gate, now) = (Gate::new(), Instant::now());
+        let (gate, now) = (RateLimit::new(), Instant::now());
         for _ in 0..OF_SOURCE {
             assert!(is_granted(&gate, source(1), now));
             gate.note_stranger(source(1), now);
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn strangers_from_everywhere_are_refused_but_not_where_somebody_was_let_in() {
-        let (gate, now) = (Gate::new(), Instant::now());
+        let (gate, now) = (RateLimit::new(), Instant::now());
         gate.note_admitted(source(0));
         for number in 1..=u32::try_from(ALL).unwrap() {
             assert!(is_granted(&gate, source(number), now));
@@ -244,7 +244,12 @@ mod tests {
     }
 
     /// All handshakes that are granted to callers from these sources, one after the other.
-    fn fill(gate: &Gate, sources: impl Iterator<Item = u32>, is_proven: bool, is_known: bool) -> Vec<Place> {
+    fn fill(
+        gate: &RateLimit,
+        sources: impl Iterator<Item = u32>,
+        is_proven: bool,
+        is_known: bool,
+    ) -> Vec<Place> {
         let granted = sources.map_while(|number| {
             match gate.knock(source(number), is_proven, Instant::now(), || is_known) {
                 Entry::Granted(place) => Some(place),
@@ -256,7 +261,7 @@ mod tests {
 
     #[test]
     fn callers_show_where_they_are_once_many_handshakes_are_under_way() {
-        let (gate, now) = (Gate::new(), Instant::now());
+        let (gate, now) = (RateLimit::new(), Instant::now());
         let knock = |is_proven| gate.knock(source(0), is_proven, now, || false);
         let mut under_way = fill(&gate, 1.., false, false);
         assert_eq!(under_way.len(), WIRE_HANDSHAKES_MAX_COUNT / 2);
@@ -270,7 +275,7 @@ mod tests {
 
     #[test]
     fn one_source_takes_its_part_of_the_handshakes_and_the_latter_half_of_it_proven() {
-        let gate = Gate::new();
+        let gate = RateLimit::new();
         let of_one = || std::iter::repeat(1);
         let mut under_way = fill(&gate, of_one(), false, false);
         assert_eq!(under_way.len(), WIRE_HANDSHAKES_OF_SOURCE_MAX_COUNT / 2);
@@ -283,7 +288,7 @@ mod tests {
 
     #[test]
     fn known_nodes_have_their_handshakes_when_strangers_have_all_others() {
-        let (gate, now) = (Gate::new(), Instant::now());
+        let (gate, now) = (RateLimit::new(), Instant::now());
         let strangers = fill(&gate, 1.., true, false);
         assert_eq!(strangers.len(), WIRE_HANDSHAKES_MAX_COUNT);
         assert!(matches!(gate.knock(source(0), false, now, || true), Entry::Unproven), "anybody may say so");
@@ -297,7 +302,7 @@ mod tests {
 
     #[test]
     fn refusals_are_worth_a_line_once_in_a_while_which_counts_them() {
-        let (gate, now) = (Gate::new(), Instant::now());
+        let (gate, now) = (RateLimit::new(), Instant::now());
         assert_eq!(gate.note_refusal(now), Some(1));
         for _ in 0..9 {
             assert_eq!(gate.note_refusal(now), None);

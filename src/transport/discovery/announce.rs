@@ -19,11 +19,11 @@ use iroh::Watcher;
 use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::connection::dialer::Dialer;
 use crate::endpoint::reach::Paths;
 use crate::{FOLLOWED_WITHIN_MS, WIRE_CONNECT_TIMEOUT_MS};
-use aspen_access::log_throttle::SeldomLine;
+use aspen_access::log_throttle::LogThrottle;
 
 /// Pause before a node that was not reached is told this node's addresses again.
 const HELLO_RETRY_INTERVAL_MS: u64 = 500;
@@ -56,7 +56,7 @@ impl Announcer {
         let mut ticks = tokio::time::interval(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
-        let (mut trouble, mut unseen) = (None, SeldomLine::default());
+        let (mut trouble, mut unseen) = (None, LogThrottle::default());
         let mut pause = Duration::ZERO;
         loop {
             let known: Vec<NodeId> =
@@ -160,7 +160,7 @@ impl Announcer {
 }
 
 /// Waits until a node is known by another key or at other addresses.
-async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, book: &PeerBook) {
+async fn known_otherwise(peer: &Peer, changes: &mut tokio::sync::watch::Receiver<()>, book: &AddressBook) {
     let before = &peer.info;
     loop {
         let is_same =

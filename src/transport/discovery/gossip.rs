@@ -28,7 +28,7 @@ use iroh::endpoint::{Connection, VarInt};
 use irpc_iroh::IrohRemoteConnection;
 
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo, connect};
@@ -98,7 +98,7 @@ impl Gossip {
     }
 
     async fn ask_members_of(&self, node_id: NodeId) -> Option<Members> {
-        let connection = self.dialer.connection(node_id, Lane::Control).await.ok()?;
+        let connection = self.dialer.connection(node_id, ConnectionClass::Control).await.ok()?;
         let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
         client.rpc(AskMembers).await.ok()
     }
@@ -108,7 +108,9 @@ impl Gossip {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
         let told = others.map(|node_id| async move {
-            let Ok(connection) = self.dialer.connection(node_id, Lane::Control).await else { return false };
+            let Ok(connection) = self.dialer.connection(node_id, ConnectionClass::Control).await else {
+                return false;
+            };
             let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
             client.rpc(VouchTo(newcomer.clone())).await.unwrap_or(false)
         });

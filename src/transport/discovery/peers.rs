@@ -13,7 +13,7 @@ use super::announce::Announcer;
 use super::gossip::Gossip;
 use crate::connection::dialer::Dialer;
 use crate::connection::errors::LinkError;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 
 /// The other nodes, as this node's connections and its address book show them.
 pub struct KnownPeers {
@@ -28,11 +28,13 @@ impl KnownPeers {
 
     /// Connects to a node that was given the ticket of a member, whichever member that is.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        let Err(error) = self.dialer.connection(peer.node_id, Lane::Control).await else { return Ok(()) };
+        let Err(error) = self.dialer.connection(peer.node_id, ConnectionClass::Control).await else {
+            return Ok(());
+        };
         match error {
             LinkError::Refused(reason) if self.dialer.links.shut_out_by().contains(&peer.node_id) => {
                 if Gossip::new(self.dialer.clone()).have_vouched_for_members(peer).await {
-                    return self.dialer.connection(peer.node_id, Lane::Control).await.map(drop);
+                    return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
                 }
                 let to_do = "start it with the ticket of a member (`--peer`)";
                 Err(LinkError::Refused(format!("{reason}; {to_do}")))
@@ -73,7 +75,7 @@ impl Peers for KnownPeers {
 
     async fn greet(&self, node_id: NodeId) -> bool {
         // Within the connect timeout.
-        let is_met = self.dialer.connection(node_id, Lane::Control).await.is_ok();
+        let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();
         if is_met {
             self.dialer.links.note_let_in(node_id);
         }

@@ -9,10 +9,10 @@ use aspen_model::PublicKey;
 use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
 
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of};
-use aspen_access::Access;
+use aspen_access::AccessList;
 use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
@@ -29,12 +29,12 @@ pub(crate) const STRANGER: &str = "the key is neither a member's nor a declared 
 /// The keys that may connect, and for what.
 #[derive(Clone, Debug)]
 pub(crate) struct AllowedKeys {
-    book: PeerBook,
-    access: Access,
+    book: AddressBook,
+    access: AccessList,
 }
 
 impl AllowedKeys {
-    pub(crate) fn new(book: PeerBook, access: Access) -> Self {
+    pub(crate) fn new(book: AddressBook, access: AccessList) -> Self {
         Self { book, access }
     }
 

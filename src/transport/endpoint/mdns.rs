@@ -15,14 +15,14 @@ use iroh_mdns_address_lookup::{DiscoveryEvent, MdnsAddressLookup};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 
 /// Aspen's own, so that other programs with iroh are not asked. It must stay stable.
 const SERVICE: &str = "aspen";
 
 /// Announces this node, and notes in the book where others are. It ends with the handle.
-pub(crate) fn start(endpoint: &Endpoint, book: PeerBook) -> AbortOnDropHandle<()> {
+pub(crate) fn start(endpoint: &Endpoint, book: AddressBook) -> AbortOnDropHandle<()> {
     let (published, addresses) = watch::channel(None);
     if let Ok(lookups) = endpoint.address_lookup() {
         lookups.add(Published(published));
@@ -44,7 +44,7 @@ impl AddressLookup for Published {
 
 async fn announce(
     id: iroh::EndpointId,
-    book: PeerBook,
+    book: AddressBook,
     mut addresses: watch::Receiver<Option<EndpointData>>,
 ) {
     loop {
@@ -76,7 +76,7 @@ async fn announce(
 }
 
 /// Notes where others are, for as long as the search runs.
-async fn listen(lookup: &MdnsAddressLookup, book: &PeerBook) {
+async fn listen(lookup: &MdnsAddressLookup, book: &AddressBook) {
     let mut events = lookup.subscribe().await;
     while let Some(event) = events.next().await {
         if let DiscoveryEvent::Discovered { endpoint_info, .. } = event {

@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
 use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProtocol};
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
@@ -112,12 +112,14 @@ impl Forwarding {
     }
 
     async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
-        let reason = match tokio::time::timeout_at(until, self.dialer.connection(leader, Lane::Forward)).await
-        {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no connection in time".to_owned(),
-        };
+        let reason =
+            match tokio::time::timeout_at(until, self.dialer.connection(leader, ConnectionClass::Forward))
+                .await
+            {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "no connection in time".to_owned(),
+            };
         Err(ForwardError::Unreachable { node_id: leader, reason })
     }
 }

@@ -36,7 +36,7 @@ use super::append_stream::{
 };
 use super::heartbeat::HeartbeatLine;
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::wire::messages::{CastPreVote, CastVote, HandOver, RaftRpcProtocol};
 
 /// A stream without requests ends after this time. Raft looks then whether it still has the right ones to
@@ -57,8 +57,8 @@ impl Network {
         Self(dialer)
     }
 
-    fn client(&self, target: NodeId, stream_lane: Lane) -> PeerClient {
-        let heartbeats = (stream_lane == Lane::Control).then(HeartbeatLine::default);
+    fn client(&self, target: NodeId, stream_lane: ConnectionClass) -> PeerClient {
+        let heartbeats = (stream_lane == ConnectionClass::Control).then(HeartbeatLine::default);
         PeerClient { dialer: self.0.clone(), target, heartbeats }
     }
 }
@@ -67,11 +67,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
-        self.client(target, Lane::Append)
+        self.client(target, ConnectionClass::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
-        self.client(target, Lane::Control)
+        self.client(target, ConnectionClass::Control)
     }
 }
 
@@ -84,7 +84,7 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    async fn connect(&self, lane: Lane) -> Result<Connection, RpcError> {
+    async fn connect(&self, lane: ConnectionClass) -> Result<Connection, RpcError> {
         self.dialer.connection(self.target, lane).await.map_err(|error| unreachable(&error))
     }
 
@@ -100,7 +100,7 @@ impl PeerClient {
     {
         let attempt = Traffic::Rpc(rpc).begin();
         let called = async {
-            let connection = self.connect(Lane::Control).await?;
+            let connection = self.connect(ConnectionClass::Control).await?;
             let client = irpc::Client::boxed(IrohRemoteConnection::new(connection.clone()));
             request(client).await.map_err(|error| unreachable(&error))
         };
@@ -136,7 +136,7 @@ impl PeerClient {
     }
 
     async fn beat(&mut self, request: AppendRequest) -> Result<AppendResult, RpcError> {
-        let connection = self.connect(Lane::Control).await?;
+        let connection = self.connect(ConnectionClass::Control).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
         let line = self.heartbeats.as_mut().expect("only a client for heartbeats beats");
         line.beat(connection, patience, request).await
@@ -146,7 +146,7 @@ impl PeerClient {
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        let connection = self.connect(Lane::Append).await?;
+        let connection = self.connect(ConnectionClass::Append).await?;
         let stall = self.dialer.endpoint.timeouts.stall;
         let (requests, results) = open_append_stream(&connection, stall).await?;
         let sent = Arc::<AtomicU64>::default();

@@ -15,7 +15,7 @@ use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 
 use crate::connection::dialer::Dialer;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::handlers::Handlers;
 use crate::wire::messages::{InstallSnapshot, SnapshotRpcProtocol};
 
@@ -40,7 +40,7 @@ pub(crate) async fn send(
     let stall = dialer.endpoint.timeouts.stall;
     let transfer = async {
         let connection =
-            dialer.connection(target, Lane::Snapshot).await.map_err(|error| error.to_string())?;
+            dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
         // Not before there is a way: for a node that is away it would be read in vain, again and again, and
         // could rot while that is waited for.
         let checked = dialer.hellos.storage.reader.check_snapshot(&snapshot).await;

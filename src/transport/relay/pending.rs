@@ -29,14 +29,14 @@ use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
-use aspen_access::connection_limit::{ACCEPT_RETRY_MS, Place, Places, Source};
-use aspen_access::log_throttle::SeldomLine;
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Place, Source};
+use aspen_access::log_throttle::LogThrottle;
 use aspen_access::open_files::RELAY_ARRIVALS_MAX_COUNT;
 
 /// Takes connections. It never ends.
 pub(super) async fn accept(listener: TcpListener, service: &RelayService, figures: &Arc<RelayFigures>) {
-    let places = Places::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
-    let mut closed = SeldomLine::default();
+    let places = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
+    let mut closed = LogThrottle::default();
     let mut arrivals = JoinSet::new();
     loop {
         let room = places.room().await;

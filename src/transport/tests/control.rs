@@ -3,7 +3,7 @@
 use super::support::{Caller, Identity, PATIENCE, TestNode, closed, introduce, members, two_nodes};
 use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, REFUSED};
 
 const PROTOCOLS: [ControlProtocol; 2] = [ControlProtocol::Actors, ControlProtocol::Legacy];
@@ -34,7 +34,7 @@ async fn a_declared_peer_that_is_no_member_is_refused_and_not_called_unreachable
     }
     assert_eq!(first.transport.last_error(second.id()), None);
     assert!(second.control.is_empty());
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use aspen_model::{ClusterError, NodeId, limits};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::discovery::peers::KnownPeers;
 use aspen_raft::peers::Peers;
 
@@ -33,7 +33,7 @@ async fn a_request_that_cannot_have_been_delivered_says_so() {
 
     ask_read_index(&first, second.id()).await.unwrap();
     second.stop().await;
-    first.transport.connection(NodeId(2), Lane::Control).await.unwrap_err();
+    first.transport.connection(NodeId(2), ConnectionClass::Control).await.unwrap_err();
     let gone = ask_read_index(&first, NodeId(2)).await;
     assert!(matches!(gone, Err(ForwardError::Unreachable { .. })), "{gone:?}");
 }
@@ -89,7 +89,7 @@ async fn requests_share_a_stream_and_none_waits_for_another() {
 #[tokio::test]
 async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable() {
     let (first, second) = two_nodes().await;
-    let connection = first.transport.connection(second.id(), Lane::Forward).await.unwrap();
+    let connection = first.transport.connection(second.id(), ConnectionClass::Forward).await.unwrap();
     for timeout_ms in [0, 1, 2, 5, 10] {
         let request = unanswered(limits::REQUEST_MAX_BYTES);
         let answer = first.forwarding.forward(second.id(), request, timeout_ms).await;

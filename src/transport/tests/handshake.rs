@@ -12,7 +12,7 @@ use super::support::{
     send_half, send_raw, two_nodes,
 };
 use crate::connection::errors::LinkError;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::discovery::peers::KnownPeers;
 use crate::rollback::SetBack;
@@ -95,13 +95,13 @@ async fn strangers_that_keep_calling_are_refused_unseen_and_a_known_node_beside_
 async fn a_node_that_is_not_let_in_learns_why() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
-    let error = second.transport.connection(first.id(), Lane::Control).await.unwrap_err();
+    let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
     assert!(matches!(&error, LinkError::Refused(_)), "{error}");
     assert!(error.to_string().contains("neither a member's nor a declared peer's"), "{error}");
     assert_eq!(second.transport.last_error(first.id()), Some(error.to_string()));
 
     first.knows(&second.peer());
-    second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     assert_eq!(second.transport.last_error(first.id()), None);
 }
 
@@ -174,7 +174,7 @@ async fn node_whose_directory_was_rolled_back_is_refused_also_by_a_node_that_was
 async fn node_that_was_set_back_with_its_memory_learns_it_from_another_one() {
     let (first, second) = two_nodes().await;
     first.transport.book().set_members(members([&second.peer()]));
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     let (key, boot) = (first.peer().info.public_key, first.transport.endpoint.boot());
     let further = Reached { log: None, vote: Some(Vote::new(7, NodeId(1))) };
     assert_eq!(second.transport.book().advanced(&key, boot, further), further);
@@ -203,9 +203,9 @@ async fn a_node_without_a_cluster_adopts_that_of_its_caller() {
     let cluster = ClusterId::random();
     first.belongs_to(cluster);
 
-    second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     assert_eq!(second.metadata.cluster_id(), None, "whom it calls may be the wrong one");
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     assert_eq!(second.metadata.cluster_id(), Some(cluster));
 }
 
@@ -215,7 +215,8 @@ async fn nodes_of_two_clusters_do_not_talk_either_way() {
     first.belongs_to(ClusterId::random());
     second.belongs_to(ClusterId::random());
     for (from, to) in [(&first, &second), (&second, &first)] {
-        let error = from.transport.connection(to.id(), Lane::Control).await.unwrap_err().to_string();
+        let error =
+            from.transport.connection(to.id(), ConnectionClass::Control).await.unwrap_err().to_string();
         let own = to.metadata.cluster_id().unwrap();
         assert!(error.contains(&format!("this node belongs to cluster {own}")), "{error}");
     }
@@ -243,8 +244,8 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     introduce(&first, &second);
     first.transport.book().set_members(members([&second.peer()]));
-    let outgoing = first.transport.connection(second.id(), Lane::Control).await.unwrap();
-    let incoming = second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    let outgoing = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
+    let incoming = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     let asked = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
     asked.unwrap().unwrap();
 
@@ -256,11 +257,11 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
     assert_eq!((code, reason.as_str()), (u64::from(REFUSED), "removed from the cluster"));
     assert_eq!(first.transport.connections_of(second.peer().info.public_key), []);
 
-    let error = second.transport.connection(first.id(), Lane::Control).await.unwrap_err();
+    let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
     assert!(matches!(error, LinkError::Refused(_)), "{error}");
     let asked = second.forwarding.forward(first.id(), ForwardRequest::ReadIndex(None), 5_000).await;
     assert!(asked.is_err());
-    let error = first.transport.connection(second.id(), Lane::Control).await.unwrap_err();
+    let error = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap_err();
     assert_eq!(error, LinkError::Unknown);
     assert_eq!(first.service.asked(), 1);
 }
@@ -271,26 +272,26 @@ async fn a_node_that_was_introduced_and_not_added_is_cut_off_and_one_that_was_kn
     second.knows(&first.peer());
     let met = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
     assert_eq!(met, Acquaintance::New);
-    let incoming = second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    let incoming = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
     let again = KnownPeers::new(first.transport.clone()).introduce(&second.peer(), 5_000).await.unwrap();
     assert_eq!(again, Acquaintance::Known);
 
     KnownPeers::new(first.transport.clone()).forget(&second.peer());
     assert_eq!(closed(&incoming).await.0, u64::from(REFUSED));
     assert_eq!(first.transport.book().to_keep(), [], "nor does it come back with a restart");
-    let error = second.transport.connection(first.id(), Lane::Control).await.unwrap_err();
+    let error = second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap_err();
     assert!(matches!(error, LinkError::Refused(_)), "{error}");
 
     first.transport.book().set_members(members([&second.peer()]));
     KnownPeers::new(first.transport.clone()).forget(&second.peer());
-    second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_member_that_is_removed_during_its_hello_is_cut_off_after_it() {
     let (first, second) = two_nodes().await;
     first.transport.book().set_members(members([&second.peer()]));
-    let connection = first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    let connection = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     assert!(first.transport.keep(&connection));
 
     first.transport.book().set_members(members([]));

@@ -12,7 +12,7 @@ use openraft::raft::VoteRequest;
 
 use super::support::{Identity, PATIENCE, TestNode, introduce, members, two_nodes};
 use crate::LinkTimeouts;
-use crate::connection::links::Lane;
+use crate::connection::links::ConnectionClass;
 use crate::raft::network::Network;
 
 const CONNECT: Duration = Duration::from_millis(500);
@@ -29,7 +29,12 @@ async fn node_and_silent_peer() -> (TestNode, UdpSocket) {
 #[tokio::test]
 async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
     let (node, _silent) = node_and_silent_peer().await;
-    for lane in [Lane::Append, Lane::Control, Lane::Forward, Lane::Snapshot] {
+    for lane in [
+        ConnectionClass::Append,
+        ConnectionClass::Control,
+        ConnectionClass::Forward,
+        ConnectionClass::Snapshot,
+    ] {
         let begun = Instant::now();
         let error = node.transport.connection(NodeId(2), lane).await.unwrap_err();
         assert!(begun.elapsed() < CONNECT * 3, "{lane:?}: {:?}", begun.elapsed());
@@ -55,7 +60,7 @@ async fn a_vote_that_cannot_be_asked_for_is_an_error_within_its_bound() {
 #[tokio::test]
 async fn a_dial_goes_on_when_its_first_caller_gives_up() {
     let (first, second) = two_nodes().await;
-    let hasty = first.transport.connection(second.id(), Lane::Control);
+    let hasty = first.transport.connection(second.id(), ConnectionClass::Control);
     let given_up = tokio::time::timeout(Duration::ZERO, hasty).await;
     assert!(given_up.is_err(), "nobody connects in no time");
     let key = second.peer().info.public_key;
@@ -66,20 +71,20 @@ async fn a_dial_goes_on_when_its_first_caller_gives_up() {
     });
     served.await.expect("the dial comes to its end");
     let dialed = first.transport.connections_of(key).len();
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     assert_eq!(first.transport.connections_of(key).len(), dialed, "the second caller gets the same one");
 }
 
 #[tokio::test]
 async fn a_peer_that_restarts_on_another_port_is_reached_once_it_is_declared_there() {
     let (first, second) = two_nodes().await;
-    let old = first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    let old = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     let before = second.addr();
     let second = TestNode::start_as(second.stop().await, LinkTimeouts::lan()).await;
     assert_ne!(second.addr(), before);
     introduce(&first, &second);
 
-    let new = first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    let new = first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     assert_ne!(new.stable_id(), old.stable_id());
     let known = first.transport.book().lookup(second.id()).unwrap();
     assert_eq!(known.info.addresses[0], second.addr());
@@ -88,14 +93,14 @@ async fn a_peer_that_restarts_on_another_port_is_reached_once_it_is_declared_the
 #[tokio::test]
 async fn a_peer_that_restarts_on_another_port_is_reached_once_it_has_said_hello() {
     let (first, second) = two_nodes().await;
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
     let second = TestNode::start_as(second.stop().await, LinkTimeouts::lan()).await;
     second.knows(&first.peer());
-    second.transport.connection(first.id(), Lane::Control).await.unwrap();
+    second.transport.connection(first.id(), ConnectionClass::Control).await.unwrap();
 
     let known = first.transport.book().lookup(second.id()).unwrap();
     assert_eq!(known.info.addresses[0], second.addr());
-    first.transport.connection(second.id(), Lane::Control).await.unwrap();
+    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
 }
 
 #[tokio::test]
@@ -106,8 +111,8 @@ async fn a_member_whose_address_in_the_membership_is_old_is_reached_where_it_sai
     let mut old = moved.peer();
     old.info.addresses = vec![silent.local_addr().unwrap()];
     node.transport.book().set_members(members([&old]));
-    node.transport.connection(moved.id(), Lane::Control).await.unwrap_err();
+    node.transport.connection(moved.id(), ConnectionClass::Control).await.unwrap_err();
 
     node.transport.book().heard_from(moved.id(), moved.peer().info);
-    node.transport.connection(moved.id(), Lane::Control).await.unwrap();
+    node.transport.connection(moved.id(), ConnectionClass::Control).await.unwrap();
 }

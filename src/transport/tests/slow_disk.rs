@@ -19,7 +19,7 @@ use aspen_store::disk_space::Space;
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::store;
 use aspen_store::wal::{DiskLog, LOG_DIR};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::support::{PATIENCE, agree_to_found, nodes as by_id, raft_settings};
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
@@ -45,7 +45,7 @@ struct Member {
     service: Services,
     cluster: RaftCluster,
     disk: SimulatedDisk,
-    pressure: Arc<Pressure>,
+    pressure: Arc<DiskHealth>,
     _serving: DropGuard,
     _watching: AbortOnDropHandle<()>,
 }
@@ -61,12 +61,12 @@ impl Member {
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts: LinkTimeouts::lan(),
-            access: aspen_access::Access::default(),
+            access: aspen_access::AccessList::default(),
             http_addr: None,
             serves_relay: false,
         };
         let endpoint =
-            NodeEndpoint::bind(settings, metadata.clone(), PeerBook::new(node_id, key)).await.unwrap();
+            NodeEndpoint::bind(settings, metadata.clone(), AddressBook::new(node_id, key)).await.unwrap();
 
         let progress = Arc::new(Progress::default());
         let disk = SimulatedDisk::new("/disk", id);
@@ -74,7 +74,7 @@ impl Member {
         let log = DiskLog::open_on(disk.mount(), &path, progress.clone()).unwrap();
         let state = store::in_memory(progress.clone());
         let (reader, inbox) = (state.reader(), state.inbox());
-        let pressure = Arc::new(Pressure::new(Arc::new(Space::endless()), progress, reader.clone()));
+        let pressure = Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress, reader.clone()));
         let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
         let settings = raft_settings(node_id);

@@ -21,7 +21,7 @@ use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Process;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::Proposal;
 use async_trait::async_trait;
@@ -34,7 +34,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::address_book::PeerBook;
+use crate::address_book::AddressBook;
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
 use crate::endpoint::reach::Reach;
@@ -46,7 +46,7 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
-use aspen_access::{Access, Configured};
+use aspen_access::{AccessList, Configured};
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::metadata::rollback::Reached;
 use aspen_store::wal::{DiskLog, LOG_DIR};
@@ -170,11 +170,11 @@ impl TestNode {
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts,
-            access: Access::new(Configured { clients: vec![Arc::new(client)], tokens: Vec::new() }),
+            access: AccessList::new(Configured { clients: vec![Arc::new(client)], tokens: Vec::new() }),
             http_addr: None,
             serves_relay: false,
         };
-        let book = PeerBook::new(identity.node_id, key);
+        let book = AddressBook::new(identity.node_id, key);
         let endpoint = NodeEndpoint::bind(settings, metadata.clone(), book).await.unwrap();
 
         let progress = Arc::new(Progress::default());
@@ -197,7 +197,7 @@ impl TestNode {
             tunnels: None,
             freshness: freshness.clone(),
             reader: reader.clone(),
-            disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
+            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             control: queue,
         };
         let stop = CancellationToken::new();

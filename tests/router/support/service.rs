@@ -15,7 +15,7 @@ use aspen_raft::service::{ServiceParts, Services};
 use aspen_store::disk_space::Space;
 use aspen_store::metadata::rollback::Process;
 use aspen_store::state::StateReader;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use async_trait::async_trait;
 use ractor::{Actor, ActorRef};
 use tokio::task::JoinHandle;
@@ -56,7 +56,7 @@ impl Served {
             peers: Arc::new(FabricForwarder { fabric: fabric.clone(), own: node_id }),
             freshness: door.freshness,
             voters: voters.clone(),
-            disk: Arc::new(Pressure::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
+            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             limits: Default::default(),
         });
         fabric.serve_forwarded(node_id, service.forwarded.clone());

@@ -20,7 +20,7 @@ use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Reached;
-use aspen_store::state::disk_health::Pressure;
+use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::StoredMembership;
 use aspen_store::wal::{DiskLog, DiskLogReader, LOG_DIR};
@@ -288,7 +288,7 @@ impl Machine {
             peers: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
             freshness: freshness.clone(),
             voters,
-            disk: Arc::new(Pressure::new(Arc::new(Space::endless()), progress.clone(), reader.clone())),
+            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress.clone(), reader.clone())),
             limits: Default::default(),
         });
         let own = self.peer();

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::RaftHandle;
-use crate::consensus::commit_notify::{self, CommitNews};
+use crate::consensus::commit_notify::{self, CommitNotify};
 
 /// Writes in one batch, and in the queue for the next one.
 const BATCH_MAX_COUNT: usize = 1_024;
@@ -30,7 +30,7 @@ pub(super) struct Proposals(mpsc::Sender<Queued>);
 
 impl Proposals {
     /// Starts the task that empties the queue. The task ends when this is dropped.
-    pub(super) fn start(raft: RaftHandle, reader: StateReader, news: Arc<CommitNews>) -> Self {
+    pub(super) fn start(raft: RaftHandle, reader: StateReader, news: Arc<CommitNotify>) -> Self {
         let (sender, queue) = mpsc::channel(BATCH_MAX_COUNT);
         tokio::spawn(run(queue, raft, reader, news));
         Self(sender)
@@ -48,7 +48,7 @@ async fn run(
     mut queue: mpsc::Receiver<Queued>,
     raft: RaftHandle,
     reader: StateReader,
-    news: Arc<CommitNews>,
+    news: Arc<CommitNotify>,
 ) {
     let (mut batch, mut idle_since) = (Vec::new(), Instant::now());
     while queue.recv_many(&mut batch, BATCH_MAX_COUNT).await > 0 {

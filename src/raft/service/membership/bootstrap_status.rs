@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A sentence that changes while a cluster is founded. Clones share it.
 #[derive(Clone, Debug)]
-pub struct FoundingProgress(Arc<Mutex<String>>);
+pub struct BootstrapStatus(Arc<Mutex<String>>);
 
-impl FoundingProgress {
+impl BootstrapStatus {
     /// Begins with a sentence.
     pub fn new(sentence: impl Into<String>) -> Self {
         Self(Arc::new(Mutex::new(sentence.into())))

@@ -7,7 +7,7 @@ use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId,
 use aspen_store::metadata::Metadata;
 use bytesize::ByteSize;
 
-use super::bootstrap_status::FoundingProgress;
+use super::bootstrap_status::BootstrapStatus;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
 use crate::service::replica::Replica;
@@ -16,7 +16,7 @@ pub(super) fn status(
     replica: &Replica,
     views: &LeaderViews,
     metadata: &Metadata,
-    founding: Option<&FoundingProgress>,
+    founding: Option<&BootstrapStatus>,
 ) -> ClusterStatus {
     let metrics = observe::metrics(&replica.raft);
     let now = std::time::Instant::now();

@@ -23,7 +23,7 @@ fn scrubber(open: &Open) -> Scrubber {
 }
 
 /// Runs a pass to its end.
-fn pass(scrubber: &Scrubber) -> Result<Tally, Damage> {
+fn pass(scrubber: &Scrubber) -> Result<Tally, Corruption> {
     let mut pass = scrubber.begin();
     while scrubber.step(&mut pass)?.is_some() {}
     Ok(pass.tally())

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::format::blocks::BlockError;
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
@@ -50,10 +50,10 @@ pub(crate) fn list(dir: &Path) -> std::io::Result<Snapshots> {
 }
 
 /// Reads a snapshot to its end.
-pub(crate) fn survey(path: &Path) -> Result<SnapshotFacts, Damage> {
+pub(crate) fn survey(path: &Path) -> Result<SnapshotFacts, Corruption> {
     read(path).map_err(|error| {
         if let SnapshotError::Blocks(BlockError::Io(error)) = &error {
-            return Damage::of_io(path, Place::File, error);
+            return Corruption::of_io(path, Place::File, error);
         }
         let place = match &error {
             SnapshotError::Blocks(BlockError::Checksum(part) | BlockError::Malformed(part, _)) => {
@@ -64,7 +64,7 @@ pub(crate) fn survey(path: &Path) -> Result<SnapshotFacts, Damage> {
             ) => Place::row(table, key),
             _ => Place::File,
         };
-        Damage::new(path, place, error)
+        Corruption::new(path, place, error)
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::Revision;
 
 use crate::batch::{self, Batch};
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
@@ -30,12 +30,16 @@ pub(crate) struct StateFacts {
 }
 
 /// Opens a state without changing its file, and checks all of it.
-pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Damage>> {
+pub(crate) fn survey(path: &Path) -> Result<StateFacts, Vec<Corruption>> {
     survey_on(&RealDisk, path, 0)
 }
 
 /// The same on any disk, with a page cache.
-pub(crate) fn survey_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<StateFacts, Vec<Damage>> {
+pub(crate) fn survey_on(
+    disk: &dyn Disk,
+    path: &Path,
+    cache_bytes: usize,
+) -> Result<StateFacts, Vec<Corruption>> {
     let tables = open(disk, path, cache_bytes).map_err(|damage| vec![damage])?;
     let mut damage = Vec::new();
     match look(path, &Tables::on(tables), &mut damage) {
@@ -51,7 +55,7 @@ pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,
     log: &LogSurvey,
-) -> Result<(Revision, u64), Damage> {
+) -> Result<(Revision, u64), Corruption> {
     let failed = |error: StateError| as_damage(path, &error);
     let mut tables = TableWriter::on(open(&RealDisk, path, 0)?);
     let mut next = applied.map_or(0, |applied| applied.index + 1);
@@ -65,16 +69,16 @@ pub(crate) fn after_replay(
     Ok((head.revisions.current, head.keys))
 }
 
-fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Damage> {
+fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Corruption> {
     let database = Arc::new(read_only::open_on(disk, path, cache_bytes)?);
     DiskTables::open(&database, database.clone()).map_err(|error| as_damage(path, &error))
 }
 
-fn as_damage(path: &Path, error: &StateError) -> Damage {
-    error.damage_in(path).unwrap_or_else(|| Damage::new(path, Place::File, error))
+fn as_damage(path: &Path, error: &StateError) -> Corruption {
+    error.damage_in(path).unwrap_or_else(|| Corruption::new(path, Place::File, error))
 }
 
-fn look(path: &Path, tables: &Tables, damage: &mut Vec<Damage>) -> Result<StateFacts, StateError> {
+fn look(path: &Path, tables: &Tables, damage: &mut Vec<Corruption>) -> Result<StateFacts, StateError> {
     let membership = head::load_membership(tables)?;
     let head = Head::load(tables)?;
     let mut facts = StateFacts {
@@ -109,31 +113,31 @@ fn look(path: &Path, tables: &Tables, damage: &mut Vec<Damage>) -> Result<StateF
     }
     if facts.keys != head.keys {
         let problem = format!("the key count is {}, but {} keys are stored", head.keys, facts.keys);
-        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     if leases != head.leases {
         let problem = format!("the lease count is {}, but {leases} leases are stored", head.leases);
-        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     if sessions != [head.sessions.count; 2] {
         let problem = format!(
             "the session count is {}, but {} sessions are stored and {} are in the session order",
             head.sessions.count, sessions[0], sessions[1]
         );
-        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     let counted = restoring.map_or(0, |restoring| restoring.staged.keys);
     if staged != [counted; 2] {
         let problem =
             format!("the restore's key count is {counted}, but {} keys are staged", staged[0].min(staged[1]));
-        damage.push(Damage::new(path, Place::row(Table::Meta, b"restoring"), problem));
+        damage.push(Corruption::new(path, Place::row(Table::Meta, b"restoring"), problem));
     }
     if facts.compacted > facts.revision {
         let problem = format!(
             "the compacted revision {} is above the current revision {}",
             facts.compacted, facts.revision
         );
-        damage.push(Damage::new(path, Place::row(Table::Meta, b"head"), problem));
+        damage.push(Corruption::new(path, Place::row(Table::Meta, b"head"), problem));
     }
     Ok(facts)
 }

@@ -27,7 +27,7 @@ use super::file::{Handle, create_database, remove_leftover};
 use super::snapshots::Counted;
 use super::{Store, caught};
 use crate::background::throttle::{COPY_STEP_BYTES, Pace, PacedWriter};
-use crate::corruption::{Damage, Place};
+use crate::corruption::{Corruption, Place};
 use crate::disk_space::Space;
 use crate::mvcc::encoding::Change;
 use crate::mvcc::error::StateError;
@@ -333,7 +333,7 @@ impl Copy<'_> {
         let dir = disk::parent(&store.path);
         store.disk.sync_dir(dir).map_err(|error| {
             saving.ends();
-            store.alarm.raise(Damage::failure(dir, Place::File, &error));
+            store.alarm.raise(Corruption::failure(dir, Place::File, &error));
             ShrinkError::NotDurable(error)
         })
     }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use redb::{Database, WriteTransaction};
 
 use super::{NEW_STATE_FILE, STATE_FILE};
-use crate::corruption::DamageAlarm;
-use crate::db::checksummed_file::CheckedFile;
+use crate::corruption::CorruptionAlarm;
+use crate::db::checksummed_file::ChecksummedFile;
 use crate::disk::{self, Disk};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
@@ -23,7 +23,7 @@ use crate::{StorageError, StorageOptions, db};
 /// An open database.
 pub(super) struct Handle {
     database: Database,
-    pub(super) file: CheckedFile,
+    pub(super) file: ChecksummedFile,
 }
 
 impl Handle {
@@ -71,7 +71,7 @@ pub(super) fn create_empty(
 ) -> Result<(), StorageError> {
     let new_path = dir.join(NEW_STATE_FILE);
     let path = dir.join(STATE_FILE);
-    drop(create_database(disk, &new_path, options, &DamageAlarm::default())?);
+    drop(create_database(disk, &new_path, options, &CorruptionAlarm::default())?);
     disk.rename(&new_path, &path).map_err(StorageError::io("rename to", &path))?;
     disk.sync_dir(dir).map_err(StorageError::io("sync the data directory", dir))
 }
@@ -81,7 +81,7 @@ pub(super) fn build_database(
     disk: &Arc<dyn Disk>,
     path: &Path,
     options: StorageOptions,
-    alarm: &DamageAlarm,
+    alarm: &CorruptionAlarm,
     meta: &SnapshotMeta,
     data: &SnapshotData,
 ) -> io::Result<Arc<Handle>> {
@@ -118,7 +118,7 @@ pub(super) fn create_database(
     disk: &Arc<dyn Disk>,
     path: &Path,
     options: StorageOptions,
-    alarm: &DamageAlarm,
+    alarm: &CorruptionAlarm,
 ) -> Result<Arc<Handle>, StorageError> {
     // It gets this name before anyone reads from it.
     let final_path = path.with_file_name(STATE_FILE);
@@ -132,7 +132,7 @@ pub(super) fn open_existing(
     disk: &Arc<dyn Disk>,
     path: &Path,
     options: StorageOptions,
-    alarm: &DamageAlarm,
+    alarm: &CorruptionAlarm,
     whole_check_max_bytes: u64,
 ) -> Result<Arc<Handle>, StorageError> {
     let (database, file) = db::open_checked(disk, path, options.cache(), alarm, whole_check_max_bytes)?;
@@ -140,7 +140,7 @@ pub(super) fn open_existing(
 }
 
 /// Why what a file holds cannot be used.
-pub(super) fn content(path: &Path, file: &CheckedFile, source: StateError) -> StorageError {
+pub(super) fn content(path: &Path, file: &ChecksummedFile, source: StateError) -> StorageError {
     match source.with_cause(file) {
         StateError::Database(error) if crate::corruption::is_io_failure(&error) => {
             db::explain(path, *error).into()

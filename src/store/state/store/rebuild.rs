@@ -11,7 +11,7 @@ use super::NEW_STATE_FILE;
 use super::checkpoint::UNSAVED_WANTED_BYTES;
 use super::file::{Handle, build_database, create_database, remove_leftover};
 use crate::batch::{self, Batch};
-use crate::corruption::DamageAlarm;
+use crate::corruption::CorruptionAlarm;
 use crate::db::OpenDatabaseError;
 use crate::disk::{Disk, RealDisk};
 use crate::mvcc::error::StateError;
@@ -32,7 +32,7 @@ impl Rebuild {
     /// Begins with what a snapshot holds, or with an empty state.
     pub(crate) fn begin(dir: &Path, snapshot: Option<(&SnapshotMeta, &SnapshotData)>) -> io::Result<Self> {
         let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), dir.join(NEW_STATE_FILE));
-        let (options, alarm) = (StorageOptions::default(), DamageAlarm::default());
+        let (options, alarm) = (StorageOptions::default(), CorruptionAlarm::default());
         let handle = match snapshot {
             Some((meta, data)) => build_database(&disk, &path, options, &alarm, meta, data)?,
             None => {
@@ -46,7 +46,7 @@ impl Rebuild {
 
     /// Begins an empty state at a path where no file is.
     pub(crate) fn empty(disk: &Arc<dyn Disk>, path: PathBuf, options: StorageOptions) -> io::Result<Self> {
-        let handle = create_database(disk, &path, options, &DamageAlarm::default());
+        let handle = create_database(disk, &path, options, &CorruptionAlarm::default());
         let handle = handle.map_err(|error| match error {
             // The caller needs its kind, to recognize a full disk.
             StorageError::Database(OpenDatabaseError::Io { source, .. }) => source,

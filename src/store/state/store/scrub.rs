@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Store;
-use crate::corruption::{Damage, DamageAlarm, looking_at};
-use crate::db::checksummed_file::CheckedFile;
+use crate::corruption::{Corruption, CorruptionAlarm, looking_at};
+use crate::db::checksummed_file::ChecksummedFile;
 use crate::limits::{SCRUB_STEP_MAX_BYTES, SCRUB_STEP_MAX_MS};
 use crate::mvcc::check::{RowOrder, check_row};
 use crate::mvcc::error::StateError;
@@ -70,16 +70,16 @@ impl TableScrub {
 
 impl Store {
     /// The file that is the state now; a snapshot from a peer replaces it.
-    pub(crate) fn file(&self) -> CheckedFile {
+    pub(crate) fn file(&self) -> ChecksummedFile {
         self.handle().file.clone()
     }
 
-    pub(crate) fn alarm(&self) -> &DamageAlarm {
+    pub(crate) fn alarm(&self) -> &CorruptionAlarm {
         &self.alarm
     }
 
     /// Checks the next rows of a table.
-    pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, Damage> {
+    pub(crate) fn scrub_rows(&self, scrub: TableScrub) -> Result<ScrubbedRows, Corruption> {
         let path = &self.path;
         let checked = looking_at(path, || {
             let checked = self.handle().tables().and_then(|tables| check_rows(&tables, scrub));

@@ -16,7 +16,7 @@ use crate::StorageOptions;
 use crate::apply::COMPACT_STEP_MAX_RECORDS;
 use crate::background::periodic::Trigger;
 use crate::batch::{BatchEntry, BatchPayload};
-use crate::corruption::{DamageAlarm, Place};
+use crate::corruption::{CorruptionAlarm, Place};
 use crate::disk::{Disk, RealDisk};
 use crate::durability::watermarks::Progress;
 use crate::mvcc::tables::TableWriter;
@@ -232,7 +232,7 @@ fn a_copy_is_given_up_when_the_state_is_replaced() {
     let copy = || Copy {
         store: inner,
         path: path.clone(),
-        handle: create_database(&inner.disk, &path, StorageOptions::default(), &DamageAlarm::default())
+        handle: create_database(&inner.disk, &path, StorageOptions::default(), &CorruptionAlarm::default())
             .unwrap(),
     };
     let replaced = copy();
