@@ -107,7 +107,7 @@ with subtest("a full disk refuses writes in a sentence, and takes them again onc
     node.succeed("systemctl start aspen")
     wait_until_serving(node)
     node.succeed("dd if=/dev/zero of=/var/lib/private/aspen/filler bs=1M 2>/dev/null || true")
-    wait(node, "(aspen put more data 2>&1 || true) | grep -q 'disk'")
+    wait(node, "(aspen put more data 2>&1 || true) | grep -q 'out of storage space'")
     assert get(node, "kept") == "all-along"
     node.succeed("rm /var/lib/private/aspen/filler")
     wait(node, "aspen put more data")

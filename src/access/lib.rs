@@ -121,7 +121,7 @@ impl AccessList {
         if known.0 != revision {
             let clients = reader.auth().clients();
             let clients = clients.inspect_err(|error| {
-                tracing::error!("cannot read the list of clients, so all of them are refused: {error}")
+                tracing::error!("cannot read the list of clients, so all of them are refused: {error}");
             });
             *known = (revision, clients.unwrap_or_default().into_iter().map(Arc::new).collect());
         }

@@ -33,15 +33,15 @@ fn state(kv: FakeStore) -> ApiState {
         load: Arc::default(),
         render_metrics: Arc::new(|| "aspen_up 1\n".to_owned()),
         render_iroh_metrics: Arc::new(|| "iroh_up 1\n".to_owned()),
-        access: Access::default(),
+        access: AccessList::default(),
         host_names: Vec::new(),
         client_urls: Arc::default(),
     }
 }
 
-fn with_token() -> Access {
+fn with_token() -> AccessList {
     let tokens = vec![aspen_client::token::HttpToken::new(TOKEN).unwrap()];
-    Access::new(aspen_access::Configured { tokens, clients: Vec::new() })
+    AccessList::new(aspen_access::Configured { tokens, clients: Vec::new() })
 }
 
 /// The router, as root meets it.

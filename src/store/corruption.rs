@@ -22,10 +22,10 @@ use crate::suggest;
 
 /// What to do about a log, a state or metadata that a node cannot start with: the end of each such error.
 /// A member that is put back to an older state has forgotten votes and entries that others count on, and
-/// nothing notices it. Use [`what_to_do`] if the data directory is known.
-pub const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
+/// nothing notices it.
+const WHAT_TO_DO: &str = "Run `aspen-node repair --data-dir DIR`: it repairs what it can, or prints how to replace the node. Restore a copy of the data directory instead only if this is the cluster's only node: a member of a larger cluster would forget writes and votes that it has acknowledged";
 
-/// [`WHAT_TO_DO`] with the data directory in its command.
+/// The remedy for a data directory that a node cannot start with.
 pub fn what_to_do(dir: &Path) -> String {
     WHAT_TO_DO.replacen("DIR", &suggest::quoted_absolute(dir), 1)
 }
@@ -192,7 +192,7 @@ impl CorruptionAlarm {
 }
 
 /// What a panic said.
-pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
+pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "a panic without a message".to_owned())

@@ -139,7 +139,7 @@ fn create_if_missing(
     let io = |source| OpenDatabaseError::Io { path: path.to_owned(), source };
     if !disk.exists(path).map_err(io)? {
         create(disk, path, cache_bytes, init)?;
-        info!(path = %path.display(), "created a new database");
+        tracing::debug!(path = %path.display(), "created a new database");
     }
     Ok(())
 }

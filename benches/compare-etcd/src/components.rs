@@ -163,7 +163,7 @@ aspen-log
 
 aspen
 \tffff redb::table::Table<K,V>::insert
-\tffff aspen_store::state::store::DiskState::apply
+\tffff aspen_store::state::store::Store::apply
 \tffff openraft::core::sm::worker::Worker<C>::apply
 ";
 

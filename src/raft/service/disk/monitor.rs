@@ -121,7 +121,7 @@ impl Watch {
             // Its actor says why.
             Ok(Err(fatal)) => tracing::debug!("the leadership transfer failed: {fatal}"),
             Err(_) => {
-                tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis())
+                tracing::warn!("Raft did not accept the leadership transfer within {} ms", bound.as_millis());
             }
         }
     }

@@ -46,7 +46,7 @@ pub async fn promote(Services { replica, state, reconfiguration, audit, .. }: Se
                 audit.note("leader", "member change", &format!("promote {node_id}"));
             }
             Err(error) => {
-                tracing::warn!("node {node_id} has caught up, but could not be promoted yet: {error}")
+                tracing::warn!("node {node_id} has caught up, but could not be promoted yet: {error}");
             }
         }
     }

@@ -150,7 +150,7 @@ impl Store {
         match self.ensure_room(rows_bytes).and_then(|()| self.shrink()) {
             Ok(_) => {}
             Err(error @ (ShrinkError::Superseded | ShrinkError::Busy)) => {
-                debug!(%error, "skipped defragmentation")
+                debug!(%error, "skipped defragmentation");
             }
             Err(error) if self.alarm.get().is_some() => {
                 error!(%error, "cannot defragment state.redb");
