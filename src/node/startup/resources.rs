@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aspen_client::token::HttpToken;
-use aspen_model::{Founders, Peer};
+use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
@@ -201,12 +201,22 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
         match book.declare_configured(peer(setting)?) {
             // One list of peers for all nodes names each of them as well.
             Ok(()) | Err(DeclareError::Own(_)) => {}
+            Err(DeclareError::OtherId { key, known, given }) if has_rejoined(metadata, key, known, given) => {
+                tracing::warn!(
+                    "`peers` lists the key {key} as node {given}, but that key has joined again as node {known}: update the entry"
+                );
+            }
             Err(error) => return Err(error.into()),
         }
     }
     book.recall_members(&metadata.once_members());
     book.recall_processes(metadata.processes());
     Ok(book)
+}
+
+/// Whether this node knew a key as a member under a later ID than the settings give it.
+fn has_rejoined(metadata: &Metadata, key: PublicKey, known: NodeId, given: NodeId) -> bool {
+    known > given && metadata.once_members().contains(&key)
 }
 
 /// The node that a setting names.
