@@ -44,6 +44,8 @@ struct Inner {
 #[derive(Debug, Default)]
 struct State {
     declared: BTreeMap<NodeId, NodeInfo>,
+    /// The declared keys that the settings name.
+    configured: BTreeSet<PublicKey>,
     /// As the own log tells.
     members: Members,
     /// As a member told, if that is newer.
@@ -139,7 +141,9 @@ impl AddressBook {
             return Err(DeclareError::Removed(peer.node_id, key));
         }
         drop(state);
-        self.declare(peer)
+        self.declare(peer)?;
+        self.lock().configured.insert(key);
+        Ok(())
     }
 
     /// Whether a node could be declared.
@@ -257,6 +261,11 @@ impl AddressBook {
         let state = self.lock();
         let is_alone = state.members.log_id.is_some() && state.ids().is_empty();
         is_alone && !state.once_members.contains(key)
+    }
+
+    /// Whether the key was a member's.
+    pub(crate) fn was_member(&self, key: &PublicKey) -> bool {
+        self.lock().once_members.contains(key)
     }
 
     /// The members should be asked: somebody unknown has called or is to be called, or a node does not
@@ -456,7 +465,7 @@ impl State {
     fn undeclare(&mut self, removed: &[PublicKey]) {
         self.declared.retain(|node_id, info| {
             let is_removed = removed.contains(&info.public_key);
-            if is_removed {
+            if is_removed && self.configured.contains(&info.public_key) {
                 let why = DeclareError::Removed(*node_id, info.public_key);
                 tracing::warn!(peer = %node_id, "a peer is no longer admitted: {why}");
             }
@@ -474,7 +483,8 @@ impl State {
 
     fn node_of(&self, key: &PublicKey) -> Option<NodeId> {
         let known = self.members.nodes.iter().chain(&self.vouched.nodes).chain(&self.declared);
-        known.into_iter().find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
+        // A key that joins again gets a higher ID, and a log that is being replayed may still have the earlier one.
+        known.filter(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id).max()
     }
 
     /// A node's info with the addresses that are newest in front of those it had before.

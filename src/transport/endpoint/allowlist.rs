@@ -142,6 +142,8 @@ impl EndpointHooks for HandshakeCheck {
         if let Some(call) = self.log.line_for(key) {
             if self.allowed_keys.book.is_alone_and_never_knew(&key) {
                 tracing::warn!(%key, "rejected a connection: {reason}; {}", self.what_it_may_mean(call));
+            } else if self.allowed_keys.book.was_member(&key) {
+                tracing::info!(%key, "rejected a connection from a removed member");
             } else {
                 let allowed_keys = self.allowed_keys.clone();
                 tokio::spawn(async move {
