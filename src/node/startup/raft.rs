@@ -93,7 +93,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     log_gap::cover_with_snapshot(&log, &mut state).await.map_err(unwritten)?;
     let found = Reached::found_in(&log, &mut state).await.map_err(unreadable)?;
     let (reader, inbox) = (state.reader(), state.inbox());
-    let disk = Arc::new(DiskHealth::new(space, progress, reader.clone()));
+    let disk = DiskHealth::new(space, progress, reader.clone());
+    let disk = Arc::new(if matches!(medium, Medium::Memory(_)) { disk.in_memory() } else { disk });
     let scrubber = Scrubber::new(&log, &state);
     let dialer =
         Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });

@@ -30,12 +30,24 @@ pub struct DiskHealth {
     /// Held by the thread that saves, also when nobody waits for it any more: the disk may hang. All others wait for
     /// that, and then likely need no save of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
+    medium: &'static str,
 }
 
 impl DiskHealth {
     /// Joins room, the syncs of the log and the state, and the state itself, which can be saved.
     pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
-        Self { space, progress, state, saving: Arc::default() }
+        Self { space, progress, state, saving: Arc::default(), medium: "disk" }
+    }
+
+    /// The same for a node that keeps its data in memory.
+    #[must_use]
+    pub fn in_memory(self) -> Self {
+        Self { medium: "in-memory storage", ..self }
+    }
+
+    /// What messages call the storage.
+    pub fn medium(&self) -> &'static str {
+        self.medium
     }
 
     /// Reserves room for a change; see [`Space::reserve`]. Where the room is short only because of what may wait in

@@ -77,7 +77,7 @@ impl Watch {
         let status = disk.status(now);
         publish(&status);
         if status.state != self.last {
-            say(services.replica.node_id(), self.last, &status);
+            say(services.replica.node_id(), disk.medium(), self.last, &status);
             self.last = status.state;
             self.reported = None;
         }
@@ -110,7 +110,8 @@ impl Watch {
         self.handed_over = Some(now);
         let own = services.replica.node_id();
         tracing::warn!(
-            "node {own} transfers the leadership to node {successor}, because its disk is {}",
+            "node {own} transfers the leadership to node {successor}, because its {} is {}",
+            services.replica.disk.medium(),
             self.last.as_str()
         );
         metrics::counter!("aspen_disk_handovers_total").increment(1);
@@ -158,13 +159,13 @@ fn publish(status: &DiskStatus) {
     metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
 }
 
-fn say(own: NodeId, before: DiskState, status: &DiskStatus) {
+fn say(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
     let (free, reserve) =
         (ByteSize(status.free_bytes.unwrap_or(0)), ByteSize(status.reserve_bytes.unwrap_or(0)));
     let sync_ms = status.sync_ms;
     match status.state {
         DiskState::Well => {
-            tracing::info!("the disk of node {own} is healthy again, after it was {}", before.as_str());
+            tracing::info!("the {medium} of node {own} is healthy again, after it was {}", before.as_str());
         }
         DiskState::Slow => tracing::warn!(
             "slow disk on node {own}: an fsync has been in progress for {sync_ms} ms. Check the disk's health and what else uses it"
@@ -177,10 +178,10 @@ fn say(own: NodeId, before: DiskState, status: &DiskStatus) {
             "the disk of node {own} is stalled (an fsync has been in progress for {sync_ms} ms): the node must not lead. Check the disk's health; if it does not recover, restart the node on another disk"
         ),
         DiskState::Full => tracing::warn!(
-            "disk full on node {own}: {free} free, {reserve} reserved for deletes and compaction. Writes that add data are refused until space is freed; reads continue"
+            "{medium} full on node {own}: {free} free, {reserve} reserved for deletes and compaction. Writes that add data are refused until space is freed; reads continue"
         ),
         DiskState::Exhausted => tracing::error!(
-            "disk exhausted on node {own}: {free} free of a reserve of {reserve}. Free disk space: the node accepts neither deletes nor log entries from the leader"
+            "{medium} exhausted on node {own}: {free} free of a reserve of {reserve}. Free some space: the node accepts neither deletes nor log entries from the leader"
         ),
     }
 }

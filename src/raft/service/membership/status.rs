@@ -44,7 +44,7 @@ pub(super) fn status(
         detail = format!("{detail}, but its disk has not finished a write for {} ms", time.as_millis());
     }
     if matches!(disk.state, DiskState::Full | DiskState::Exhausted) {
-        detail.push_str(&full(&disk));
+        detail.push_str(&full(replica.disk.medium(), &disk));
     }
     if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.trouble())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
@@ -92,13 +92,13 @@ fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
     )
 }
 
-fn full(disk: &DiskStatus) -> String {
+fn full(medium: &str, disk: &DiskStatus) -> String {
     let advice = match disk.state {
-        DiskState::Exhausted => "refuses all writes, including deletes: free disk space",
-        _ => "refuses writes that add data: free disk space, or delete keys and compact the history",
+        DiskState::Exhausted => "refuses all writes, including deletes: free some space",
+        _ => "refuses writes that add data: free some space, or delete keys and compact the history",
     };
     format!(
-        "; its disk is full ({} free, {} reserved), so it {advice}",
+        "; its {medium} is full ({} free, {} reserved), so it {advice}",
         ByteSize(disk.free_bytes.unwrap_or(0)),
         ByteSize(disk.reserve_bytes.unwrap_or(0))
     )
