@@ -334,11 +334,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer for a handler that panicked.
 fn panicked(panic: &(dyn Any + Send)) -> ApiError {
-    let message = panic
-        .downcast_ref::<&str>()
-        .map(|message| (*message).to_owned())
-        .or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned());
+    let message = aspen_store::corruption::panic_message(panic);
     tracing::error!(message, "an HTTP handler panicked");
     ApiError::Panicked
 }

@@ -141,8 +141,8 @@ async fn a_snapshot_of_a_deposed_leader_is_refused(storage: Storage) {
     router.assert_same_state(&[2, 3], last).await;
 }
 
-/// A follower whose answers were lost may have more than the leader thinks: the snapshot that it is sent ends
-/// before its log does, and takes nothing of it back.
+/// A follower's answers are lost, so a leader that has purged its log sends it a snapshot that ends before the follower's
+/// log does. Installing it would make Raft treat the log as no longer than the snapshot, so it is only acknowledged.
 async fn a_snapshot_of_what_the_log_has_is_not_installed(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
