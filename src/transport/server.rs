@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::PublicKey;
-use futures::StreamExt;
 use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, VarInt};
 use irpc::WithChannels;
 use tokio::task::JoinSet;

@@ -26,6 +26,7 @@ use openraft::storage::{RaftLogReader, RaftStateMachine};
 use super::resources::Resources;
 use crate::config::Config;
 use crate::error::NodeError;
+use crate::medium::Medium;
 use aspen_transport::raft::network::Network;
 use aspen_transport::{Dialer, OpenedStorage};
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures::FutureExt;
 use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
 use tokio::sync::Mutex as AsyncMutex;
 

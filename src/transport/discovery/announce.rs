@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, NodeInfo, Peer};
 use futures::StreamExt;
-use iroh::Watcher;
 use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
