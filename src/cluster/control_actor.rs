@@ -290,6 +290,7 @@ fn describe(request: &ForwardRequest) -> Option<String> {
         ForwardRequest::Propose(_)
         | ForwardRequest::ReadIndex(_)
         | ForwardRequest::RenewLeases(_)
+        | ForwardRequest::RenewLeasesWithVote(..)
         | ForwardRequest::LeaseTime(_)
         | ForwardRequest::ReportDisk { .. }
         | ForwardRequest::LeaderView => return None,

@@ -57,6 +57,8 @@ pub enum ForwardRequest {
     },
     /// Say what only a leader knows.
     LeaderView,
+    /// Like `RenewLeases`, from a follower that counts towards the majority as in `ReadIndex`. It needs cluster version 2.
+    RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
 }
 
 impl ForwardRequest {
@@ -73,6 +75,7 @@ impl ForwardRequest {
             Self::Propose(_)
             | Self::ReadIndex(_)
             | Self::RenewLeases(_)
+            | Self::RenewLeasesWithVote(..)
             | Self::LeaseTime(_)
             | Self::ReportDisk { .. }
             | Self::LeaderView => false,
@@ -127,7 +130,7 @@ impl ForwardReply {
         match request {
             ForwardRequest::Propose(_) => matches!(self, Self::Proposed { .. }),
             ForwardRequest::ReadIndex(_) => matches!(self, Self::ReadIndex(_)),
-            ForwardRequest::RenewLeases(ids) => {
+            ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
                 matches!(self, Self::LeasesRenewed(times) if times.len() == ids.len())
             }
             ForwardRequest::LeaseTime(_) => matches!(self, Self::LeaseTime(_)),

@@ -1,10 +1,27 @@
 //! Batches requests to the leader: all that wait share one round.
 //!
-//! A request may use a round only if the round began after the request did. So requests that arrive while a
-//! round is under way share the next one.
+//! A request may use a round only if the round began after the request did. On one network, the requests that arrive
+//! during a round share the next one. Between sites that wait would cost half a round trip on average, so rounds overlap.
+
+use std::time::Duration;
 
 use aspen_model::{KvError, limits};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+/// Rounds that begin during one round trip under load. A request waits for half of their spacing on average.
+const ROUNDS_PER_ROUND_TRIP: u32 = 10;
+
+/// The least spacing of overlapping rounds. Rounds on one network end sooner, and so keep their large batches.
+const SPACING_MIN: Duration = Duration::from_millis(2);
+
+/// The largest spacing, which holds after a round that waited for an election.
+const SPACING_MAX: Duration = Duration::from_millis(25);
+
+/// Rounds in flight. Only rounds that find no leader pile up to this number.
+const IN_FLIGHT_MAX_COUNT: usize = 32;
 
 /// Someone who waits for the next round.
 type Waiter<Q, A> = (Q, oneshot::Sender<Result<A, KvError>>);
@@ -39,23 +56,56 @@ where
     F: Fn(Vec<Q>) -> R + Send,
     R: Future<Output = Result<Vec<A>, KvError>> + Send,
 {
-    let mut waiters = Vec::new();
-    while receiver.recv_many(&mut waiters, limits::CLIENT_REQUESTS_MAX_COUNT).await > 0 {
-        let (requests, senders): (Vec<Q>, Vec<_>) = waiters.drain(..).unzip();
-        // A waiter may have timed out.
-        match round(requests).await {
-            Ok(answers) => {
-                for (sender, answer) in senders.into_iter().zip(answers) {
-                    sender.send(Ok(answer)).ok();
-                }
+    let (mut waiters, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+    let (mut spacing, mut last_began) = (SPACING_MIN, Instant::now());
+    loop {
+        let has_slot = in_flight.len() < IN_FLIGHT_MAX_COUNT;
+        let may_begin_at = (!in_flight.is_empty()).then_some(last_began + spacing);
+        let next = async {
+            if let Some(at) = may_begin_at {
+                tokio::time::sleep_until(at).await;
             }
-            Err(error) => {
-                for sender in senders {
-                    sender.send(Err(error.clone())).ok();
+            receiver.recv_many(&mut waiters, limits::CLIENT_REQUESTS_MAX_COUNT).await
+        };
+        tokio::select! {
+            biased;
+            Some(took) = in_flight.next() => spacing = spacing_after(took),
+            count = next, if has_slot => {
+                if count == 0 {
+                    return;
                 }
+                last_began = Instant::now();
+                let (requests, senders) = waiters.drain(..).unzip();
+                in_flight.push(answer(round(requests), senders));
             }
         }
     }
+}
+
+fn spacing_after(round_trip: Duration) -> Duration {
+    (round_trip / ROUNDS_PER_ROUND_TRIP).clamp(SPACING_MIN, SPACING_MAX)
+}
+
+/// Runs one round, passes its answers on, and returns the time that it took.
+async fn answer<A>(
+    round: impl Future<Output = Result<Vec<A>, KvError>>,
+    senders: Vec<oneshot::Sender<Result<A, KvError>>>,
+) -> Duration {
+    let began = Instant::now();
+    // A waiter may have timed out.
+    match round.await {
+        Ok(answers) => {
+            for (sender, answer) in senders.into_iter().zip(answers) {
+                sender.send(Ok(answer)).ok();
+            }
+        }
+        Err(error) => {
+            for sender in senders {
+                sender.send(Err(error.clone())).ok();
+            }
+        }
+    }
+    began.elapsed()
 }
 
 #[cfg(test)]
@@ -67,7 +117,30 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    /// The clock is virtual, so the times are exact.
+    #[tokio::test(start_paused = true)]
+    async fn a_request_between_sites_does_not_wait_for_an_earlier_round() {
+        const ROUND_TRIP: Duration = Duration::from_millis(100);
+        let rounds = Rounds::start(|requests: Vec<()>| async move {
+            let began = Instant::now();
+            tokio::time::sleep(ROUND_TRIP).await;
+            Ok(vec![began; requests.len()])
+        });
+        let ask = async |after_ms| {
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            let asked = Instant::now();
+            let began = rounds.ask(()).await.unwrap();
+            assert!(began >= asked, "the round began before its request");
+            assert!(asked.elapsed() <= ROUND_TRIP * 115 / 100, "{:?}", asked.elapsed());
+            began
+        };
+        rounds.ask(()).await.unwrap();
+        let mut began = futures::future::join_all((0..1_000).map(ask)).await;
+        began.dedup();
+        assert!(began.len() <= 110, "{} rounds for 1,000 requests in ten round trips", began.len());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn requests_share_a_round_that_began_after_them_and_no_other() {
         let started = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(Semaphore::new(0));

@@ -47,6 +47,7 @@ impl ForwardHandler for ForwardedRequests {
             ForwardRequest::Propose(_)
             | ForwardRequest::ReadIndex(_)
             | ForwardRequest::RenewLeases(_)
+            | ForwardRequest::RenewLeasesWithVote(..)
             | ForwardRequest::LeaseTime(_)
             | ForwardRequest::LeaderView
             | ForwardRequest::ReportDisk { .. }

@@ -13,10 +13,11 @@ use super::replica::Replica;
 use super::retry::Attempt;
 use crate::consensus::observe;
 use crate::forward::ForwardReply;
+use aspen_model::NodeId;
 use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, reply};
 use aspen_store::apply::lease_clock::LeaseClock;
 use aspen_store::mvcc::encoding::encode_request;
-use aspen_store::types::{Applied, LogId};
+use aspen_store::types::{Applied, LogId, Vote};
 use futures::{StreamExt, stream};
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
@@ -44,7 +45,10 @@ pub struct LeaseKeeper {
 impl LeaseKeeper {
     pub(super) fn start(leader: Arc<Leader>) -> Self {
         let confirming = leader.clone();
-        let leadership = Rounds::start(move |asked| confirm(confirming.clone(), asked));
+        let leadership = Rounds::start(move |asked: Vec<()>| {
+            let leader = confirming.clone();
+            async move { confirm(&leader, None).await.map(|()| asked) }
+        });
         Self { replica: leader.replica.clone(), leader, leadership, term: Mutex::default() }
     }
 
@@ -87,9 +91,13 @@ impl LeaseKeeper {
         Some(applied)
     }
 
-    pub(super) async fn renew_here(&self, ids: &[i64]) -> Attempt<ForwardReply> {
+    pub(super) async fn renew_here(
+        &self,
+        ids: &[i64],
+        asker: Option<(NodeId, Vote)>,
+    ) -> Attempt<ForwardReply> {
         let renewed_at = Instant::now();
-        self.confirmed_here(|clock| {
+        self.confirmed_here(asker, |clock| {
             let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
             ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())
         })
@@ -97,16 +105,25 @@ impl LeaseKeeper {
     }
 
     pub(super) async fn lease_time_here(&self, id: i64) -> Attempt<ForwardReply> {
-        self.confirmed_here(|clock| ForwardReply::LeaseTime(clock.time_of(id))).await
+        self.confirmed_here(None, |clock| ForwardReply::LeaseTime(clock.time_of(id))).await
     }
 
     /// Looks at the leases once a majority has confirmed this leader.
-    async fn confirmed_here(&self, look: impl FnOnce(&LeaseClock) -> ForwardReply) -> Attempt<ForwardReply> {
+    async fn confirmed_here(
+        &self,
+        asker: Option<(NodeId, Vote)>,
+        look: impl FnOnce(&LeaseClock) -> ForwardReply,
+    ) -> Attempt<ForwardReply> {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
         if self.leads_leases().is_none() {
             return not_ready();
         }
-        match self.leadership.ask(()).await {
+        let confirmed = match asker {
+            // The follower has batched its clients' requests already.
+            Some(_) => confirm(&self.leader, asker).await,
+            None => self.leadership.ask(()).await,
+        };
+        match confirmed {
             Ok(()) if self.leads_leases().is_some() => Attempt::Done(Ok(look(self.replica.reader.leases()))),
             Ok(()) => not_ready(),
             Err(error @ KvError::Stopping { .. }) => Attempt::Done(Err(error.into())),
@@ -142,10 +159,10 @@ impl LeaseKeeper {
     }
 }
 
-/// One confirmation for all who wait for one.
-async fn confirm(leader: Arc<Leader>, asked: Vec<()>) -> Result<Vec<()>, KvError> {
-    match leader.read_index_here(None).await {
-        Attempt::Done(Ok(_)) => Ok(asked),
+/// Confirms with a majority that this node leads.
+async fn confirm(leader: &Leader, asker: Option<(NodeId, Vote)>) -> Result<(), KvError> {
+    match leader.read_index_here(asker).await {
+        Attempt::Done(Ok(_)) => Ok(()),
         Attempt::Done(Err(error)) => Err(kv_error(error)),
         Attempt::NotDelivered(reason) | Attempt::Unknown(reason) => {
             Err(KvError::NoQuorum { waited_ms: 0, reason })

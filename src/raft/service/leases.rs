@@ -15,6 +15,7 @@ use super::reply_memory::WORKSPACE_BYTES;
 use super::router::Router;
 use super::{deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
+use aspen_model::ClusterVersion;
 use std::sync::Arc;
 
 /// Keys of a lease that are listed without waiting for memory.
@@ -41,7 +42,12 @@ pub struct Leases {
 
 /// One round for all renewals that wait for it.
 async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> {
-    match router.lead_or_forward(ForwardRequest::RenewLeases(ids), true, limits::REQUEST_TIMEOUT_MS).await {
+    let is_understood = router.replica.cluster_version()? >= ClusterVersion::SECOND;
+    let request = match router.replica.vote_as_follower().await?.filter(|_| is_understood) {
+        Some(asker) => ForwardRequest::RenewLeasesWithVote(ids, asker),
+        None => ForwardRequest::RenewLeases(ids),
+    };
+    match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::LeasesRenewed(times)) => Ok(times),
         Ok(other) => panic!("a renewal of leases was answered with {other:?}"),
         Err(error) => Err(kv_error(error)),

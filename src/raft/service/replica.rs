@@ -22,6 +22,9 @@ use crate::consensus::staleness::Freshness;
 use crate::consensus::timings::RaftTimings;
 use crate::peers::Peers;
 
+/// How long a request to the leader waits for this node's vote.
+const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// The local member. Every service is built on it.
 pub struct Replica {
     pub(super) raft: RaftHandle,
@@ -102,10 +105,20 @@ impl Replica {
         }
     }
 
-    /// This node, and what it has voted for by now.
-    pub(crate) async fn own_vote(&self) -> Result<(NodeId, Vote), KvError> {
-        let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
-        Ok((self.node_id(), vote.map_err(|fatal| stopping(&fatal.to_string()))?))
+    /// This node with its current vote, if it follows another node. With it, the node counts towards the majority that
+    /// confirms the leader for the requests that began before this call.
+    pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
+        if !matches!(self.route(), Route::Remote(_)) {
+            return Ok(None);
+        }
+        // Raft gives no answer while it waits for a disk.
+        match tokio::time::timeout(OWN_VOTE_TIMEOUT, self.raft.with_raft_state(|state| *state.vote_ref()))
+            .await
+        {
+            Ok(Ok(vote)) => Ok(Some((self.node_id(), vote))),
+            Ok(Err(fatal)) => Err(stopping(&fatal.to_string())),
+            Err(_) => Ok(None),
+        }
     }
 
     pub(crate) fn node_id(&self) -> NodeId {

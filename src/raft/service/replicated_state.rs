@@ -13,11 +13,7 @@ use super::coalesce::Rounds;
 use super::replica::Replica;
 use super::router::Router;
 use super::{deadline, kv_error, left, millis};
-use crate::consensus::observe::Route;
 use crate::forward::{ForwardReply, ForwardRequest};
-
-/// How long a read that goes to another node waits to say what this one has voted for.
-const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// How long the answer to a write waits for this node, once the leader has applied the write.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
@@ -112,14 +108,7 @@ impl ReplicatedState {
 
 /// One round of read index for all reads that wait for it.
 async fn confirm_read_index(router: Arc<Router>, reads: Vec<()>) -> Result<Vec<u64>, KvError> {
-    let asker = match router.replica.route() {
-        // Raft gives no answer while it waits for a disk.
-        Route::Remote(_) => {
-            let vote = tokio::time::timeout(OWN_VOTE_TIMEOUT, router.replica.own_vote()).await;
-            vote.ok().transpose()?
-        }
-        _ => None,
-    };
+    let asker = router.replica.vote_as_follower().await?;
     let request = ForwardRequest::ReadIndex(asker);
     match router.lead_or_forward(request, true, limits::REQUEST_TIMEOUT_MS).await {
         Ok(ForwardReply::ReadIndex(index)) => Ok(vec![index; reads.len()]),

@@ -122,7 +122,10 @@ impl Router {
                 ForwardRequest::ReadIndex(asker) => {
                     self.leader.read_index_here(asker).await.map(ForwardReply::ReadIndex)
                 }
-                ForwardRequest::RenewLeases(ids) => self.lease_keeper.renew_here(&ids).await,
+                ForwardRequest::RenewLeases(ids) => self.lease_keeper.renew_here(&ids, None).await,
+                ForwardRequest::RenewLeasesWithVote(ids, asker) => {
+                    self.lease_keeper.renew_here(&ids, Some(asker)).await
+                }
                 ForwardRequest::LeaseTime(id) => self.lease_keeper.lease_time_here(id).await,
                 ForwardRequest::LeaderView => {
                     let view = self.views.leader_view().map(ForwardReply::LeaderView);

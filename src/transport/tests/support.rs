@@ -98,7 +98,9 @@ impl ForwardHandler for Service {
             ForwardRequest::Join(_) => Ok(ForwardReply::Joined { node_id: NodeId(9) }),
             ForwardRequest::AddLearner(peer) => Err(ClusterError::NodeIdTaken { node_id: peer.node_id }),
             ForwardRequest::ReportDisk { .. } => Ok(ForwardReply::Noted),
-            ForwardRequest::RenewLeases(ids) => Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()])),
+            ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
+                Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()]))
+            }
             ForwardRequest::LeaseTime(_) => Ok(ForwardReply::LeaseTime(None)),
             ForwardRequest::Propose(_) => std::future::pending().await,
             ForwardRequest::ChangeMembership(_) => panic!("the handler was told to panic"),
