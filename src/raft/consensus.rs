@@ -3,6 +3,7 @@
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;
 pub mod disk_reports;
+mod heartbeat_gaps;
 pub mod install_snapshot;
 pub mod membership;
 pub mod observe;

@@ -31,6 +31,7 @@ pub mod replicated_state;
 pub mod reply_memory;
 mod retry;
 mod router;
+pub mod timers;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -146,7 +147,9 @@ impl Services {
             started_at: std::time::Instant::now(),
             recovered: AtomicBool::new(false),
             removed: AtomicBool::new(false),
+            may_campaign: AtomicBool::new(true),
         });
+        tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };
         let leader = Arc::new(Leader::start(replica.clone(), voters));
         let lease_keeper = Arc::new(LeaseKeeper::start(leader.clone()));

@@ -154,7 +154,11 @@ impl AspenRouter {
         let disk = self.disks.get_mut(&id).unwrap_or_else(|| panic!("node {id} was never added"));
         let network = RouterNetwork::new(self.fabric.clone(), NodeId(id));
         let RouterSettings { timings, snapshot_every_entries, .. } = self.settings;
-        let settings = RaftSettings::new(NodeId(id), timings, snapshot_every_entries);
+        // Most of these nodes run no services, so openraft sends their heartbeats.
+        let settings = RaftSettings {
+            heartbeat_timeout_ms: timings.heartbeat_interval_ms,
+            ..RaftSettings::new(NodeId(id), timings, snapshot_every_entries)
+        };
         let supports = self.fabric.process_of(NodeId(id)).map_or(ClusterVersion::NEWEST, |it| it.supports);
         let opened = disk.start(&settings, network, supports).await;
         opened.raft.runtime_config().elect(self.settings.elections);

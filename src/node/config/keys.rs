@@ -291,8 +291,8 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Text,
         default: Default::Text("lan"),
         allowed: "lan or wan",
-        description: "The kind of network between the nodes, which selects the default heartbeat interval \
-            and election timeouts. Use `lan` within one site, and `wan` across sites or through relays.",
+        description: "The default heartbeat interval and timeouts. `lan` also suits sites with round trips of up \
+            to 300 ms. Use `wan` for slower links, or for links that pause for seconds.",
     },
     Key {
         name: "raft.heartbeat_interval_ms",
@@ -306,15 +306,16 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Number,
         default: Default::Profile,
         allowed: "milliseconds, at least twice the heartbeat interval",
-        description: "The shortest election timeout. A follower starts an election if it has not heard \
-            from the leader for a random time between the shortest and the longest timeout.",
+        description: "The shortest election timeout. An election that fails is repeated after a random \
+            time between the shortest and the longest timeout.",
     },
     Key {
         name: "raft.election_timeout_max_ms",
         kind: Kind::Number,
         default: Default::Profile,
         allowed: "milliseconds, more than election_timeout_min_ms and at most 60000",
-        description: "The longest election timeout.",
+        description: "The longest election timeout. A follower starts an election if it has not heard from the \
+            leader for this time, or for up to twice as long if the leader's heartbeats were irregular.",
     },
     Key {
         name: "raft.version_raised_after_ms",

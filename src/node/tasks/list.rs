@@ -9,7 +9,7 @@ use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{monitor, reclaim};
 use aspen_raft::service::membership::{RaftCluster, promotion, removal};
-use aspen_raft::service::{Services, compactor};
+use aspen_raft::service::{Services, compactor, timers};
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::discovery::announce::Announcer;
 use aspen_transport::discovery::gossip::Gossip;
@@ -86,6 +86,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     tasks.keep_fallible("membership", *started, |started| {
         peers::follow_membership(started.raft, started.dialer)
     });
+    tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("promotion", *services, promotion::promote);
     tasks.keep("removal", &services.replica, removal::watch);
     tasks.once("leaders", &started.raft, observe::log_leaders);

@@ -22,7 +22,7 @@ use crate::RaftHandle;
 /// one for each further attempt.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// Switches the heartbeats of one node off and on.
+/// Decides whether one node sends heartbeats.
 #[derive(Debug, Default)]
 pub struct CheckQuorum {
     /// The term in which the node leads, and since when.
@@ -30,8 +30,8 @@ pub struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    /// Looks at who has answered the node. It must be called about once in a heartbeat interval.
-    pub fn look(&mut self, raft: &RaftHandle, timings: &RaftTimings) {
+    /// Whether the node sends a heartbeat now, if it leads. It must be called once in a heartbeat interval.
+    pub fn allows_heartbeat(&mut self, raft: &RaftHandle, timings: &RaftTimings) -> bool {
         let (term, answered) = observe::look(raft, |metrics| {
             let needs_others = metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
             let leads = metrics.state == ServerState::Leader && needs_others;
@@ -46,7 +46,7 @@ impl CheckQuorum {
             let since = Instant::elapsed(&since);
             answered.map_or(since, |answered| answered.min(since))
         });
-        raft.runtime_config().heartbeat(unanswered.is_none_or(|unanswered| speaks(unanswered, timings)));
+        unanswered.is_none_or(|unanswered| speaks(unanswered, timings))
     }
 }
 

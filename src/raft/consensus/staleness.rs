@@ -16,6 +16,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
 use super::commit_notify::CommitNotify;
+use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
 
@@ -43,6 +44,7 @@ struct Heard {
     heard_at: Option<Instant>,
     /// The last leader that spoke, with its term.
     leader: Option<(u64, NodeId)>,
+    gaps: HeartbeatGaps,
 }
 
 impl Freshness {
@@ -69,8 +71,15 @@ impl Freshness {
             return;
         }
         let leader = request.vote.leader_id();
-        self.heard_leader(leader.term, leader.node_id);
-        self.lock().heard_at = Some(Instant::now());
+        let (mut heard, now) = (self.lock(), Instant::now());
+        let is_same_leader = heard.leader == Some((leader.term, leader.node_id));
+        if let Some(before) = heard.heard_at.replace(now).filter(|_| is_same_leader) {
+            heard.gaps.note(now - before, now);
+        }
+        drop(heard);
+        if !is_same_leader {
+            self.heard_leader(leader.term, leader.node_id);
+        }
     }
 
     /// A state that is applied up to `index` holds every write that was acknowledged before `moment`, when a majority
@@ -144,6 +153,11 @@ impl Freshness {
     /// Time since the leader last spoke; absent if it never did.
     pub fn last_heard(&self) -> Option<Duration> {
         self.lock().heard_at.map(|at| at.elapsed())
+    }
+
+    /// The longest recent gap between two messages of a leader.
+    pub fn longest_gap(&self) -> Duration {
+        self.lock().gaps.longest()
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Heard> {

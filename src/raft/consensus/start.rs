@@ -35,14 +35,14 @@ pub const REPLICATION_LAG_MAX_ENTRIES: u64 = 40_000;
 /// Entries of one append-entries message.
 pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 
-/// Heartbeat interval on one network, where a round trip takes a few milliseconds at most.
+/// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// Election timeout on one network, from and to. Two heartbeats may be lost, and a dead leader is replaced
-/// well within two seconds.
+/// The default election timeout, from and to. Three heartbeats may be lost, and on one network a dead leader is
+/// replaced within a second.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 
-/// Heartbeat interval over relays and between sites, where a round trip takes up to 250 ms.
+/// Heartbeat interval for links with longer round trips, or with pauses of seconds.
 pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
 
 /// Election timeout over relays and between sites, from and to. A connection that moves to another path is
@@ -66,6 +66,9 @@ pub struct RaftSettings {
     pub node_id: NodeId,
     /// The protocol's timings.
     pub timings: RaftTimings,
+    /// Time for a follower to answer a heartbeat. openraft has one setting for this and for the interval of its own
+    /// heartbeats, so the services send them in its place.
+    pub heartbeat_timeout_ms: u64,
     /// Applied entries after which a snapshot is made.
     pub snapshot_every_entries: u64,
     /// Log entries kept although a snapshot covers them.
@@ -80,6 +83,7 @@ impl RaftSettings {
         Self {
             node_id,
             timings,
+            heartbeat_timeout_ms: timings.heartbeat_timeout_ms(),
             snapshot_every_entries,
             log_kept_entries: LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES,
             replication_lag_max_entries: REPLICATION_LAG_MAX_ENTRIES,
@@ -139,7 +143,7 @@ fn config(settings: &RaftSettings) -> Config {
     let timings = &settings.timings;
     Config {
         cluster_name: "aspen".to_owned(),
-        heartbeat_interval: timings.heartbeat_interval_ms,
+        heartbeat_interval: settings.heartbeat_timeout_ms,
         election_timeout_min: timings.election_timeout_min_ms,
         election_timeout_max: timings.election_timeout_max_ms,
         enable_leader_restore: Some(restores_leader()),

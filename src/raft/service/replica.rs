@@ -41,6 +41,8 @@ pub struct Replica {
     pub(super) recovered: AtomicBool,
     /// Set while the other members reject this node.
     pub(super) removed: AtomicBool,
+    /// Cleared while this node's disk or its removal keeps it out of elections.
+    pub(super) may_campaign: AtomicBool,
 }
 
 impl Replica {

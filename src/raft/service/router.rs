@@ -11,7 +11,6 @@ use super::lease_keeper::LeaseKeeper;
 use super::reconfiguration::Reconfiguration;
 use super::replica::Replica;
 use super::retry::{Attempt, Retry};
-use crate::consensus::check_quorum::CheckQuorum;
 use crate::consensus::observe::Route;
 use crate::forward::{ControlPlane, ForwardError, ForwardReply, ForwardRequest, Forwarder};
 
@@ -157,13 +156,10 @@ impl Router {
     }
 }
 
-/// Keeps polling the leader, and silences this node while it leads without a majority, until the router is dropped.
+/// Keeps polling the leader, until the router is dropped.
 pub(super) async fn follow_leader(router: Weak<Router>) {
-    let mut silence = CheckQuorum::default();
     while let Some(router) = router.upgrade() {
-        let Replica { raft, timings, .. } = &*router.replica;
-        silence.look(raft, timings);
-        let pause = Duration::from_millis(timings.heartbeat_interval_ms);
+        let pause = Duration::from_millis(router.replica.timings.heartbeat_interval_ms);
         router.poll_leader().await;
         drop(router);
         tokio::time::sleep(pause).await;

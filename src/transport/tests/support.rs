@@ -312,7 +312,11 @@ pub(super) fn raft_settings(node_id: NodeId) -> RaftSettings {
         election_timeout_max_ms: 2_000,
         version_raised_after_ms: 1_000,
     };
-    RaftSettings::new(node_id, timings, 1_000)
+    // Most of these nodes run no services, so openraft sends their heartbeats.
+    RaftSettings {
+        heartbeat_timeout_ms: timings.heartbeat_interval_ms,
+        ..RaftSettings::new(node_id, timings, 1_000)
+    }
 }
 
 /// An endpoint that knows nothing of Aspen's manners.

@@ -9,6 +9,8 @@ use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::hosts::Hosts;
 use crate::support::writers::{Load, check};
+use aspen_raft::consensus::rpc_metrics::{Rpc, Traffic};
+use serde_json::json;
 
 const FAR: Duration = Duration::from_millis(100);
 const LESS_FAR: Duration = Duration::from_millis(40);
@@ -68,4 +70,37 @@ async fn a_cluster_whose_nodes_are_far_apart_keeps_its_leader_and_follows_one_th
     hosts[FARTHEST].readdress();
     assert_followed("the farthest", &cluster, FARTHEST, since).await;
     cluster.client().put(key("after"), value("the move")).await.expect("they take writes");
+}
+
+/// A heartbeat's answer takes longer than the heartbeat interval.
+#[tokio::test(flavor = "multi_thread")]
+async fn distant_sites_need_no_settings_and_replace_a_leader_whose_site_dies() {
+    let test = "distant_sites_need_no_settings_and_replace_a_leader_whose_site_dies";
+    let Some(mut hosts) = Hosts::make(3, test) else { return };
+    if !Hosts::can_be_far_apart(test) {
+        return;
+    }
+    for host in 0..3 {
+        hosts.move_away(host, Duration::from_millis(55));
+    }
+    let cluster = Cluster::start_on(&hosts, 3, &[]).await;
+    let leader = cluster.leader().await;
+    let (node, survivor) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
+    let term = node.status().await.term;
+    let heartbeats = Traffic::Rpc(Rpc::Heartbeat).series(true);
+    let before = node.figure(&heartbeats);
+    eventually("idle followers answer heartbeats", async || node.figure(&heartbeats) >= before + 20.0).await;
+    assert_eq!(node.status().await.term, term, "there was no election");
+
+    survivor.post("/leases", &json!({ "ttl_s": 60, "lease": 42 })).ok();
+    let began = Instant::now();
+    survivor.post("/leases/42/renew", &json!({})).ok();
+    println!("a follower renewed a lease in {:?}", began.elapsed());
+
+    survivor.client().put(key("before"), value("the loss")).await.unwrap();
+    hosts[leader].cut();
+    let began = Instant::now();
+    survivor.client().put(key("after"), value("the loss")).await.expect("the other sites elect a leader");
+    println!("a write was acknowledged {:?} after the leader's site was cut off", began.elapsed());
+    assert_eq!(survivor.value("before").as_deref(), Some("the loss"));
 }

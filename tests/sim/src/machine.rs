@@ -13,7 +13,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_raft::service::membership::RaftCluster;
-use aspen_raft::service::{ServiceParts, Services, compactor};
+use aspen_raft::service::{ServiceParts, Services, compactor, timers};
 use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
@@ -270,6 +270,7 @@ impl Machine {
         let settings = RaftSettings {
             node_id: self.id,
             timings: self.settings.timings(),
+            heartbeat_timeout_ms: self.settings.timings().heartbeat_timeout_ms(),
             snapshot_every_entries: self.settings.snapshot_every,
             log_kept_entries: self.settings.log_kept,
             replication_lag_max_entries: self.settings.lag_max,
@@ -312,6 +313,7 @@ impl Machine {
 
         let recovering = service.clone();
         tokio::spawn(async move { recovering.replica.recover().await });
+        tokio::spawn(timers::campaign(service.replica.clone()));
         let keeper = service.lease_keeper.clone();
         tokio::spawn(async move { keeper.expire().await });
         tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));

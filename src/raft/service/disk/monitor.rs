@@ -21,6 +21,7 @@ use crate::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
 use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
 use crate::service::Services;
+use std::sync::atomic::Ordering;
 
 /// Looks at the disk again and again. Runs until it is dropped.
 pub async fn watch(services: Services) {
@@ -83,6 +84,7 @@ impl Watch {
         }
         let may_campaign = self.may_campaign(services, &status, now) && !services.replica.is_removed();
         services.replica.raft.runtime_config().elect(may_campaign);
+        services.replica.may_campaign.store(may_campaign, Ordering::Release);
         if !status.state.may_lead() {
             match services.replica.route() {
                 Route::Remote(leader) => self.report(services, leader, status, now),

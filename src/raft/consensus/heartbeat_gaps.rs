@@ -1,0 +1,44 @@
+//! The longest recent gap between two messages of the leader, which round trips, jitter and loss all lengthen.
+
+use std::time::{Duration, Instant};
+
+/// A gap counts for one to two windows.
+const WINDOW: Duration = Duration::from_secs(30);
+
+/// The longest gaps of the current window and of the one before.
+#[derive(Debug, Default)]
+pub(super) struct HeartbeatGaps {
+    window_began: Option<Instant>,
+    current: Duration,
+    previous: Duration,
+}
+
+impl HeartbeatGaps {
+    pub(super) fn note(&mut self, gap: Duration, now: Instant) {
+        if self.window_began.is_none_or(|began| now - began >= WINDOW) {
+            self.previous = std::mem::take(&mut self.current);
+            self.window_began = Some(now);
+        }
+        self.current = self.current.max(gap);
+    }
+
+    pub(super) fn longest(&self) -> Duration {
+        self.current.max(self.previous)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_gap_counts_for_a_window_and_is_forgotten_after_two() {
+        let (mut gaps, began) = (HeartbeatGaps::default(), Instant::now());
+        let (short, long) = (Duration::from_millis(200), Duration::from_millis(700));
+        gaps.note(long, began);
+        gaps.note(short, began + WINDOW);
+        assert_eq!(gaps.longest(), long);
+        gaps.note(short, began + 2 * WINDOW);
+        assert_eq!(gaps.longest(), short);
+    }
+}

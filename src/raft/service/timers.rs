@@ -1,0 +1,94 @@
+//! Heartbeats and elections, at the times that openraft's fixed settings cannot express.
+//!
+//! openraft drops a heartbeat that is not answered within its interval, and campaigns only a whole election timeout after
+//! the leader's lease has ended. Here, heartbeats are sent more often than they time out, and a follower campaigns at the
+//! end of the lease if its link has been steady. On a link with long gaps it waits longer, up to openraft's own timer.
+//!
+//! # Invariants
+//! An election from here begins with a pre-vote, so it succeeds only if a majority has not heard the leader for a lease.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use openraft::ServerState;
+
+use super::replica::Replica;
+use crate::consensus::check_quorum::CheckQuorum;
+use crate::consensus::observe;
+use crate::consensus::timings::RaftTimings;
+
+/// A leader counts as unresponsive after this many of its longest recent gaps.
+const GAPS_UNTIL_ELECTION: u32 = 3;
+
+/// Pre-votes in one heartbeat interval. Another voter refuses until its own lease of the leader has ended.
+const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
+
+/// Sends heartbeats while this node leads a majority, until the replica is dropped.
+pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
+    let mut check_quorum = CheckQuorum::default();
+    while let Some(replica) = replica.upgrade() {
+        let Replica { raft, timings, .. } = &*replica;
+        raft.runtime_config().heartbeat(false);
+        if check_quorum.allows_heartbeat(raft, timings) {
+            // If Raft has stopped, its actor reports that.
+            raft.trigger().heartbeat().await.ok();
+        }
+        let interval = Duration::from_millis(timings.heartbeat_interval_ms);
+        drop(replica);
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
+pub async fn campaign(replica: Arc<Replica>) {
+    let Replica { raft, timings, freshness, may_campaign, .. } = &*replica;
+    let interval = Duration::from_millis(timings.heartbeat_interval_ms);
+    loop {
+        let timeout = election_timeout(timings, freshness.longest_gap());
+        let pause = match freshness.last_heard() {
+            Some(unheard) if unheard < timeout => timeout - unheard,
+            Some(unheard) if unheard < own_timer(timings) => {
+                // A vote that is not committed belongs to an election in progress, which another one would abort.
+                let follows = observe::look(raft, |metrics| {
+                    metrics.state == ServerState::Follower && metrics.vote.is_committed()
+                });
+                if follows && may_campaign.load(Ordering::Acquire) {
+                    let with_pre_vote = true;
+                    raft.trigger().elect(with_pre_vote).await.ok();
+                }
+                interval / PRE_VOTES_PER_HEARTBEAT
+            }
+            _ => interval,
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Time without a message from the leader after which this node campaigns.
+fn election_timeout(timings: &RaftTimings, longest_gap: Duration) -> Duration {
+    let lease = Duration::from_millis(timings.election_timeout_max_ms);
+    (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, own_timer(timings))
+}
+
+/// The least time after which openraft campaigns by itself.
+fn own_timer(timings: &RaftTimings) -> Duration {
+    Duration::from_millis(timings.election_timeout_max_ms + timings.election_timeout_min_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_timeout_follows_the_gaps_between_the_lease_and_the_timer_of_openraft() {
+        let timings = RaftTimings {
+            heartbeat_interval_ms: 200,
+            election_timeout_min_ms: 500,
+            election_timeout_max_ms: 800,
+            version_raised_after_ms: 0,
+        };
+        let timeout_ms = |gap_ms| election_timeout(&timings, Duration::from_millis(gap_ms)).as_millis();
+        assert_eq!([0, 210, 400, 5_000].map(timeout_ms), [800, 800, 1_200, 1_300]);
+    }
+}
