@@ -97,6 +97,7 @@ step() {
   shift
   printf 'run           %s%s\n' "$name" "${ABOUT[$name]:+: ${ABOUT[$name]}}"
   if { time "$@" >"$log" 2>&1 </dev/null; } 2>"$log.cpu"; then
+    # The CPU time of a step in the foreground includes that of a lane which ended during it.
     printf 'ok    %4d s  %s (CPU %d s)\n' $((SECONDS - began)) "$name" $(($(<"$log.cpu")))
     tell_skipped_tests "$name" "$log"
     # What a script left out by itself.
@@ -222,7 +223,7 @@ in_simulation() {
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 
 # The tested programs are built after that of the next version, whose place they take. What follows this step runs no
-# cargo, which would wait for the lock that the lints hold.
+# cargo under nextest, because that would wait for the lock that the lints hold.
 build_tests() {
   build_next_version && cargo test --locked --no-run "${TESTED_BUILD[@]}" || return
   if has_nextest; then
@@ -286,11 +287,16 @@ in_rustdoc() {
   RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked --no-deps --document-private-items
 }
 
+# The features that users build with. Cargo repeats the warnings of what it has checked before.
+builds_without_warnings() {
+  cargo check --locked --bins 2>&1 | tee "$LOGS/default-build" && ! grep -q '^warning' "$LOGS/default-build"
+}
+
 lint_steps() {
   local benchmarks=benches/compare-etcd/Cargo.toml
   step doctests cargo test --locked --no-fail-fast --doc "${TESTED_BUILD[@]}"
   step clippy cargo clippy --locked "${TESTED_BUILD[@]}" --all-targets -- -D warnings
-  step default-build cargo check --locked --bins
+  step default-build builds_without_warnings
   step rustdoc in_rustdoc
   step benchmarks-format cargo fmt --check --manifest-path "$benchmarks"
   step benchmarks-clippy cargo clippy --locked --manifest-path "$benchmarks" --all-targets -- -D warnings
@@ -382,7 +388,8 @@ in_background installing_steps
 in_background when_idle simulation_steps
 step without-hiqlite refuses_hiqlite
 step build build_tests
-in_background when_idle lint_steps
+# Without nextest the tests need cargo's lock too.
+if has_nextest; then in_background when_idle lint_steps; else lint_steps; fi
 await_oldest_lane
 
 if ! is_selected deny; then

@@ -23,7 +23,7 @@ build_next_version() {
 # find_binaries: sets ASPEN_BINARIES to the directory of aspen-node and aspen, and builds them unless it is set.
 find_binaries() {
   [[ -z ${ASPEN_BINARIES:-} ]] || return 0
-  build_tested
+  build_tested || return
   ASPEN_BINARIES="${CARGO_TARGET_DIR:-target}/debug"
 }
 

@@ -20,7 +20,7 @@ const CHECKPOINT: Component = "checkpoints and other upkeep";
 /// Functions and the component that they belong to, the more telling ones first: of one function, the first
 /// rule counts.
 const RULES: [(&str, Component); 30] = [
-    ("DiskState::apply", "apply"),
+    ("store::Store::apply", "apply"),
     ("store::read_pool", "read of the state"),
     ("transport::raft::forward", "forward"),
     ("noq_udp", "network: UDP"),
@@ -134,7 +134,7 @@ fn component(thread: &str, stack: &[String]) -> Component {
         return CHECKPOINT;
     }
     // All that is below it serves the batch, whatever library it is in.
-    let whole = ["DiskState::apply", "store::read_pool"];
+    let whole = ["store::Store::apply", "store::read_pool"];
     if let Some(found) = whole.iter().find(|name| stack.iter().any(|frame| frame.contains(*name))) {
         return rule_of(found).expect("the rules know it");
     }
