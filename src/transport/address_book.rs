@@ -72,7 +72,7 @@ pub enum DeclareError {
     Own(NodeId),
     /// Another node has this node's id.
     #[error(
-        "the ticket names node {0}, which is this node's own id, with another key: give one of them another id"
+        "the ticket names node {0}, which is this node's ID, but has a different key: give one of the two nodes another ID"
     )]
     OwnId(NodeId),
     /// A known node has another key.
@@ -482,9 +482,9 @@ impl State {
     }
 
     fn node_of(&self, key: &PublicKey) -> Option<NodeId> {
-        let known = self.members.nodes.iter().chain(&self.vouched.nodes).chain(&self.declared);
-        // A key that joins again gets a higher ID, and a log that is being replayed may still have the earlier one.
-        known.filter(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id).max()
+        // A key can join again under another ID, and what a member has reported is newer than this node's log.
+        let mut known = self.vouched.nodes.iter().chain(&self.members.nodes).chain(&self.declared);
+        known.find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
     }
 
     /// A node's info with the addresses that are newest in front of those it had before.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aspen_client::token::HttpToken;
-use aspen_model::{Founders, NodeId, Peer, PublicKey};
+use aspen_model::{Founders, Peer};
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
@@ -201,10 +201,16 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
         match book.declare_configured(peer(setting)?) {
             // One list of peers for all nodes names each of them as well.
             Ok(()) | Err(DeclareError::Own(_)) => {}
-            Err(DeclareError::OtherId { key, known, given }) if has_rejoined(metadata, key, known, given) => {
-                tracing::warn!(
-                    "`peers` lists the key {key} as node {given}, but that key has joined again as node {known}: update the entry"
-                );
+            // A member's key has joined again, which gave it a higher ID. Either side may have missed that.
+            Err(DeclareError::OtherId { key, known, given }) if metadata.once_members().contains(&key) => {
+                if known > given {
+                    tracing::warn!(
+                        "`peers` lists the key {key} as node {given}, but that key has joined again as node {known}: update the entry"
+                    );
+                } else {
+                    book.forget(known);
+                    book.declare_configured(peer(setting)?)?;
+                }
             }
             Err(error) => return Err(error.into()),
         }
@@ -212,11 +218,6 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
     book.recall_members(&metadata.once_members());
     book.recall_processes(metadata.processes());
     Ok(book)
-}
-
-/// Whether this node knew a key as a member under a later ID than the settings give it.
-fn has_rejoined(metadata: &Metadata, key: PublicKey, known: NodeId, given: NodeId) -> bool {
-    known > given && metadata.once_members().contains(&key)
 }
 
 /// The node that a setting names.

@@ -96,6 +96,8 @@ impl Hellos {
         }
         let own = self.endpoint.node_id();
         if known != hello.node_id {
+            // The key may have joined again in an entry that this node lacks.
+            self.endpoint.book.have_members_asked();
             return Err(Refusal::NotYou { known, claimed: hello.node_id });
         }
         if hello.target != own {
