@@ -35,8 +35,8 @@ Exit codes:
 const VERIFY_CODES: &str = "\
 Exit codes:
   0  no corruption was found
-  1  the data is corrupt
-  2  nothing was checked: the node is running, or there is no data";
+  1  a file is corrupt or unreadable
+  2  nothing was checked: the node is running, there is no data, or a newer Aspen wrote it";
 
 const REPAIR_CODES: &str = "\
 Corrupt files are kept under another name. A corrupt log or corrupt metadata cannot be repaired, because
@@ -45,7 +45,7 @@ the node must not vote again with what is left. The command then prints the step
 Exit codes:
   0  the state was repaired, or needed no repair
   1  the data cannot be repaired
-  2  nothing was changed: the node is running, or there is no data";
+  2  nothing was changed: the node is running, there is no data, or a newer Aspen wrote it";
 
 const RECOVER_CODES: &str = "\
 The node keeps its data and its ID, and becomes the only member of a cluster with a new cluster ID.
@@ -167,7 +167,7 @@ pub struct Flags {
 
     /// Join a cluster with a ticket from `aspen ticket new`; the cluster assigns the node ID. The ticket is a
     /// secret, so services should use --join-ticket-file
-    #[arg(long, value_name = "TICKET")]
+    #[arg(long, value_name = "TICKET", value_parser = not_blank)]
     pub join: Option<String>,
 
     /// File with a join ticket, with mode 0600 [default: the systemd credential join-ticket, or none]
@@ -316,6 +316,16 @@ impl Flags {
     }
 }
 
+/// An empty ticket is what a failed `aspen ticket new` leaves. Without one, the node would start a cluster of its own.
+fn not_blank(ticket: &str) -> Result<String, &'static str> {
+    if ticket.trim().is_empty() {
+        return Err(
+            "the ticket is empty. Run `aspen ticket new` on a member, and pass the word that it prints",
+        );
+    }
+    Ok(ticket.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -365,5 +375,13 @@ mod tests {
         let flags = Flags::try_parse_from(["aspen-node", "keygen"]).unwrap();
         assert!(matches!(flags.command, Some(Command::Keygen { out }) if out.ends_with("iroh-secret-key")));
         assert!(Flags::try_parse_from(["aspen-node", "--node-id", "1", "keygen"]).is_err());
+    }
+
+    #[test]
+    fn an_empty_join_ticket_is_refused() {
+        for ticket in ["", " \n"] {
+            let error = Flags::try_parse_from(["aspen-node", "--join", ticket]).unwrap_err();
+            assert!(error.to_string().contains("the ticket is empty"), "{error}");
+        }
     }
 }
