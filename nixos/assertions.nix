@@ -33,8 +33,8 @@ in
   {
     assertion = cfg.nodeId != null || cfg.joinTicketFile != null;
     message = ''
-      services.aspen.nodeId is not set: give each node of the cluster a number of its own, from 1 on, or
-      set services.aspen.joinTicketFile, with which the cluster allots one.
+      services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or
+      set services.aspen.joinTicketFile, with which the cluster assigns one.
     '';
   }
   {
@@ -71,7 +71,7 @@ in
     message = ''
       services.aspen.settings has ${lib.concatStringsSep ", " secretSettings}: the node runs as a user of its
       own, which cannot read root's files. Use services.aspen.secretKeyFile, httpTokenFile, joinTicketFile,
-      hiqlite.secretRaftFile and hiqlite.secretApiFile; systemd hands those over.
+      hiqlite.secretRaftFile and hiqlite.secretApiFile; systemd passes those to the node.
     '';
   }
   {

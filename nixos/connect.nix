@@ -35,7 +35,7 @@ in
       inherit (address) type;
       default = "127.0.0.1:4600";
       example = "127.0.0.1:2379";
-      description = "Loopback address to open. Every user of the machine has the client's rights there.";
+      description = "Loopback address to open. Every user of the machine has the client's permissions there.";
     };
   };
 
@@ -51,7 +51,7 @@ in
       {
         assertion = address.isLoopback cfg.listen;
         message = ''
-          services.aspen.connect.listen = "${cfg.listen}" would give other machines the client's rights. Set it
+          services.aspen.connect.listen = "${cfg.listen}" would give other machines the client's permissions. Set it
           to a loopback address.
         '';
       }

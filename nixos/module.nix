@@ -116,8 +116,8 @@ in
       default = null;
       example = 1;
       description = ''
-        The node's number in its cluster. It never changes, and is never used again for another machine or
-        an empty disk. Leave it out with {option}`joinTicketFile`: then the cluster allots it.
+        The node's ID in its cluster. It never changes, and is never used again for another machine or
+        an empty disk. Leave it out with {option}`joinTicketFile`: the cluster then assigns it.
       '';
     };
 
@@ -125,9 +125,9 @@ in
       type = types.bool;
       default = false;
       description = ''
-        Whether to let other machines in: to the UDP port of `settings.iroh_addr`, to the TCP ports of
-        `settings.http_addr` and `settings.metrics_addr` unless they are on loopback, to that of `settings.serve_relay`
-        if the node serves a relay, and to those of `settings.hiqlite.raft_addr` and `api_addr` if it is a node of Hiqlite.
+        Whether to open the node's ports in the firewall: the UDP port of `settings.iroh_addr`, the TCP ports of
+        `settings.http_addr` and `settings.metrics_addr` unless they are on loopback, that of `settings.serve_relay`
+        if the node serves a relay, and those of `settings.hiqlite.raft_addr` and `api_addr` on an embedded Hiqlite node.
       '';
     };
 
@@ -136,8 +136,8 @@ in
       default = null;
       example = "/run/secrets/aspen-key";
       description = ''
-        File with the node's secret key, as `aspen-node keygen` writes it. systemd hands it to the node, so
-        root alone need be able to read it. Without one the node makes a key in its state directory.
+        File with the node's secret key, as `aspen-node keygen` writes it. systemd passes it to the node, so
+        only root needs to read it. Without it, the node generates a key in its state directory.
       '';
     };
 
@@ -147,7 +147,7 @@ in
       example = "/run/secrets/aspen-http-token";
       description = ''
         File with the bearer token that requests to the HTTP API must carry. Needed if
-        `settings.http_addr` is no loopback address, unless {option}`tls.clientCaFile` is set.
+        `settings.http_addr` is not a loopback address, unless {option}`tls.clientCaFile` is set.
       '';
     };
 
@@ -156,8 +156,8 @@ in
       default = null;
       example = "/run/secrets/aspen-join-ticket";
       description = ''
-        File with a ticket of `aspen ticket new`, with which a new node joins a running cluster. The node
-        looks at it on its first start only, but systemd needs the file on every one.
+        File with a ticket from `aspen ticket new`, with which a new node joins a running cluster. The node
+        reads it only at its first start, but systemd needs the file at every start.
       '';
     };
 
@@ -177,8 +177,8 @@ in
         }
       '';
       description = ''
-        All nodes of the cluster, this one included: write them down once, and import that into each host.
-        New nodes with the same peers found one cluster by themselves, unless `settings.bootstrap` says
+        All nodes of the cluster, this one included: define them once, and import that file on each host.
+        New nodes with the same peers bootstrap one cluster automatically, unless `settings.bootstrap` says
         otherwise. A node that is added later joins with a ticket.
       '';
       type = types.attrsOf (
@@ -187,7 +187,7 @@ in
             nodeId = mkOption {
               type = types.ints.positive;
               example = 1;
-              description = "The node's number.";
+              description = "The node's ID.";
             };
             publicKey = mkOption {
               type = types.strMatching "[0-9a-fA-F]{64}" // {
@@ -206,7 +206,7 @@ in
               ];
               description = ''
                 IP addresses and UDP ports at which the node can be reached; names are not resolved. A node
-                without any is met over its relay, or calls the others itself.
+                without addresses is reached through its relay, or connects to the others itself.
               '';
             };
             relayUrl = mkOption {
@@ -229,8 +229,8 @@ in
       default = "disabled";
       example = "https://relay.example.com";
       description = ''
-        Relay for nodes that find no direct path to each other: `disabled`, so that nothing calls out; `n0`,
-        the public ones; or the URL of an own one.
+        Relay for nodes that find no direct path to each other: `disabled`, so that the node contacts no outside service; `n0`,
+        the public relays; or the URL of your own relay.
       '';
     };
 
@@ -240,7 +240,7 @@ in
         default = null;
         example = "/run/secrets/aspen-hiqlite-raft";
         description = ''
-          File with the secret that nodes of a Hiqlite cluster prove to each other: 16 or more visible ASCII
+          File with the secret with which the nodes of a Hiqlite cluster authenticate each other: 16 or more visible ASCII
           characters, the same on all of them. Needed if `settings.control_backend` is `hiqlite`, unless
           `settings.hiqlite.mode` is `remote`.
         '';
@@ -251,7 +251,7 @@ in
         default = null;
         example = "/run/secrets/aspen-hiqlite-api";
         description = ''
-          File with the secret that clients of a Hiqlite cluster prove, of the same kind. Needed if
+          File with the secret with which clients authenticate to a Hiqlite cluster, in the same format. Needed if
           `settings.control_backend` is `hiqlite`.
         '';
       };
@@ -279,7 +279,7 @@ in
             wildcard.
           '';
           allowed_hosts = setting (types.listOf types.nonEmptyStr) [ "aspen.internal" ] ''
-            Host names that a node without a token answers to, beside `localhost`, IP addresses and the advertised
+            Host names that a node without a token accepts, in addition to `localhost`, IP addresses and the advertised
             names. `*` allows all.
           '';
           metrics_addr = setting address.type "127.0.0.1:2381" ''
@@ -326,7 +326,7 @@ in
             type = types.bool;
             default = false;
             example = true;
-            description = "Whether a node that joins with a ticket stays without a vote.";
+            description = "Whether a node that joins with a ticket stays a learner.";
           };
           network_profile = mkOption {
             type = types.enum [
@@ -335,7 +335,7 @@ in
             ];
             default = "lan";
             example = "wan";
-            description = "Timings of consensus: `lan` for one network, `wan` for several sites or relays.";
+            description = "Raft timings: `lan` for one network, `wan` for several sites or relays.";
           };
           iroh_mdns = mkOption {
             type = types.bool;
@@ -347,7 +347,7 @@ in
             '';
           };
           serve_relay = setting address.type "192.0.2.1:4602" ''
-            IP address and TCP port of a relay that the node serves to its cluster alone.
+            IP address and TCP port of a relay that the node serves only to its own cluster.
           '';
           log_filter = setting types.str "info,aspen_transport=debug" ''
             Which logs are written: a level, and comma-separated target=level pairs.
@@ -362,7 +362,7 @@ in
             Disk space that is reserved for deletes and compaction.
           '';
           kv.history_revisions = setting types.ints.positive 100000 ''
-            Revisions of history that can be read and watched from.
+            Number of revisions that automatic compaction keeps, whatever their age. If it is not set, at least 15 minutes are kept unless disk space is low.
           '';
           hiqlite.mode =
             setting
@@ -393,7 +393,7 @@ in
         };
         default = "/var/lib/aspen-backup";
         example = "/mnt/backup/aspen";
-        description = "Where backups go. It is made if it is missing, and root alone can read it.";
+        description = "Where backups go. It is created if it is missing, and only root can read it.";
       };
 
       schedule = mkOption {

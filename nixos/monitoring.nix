@@ -73,7 +73,7 @@ in
       tls = {
         enable = lib.mkEnableOption "scraping over HTTPS";
         caFile = optional types.path "/etc/aspen/ca.pem" ''
-          PEM file with the authority of the nodes' certificates, if the system does not trust it.
+          PEM file with the CA of the nodes' certificates, if the system does not trust it.
         '';
         clientCertFile = optional types.externalPath "/run/secrets/aspen-prometheus.pem" ''
           PEM file with a client certificate and its private key, for nodes that ask for one. Only root has to read

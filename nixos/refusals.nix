@@ -114,7 +114,7 @@ let
   rootsFile = setting: ''
     services.aspen.settings has ${setting}: the node runs as a user of its own, which cannot read root's files. Use
     services.aspen.secretKeyFile, httpTokenFile, joinTicketFile, hiqlite.secretRaftFile and hiqlite.secretApiFile;
-    systemd hands those over.
+    systemd passes those to the node.
   '';
   withoutSecret = options: ''
     services.aspen.settings.control_backend is "hiqlite", and ${options} is not set: nodes and clients of a
@@ -128,8 +128,8 @@ let
     "no node id" = {
       given = removeAttrs good [ "nodeId" ];
       says = ''
-        services.aspen.nodeId is not set: give each node of the cluster a number of its own, from 1 on, or set
-        services.aspen.joinTicketFile, with which the cluster allots one.
+        services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or set
+        services.aspen.joinTicketFile, with which the cluster assigns one.
       '';
     };
     "no entry of its own" = {
@@ -230,7 +230,7 @@ let
     "a tunnel for other machines" = {
       given = withConnect { connect.listen = "0.0.0.0:2379"; };
       says = ''
-        services.aspen.connect.listen = "0.0.0.0:2379" would give other machines the client's rights. Set it to a
+        services.aspen.connect.listen = "0.0.0.0:2379" would give other machines the client's permissions. Set it to a
         loopback address.
       '';
     };

@@ -37,7 +37,7 @@ in
         PEM file with the certificate's private key. {option}`tls.group` must be able to read it.
       '';
       clientCaFile = optional types.path "/etc/aspen/clients.pem" ''
-        PEM file with authorities. With it every client must show a certificate that one of them has signed.
+        PEM file with CA certificates. With it every client must show a certificate that one of them has signed.
       '';
       group = optional types.str "acme" ''
         Group that may read the TLS files. The node runs as a member of it. The node cannot see files in home
@@ -50,7 +50,7 @@ in
         The node's address, by a name that is in its certificate. Needed with {option}`tls.certFile`.
       '';
       caFile = optional types.path "/etc/aspen/ca.pem" ''
-        PEM file with the authority of the node's certificate, if the system does not trust it.
+        PEM file with the CA of the node's certificate, if the system does not trust it.
       '';
       clientCertFile = optional types.externalPath "/run/secrets/aspen-backup.pem" ''
         PEM file with a client certificate and its private key. Needed with {option}`tls.clientCaFile`.

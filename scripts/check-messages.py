@@ -18,7 +18,8 @@ ROOT = Path(__file__).resolve().parent.parent
 SOURCE = ROOT / "src"
 SNAPSHOTS = ROOT / "tests/snapshots/messages"
 
-LEFT_OUT = {"tests", "testing", "fuzz", "fakes", "messages"}
+LEFT_OUT = {"tests", "testing", "fuzz", "fakes"}
+GENERATED = SOURCE / "model/messages"
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}", re.M | re.S)
 USES_CLAP = re.compile(r"derive\([^)]*\b(?:Parser|Args|Subcommand|ValueEnum)\b")
 RUST_TOKEN = re.compile(
@@ -54,7 +55,7 @@ def script_texts(source: str) -> Iterator[str]:
 def snapshot_of(crate: Path) -> str:
     lines: list[str] = []
     for file in sorted([*crate.rglob("*.rs"), *crate.rglob("*.js")]):
-        if LEFT_OUT.intersection(file.relative_to(crate).with_suffix("").parts):
+        if LEFT_OUT.intersection(file.relative_to(crate).with_suffix("").parts) or file.parent == GENERATED:
             continue
         extract = rust_texts if file.suffix == ".rs" else script_texts
         texts = [text for text in dict.fromkeys(extract(file.read_text())) if SEVERAL_WORDS.search(text)]

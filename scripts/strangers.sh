@@ -75,6 +75,6 @@ ratio() {
   awk -F'\t' -v column="$1" '{ value[$1] = $column } NR % 2 == 0 { print value["strangers"] / value["alone"] }' "$work/rounds" |
     sort -g | awk '{ v[NR] = $1 } END { printf "%.3f (%.3f to %.3f)", v[int((NR + 1) / 2)], v[1], v[NR] }'
 }
-for column in "2 throughput" "3 p50" "4 p99" "5 processor time an operation"; do
+for column in "2 throughput" "3 p50" "4 p99" "5 CPU time per operation"; do
   echo "${column#* }, with strangers to without: $(ratio "${column%% *}")"
 done

@@ -1,7 +1,7 @@
 //! The HTTP interface: JSON in and out, for clients, operators and probes.
 //!
 //! Handlers are thin: they parse, call one of the two interfaces of [`aspen_raft::backend`] (or
-//! [`PeerExchange`]), and map the result. This layer never touches Raft, storage or the transport.
+//! [`PeerExchange`]), and map the result. etcd's API and authentication also read the state through `aspen_store`.
 //! Answers are JSON, except gRPC, event streams, metrics, backups and the console. `error` alone decides which failure
 //! has which status. What the JSON means is defined in [`aspen_model::json`].
 //!

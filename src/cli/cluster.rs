@@ -101,7 +101,7 @@ fn upgrade_line(status: &ClusterStatus) -> Option<String> {
     let outdated: Vec<String> = outdated.map(|member| member.node_id.to_string()).collect();
     Some(if outdated.is_empty() {
         format!(
-            "the cluster moves to version {next} once no member has restarted for a while; a downgrade is then impossible"
+            "the cluster moves to version {next} once no member has restarted for raft.version_raised_after_ms (ten minutes by default); a downgrade is then impossible"
         )
     } else {
         format!(

@@ -40,6 +40,9 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
+    if command.as_ref().is_some_and(|command| command.starts_with("ETCDCTL_USER=")) {
+        lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
+    }
     lines.extend(command.map(|command| format!("Try:\n  {command}")));
     Some(lines.join("\n"))
 }

@@ -100,11 +100,29 @@ impl Reach {
     pub(super) fn complete(&self, message: &str) -> String {
         let parts = message.split('`').enumerate().map(|(number, part)| match part.strip_prefix("aspen ") {
             Some(command) if number % 2 == 1 && is_for_same_cluster(command) => {
-                format!("{} {command}", self.program_except(&command.split(' ').collect::<Vec<_>>())).into()
+                self.complete_command(command).into()
             }
             _ => Cow::from(part),
         });
         parts.collect::<Vec<_>>().join("`")
+    }
+
+    fn complete_command(&self, command: &str) -> String {
+        let addresses =
+            self.0.iter().find(|(flag, _)| *flag == "--addr").map(|(_, list)| list.to_string_lossy());
+        let several: Vec<&str> =
+            addresses.iter().filter(|list| list.contains(',')).flat_map(|list| list.split(',')).collect();
+        let words: Vec<&str> = command.split(' ').collect();
+        let words = match &words[..] {
+            // `init` takes one address, and only the user knows which.
+            ["init", ..] if !several.is_empty() => [&["--addr", "NODE_ADDRESS"], &words[..]].concat(),
+            // A cluster's ID must be confirmed for all of its addresses.
+            ["--addr", one, rest @ ..] if several.contains(one) && rest.first() == Some(&"--cluster-id") => {
+                rest.to_vec()
+            }
+            _ => words,
+        };
+        format!("{} {}", self.program_except(&words), words.join(" "))
     }
 
     /// The name of the program, and the flags that are not among `present`.
@@ -145,6 +163,11 @@ mod tests {
         let flags = "--addr 'http://10.0.0.1:1,http://10.0.0.2:2' --token-file '/my files/token'";
         for (advice, completed) in [
             ("see `aspen status`, or not", format!("see `aspen {flags} status`, or not")),
+            ("`aspen init`", "`aspen --token-file '/my files/token' --addr NODE_ADDRESS init`".to_owned()),
+            (
+                "`aspen --addr http://10.0.0.2:2 --cluster-id 7 status`",
+                format!("`aspen {flags} --cluster-id 7 status`"),
+            ),
             ("`aspen compact REVISION`", format!("`aspen {flags} compact REVISION`")),
             (
                 "`aspen --addr http://a:1 --cluster-id 7 status`",

@@ -65,7 +65,7 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
             None => (None, format!("its agent gave no answer within {waited_ms} ms")),
         },
         // It is there, but does not say how it is.
-        Ok(_) => (None, "it answered another request".to_owned()),
+        Ok(_) => (None, "it sent the response to a different request".to_owned()),
         Err(error) => (None, error.to_string()),
     };
     let reachable = unreachable_since_ms.is_none();

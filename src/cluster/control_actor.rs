@@ -243,12 +243,12 @@ async fn operate(
     }
     let _permit =
         permits.try_acquire().map_err(|_| AgentError::Busy { node_id, in_work: CALLS_MAX_COUNT })?;
-    tracing::info!("an operator asks node {node_id}: {request:?}");
+    tracing::info!("operator request for node {node_id}: {request:?}");
     let answer = handler.operate(request).await;
     // A larger frame would end the session, and with it all other calls.
     if serde_json::to_vec(&answer).is_ok_and(|bytes| bytes.len() > ANSWER_MAX_BYTES) {
-        let reason = format!("it has more than the {} that can be sent", ByteSize(ANSWER_MAX_BYTES as u64));
-        return Err(AgentError::Failed { node_id, what: "an answer".to_owned(), reason });
+        let reason = format!("it exceeds the limit of {}", ByteSize(ANSWER_MAX_BYTES as u64));
+        return Err(AgentError::Failed { node_id, what: "sending the response".to_owned(), reason });
     }
     answer
 }

@@ -484,7 +484,7 @@ impl KvError {
             Self::KeyNotFound { .. } => "put the key with a value first",
             Self::ValueProvided => "omit either the value or ignore_value",
             Self::LeaseProvided => "omit either the lease or ignore_lease",
-            Self::LeaseNotFound => "grant a new lease, or put the key without one",
+            Self::LeaseNotFound => "it has expired or was revoked: grant a new lease",
             Self::LeaseExists { .. } => "omit the ID, so that the cluster chooses one",
             Self::LeaseTooLong { .. } => "use a shorter TTL, or put the key without a lease",
             Self::TooManyLeases { .. } => "revoke unused leases, or attach several keys to one lease",

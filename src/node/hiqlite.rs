@@ -198,7 +198,7 @@ fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<()
 /// Whether the node may found a cluster, and what tells its part to go on.
 fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Founding, Option<Arc<Notify>>) {
     if node_id != NodeId(1) {
-        let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen init` there, then add this node with its ticket";
+        let waits_for = "Hiqlite bootstraps a cluster on node 1; run `aspen --addr NODE_1_ADDRESS init`, then add this node with its ticket";
         return (Founding::Never(waits_for.to_owned()), None);
     }
     let founded = Arc::new(Notify::new());

@@ -38,7 +38,7 @@ pub struct Outcome {
 pub enum CareError {
     /// The node runs.
     #[error(
-        "the node that uses {} is running{}: stop it first. A running node scrubs its data in the background",
+        "the node that uses {} is running{}: stop it first",
         dir.display(), pid.map_or(String::new(), |pid| format!(" as process {pid}"))
     )]
     Running {
@@ -352,7 +352,7 @@ fn account(plan: &Plan, repaired: &Repaired) -> String {
 fn replacement(dir: &Path, report: &Report) -> String {
     let id = report.node_id.map_or("N".to_owned(), |id| id.to_string());
     // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
-    let named = dir.file_name().map(|name| dir.with_file_name(name));
+    let named = dir.file_name().map(|name| dir.with_file_name(name)).filter(|named| !named.is_symlink());
     let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
     let whose = match report.node_id {
         Some(_) => "",
@@ -415,7 +415,7 @@ fn survivor(dir: &Path, plan: &RecoveryPlan) -> String {
             index(last.map(|last| last.index))
         ));
         line(
-            "  If other nodes survived, run `aspen-node recover` on each without --yes, and pick the highest last log entry:"
+            "  If other nodes survived, run `aspen-node recover --data-dir DIR` on each without --yes, and pick the highest last log entry:"
                 .to_owned(),
         );
         line("  compare the term first, then the index (T1-N1.52 is term 1, index 52).".to_owned());
@@ -458,7 +458,7 @@ fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered) -> String {
     let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
     format!(
         "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
-         \x20 1. Remove the old members' tickets from the node's configuration, and start the node.\n\
+         \x20 1. Remove peers and any join ticket from the node's settings, set bootstrap to manual, and start the node.\n\
          \x20 2. Check its data. Add --token-file, or https:// and the TLS flags, if the node requires them:\n\
          \x20      {aspen} status\n\
          \x20      {aspen} range --limit 10\n\

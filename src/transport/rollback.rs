@@ -51,7 +51,7 @@ pub struct SetBack {
 /// The cluster went on without writes that this node has.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {node_id} has committed writes that the leader, node {leader}, lacks: another member's data directory was rolled back unnoticed, and the cluster continued without them. This directory may hold their only copy: to read them, run `aspen-node recover --data-dir COPY` on a copy of it. Then remove this node (`aspen member remove {node_id}`) and join it again with an empty data directory"
+    "node {node_id} has committed writes that the leader, node {leader}, lacks: another member's data directory was rolled back unnoticed, and the cluster continued without them. This directory may hold their only copy: to read them, copy it, run `aspen-node recover --data-dir COPY --yes`, and start a node on the copy. Then remove this node (`aspen member remove {node_id}`) and join it again with an empty data directory"
 )]
 pub struct Diverged {
     node_id: NodeId,

@@ -150,7 +150,7 @@ pub enum NodeCommand {
         /// The node ID
         #[arg(value_name = "ID")]
         id: NodeId,
-        /// The filter, such as info,aspen_node::transport=debug [default: the node's configured filter]
+        /// The filter, such as info,aspen_transport=debug [default: the node's configured filter]
         #[arg(value_name = "FILTER")]
         filter: Option<String>,
     },

@@ -188,7 +188,12 @@ impl Call {
                 None => words.then(&[flag]),
             };
         }
-        Some(words.operands(&self.operands).switch("--", !self.program.is_empty()).then(&self.program))
+        // etcdctl reads a missing value from standard input, and would store a hyphen.
+        let operands = match &self.operands[..] {
+            [key, value] if self.name == "put" && value == "-" => std::slice::from_ref(key),
+            all => all,
+        };
+        Some(words.operands(operands).switch("--", !self.program.is_empty()).then(&self.program))
     }
 }
 

@@ -66,7 +66,7 @@ pub(super) const SCRUB_MIN_INTERVAL_S: u64 = 1;
 /// be repaired.
 pub(super) const SCRUB_MAX_INTERVAL_S: u64 = 31 * 24 * 60 * 60;
 
-/// Most revisions of history. Their undo records take disk space on every node.
+/// Most revisions of history. The history takes disk space on every node.
 pub(super) const HISTORY_MAX_REVISIONS: u64 = 1_000_000_000;
 
 /// Lowest limit of a request's size. A smaller number is taken for a mistake in the unit.

@@ -57,7 +57,7 @@ pub(crate) struct StartedRaft {
 pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
     let Resources { config, medium, data_dir, metadata, endpoint, .. } = resources;
     let timings = timings(config);
-    // This is the most entries between two snapshots. `log_bounds` asks for one sooner while the state is small.
+    // This is the most entries between two snapshots. `snapshot_policy` asks for one sooner while the state is small.
     let entries_max_count =
         config.raft.snapshot_every_entries * aspen_raft::consensus::snapshot_policy::ENTRIES_FACTOR_MAX;
     let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);

@@ -113,7 +113,7 @@ pub async fn ensure_possible(
         if !change.force {
             return Err(stake);
         }
-        tracing::warn!("forcing a membership change:  {stake}");
+        tracing::warn!("forcing a membership change: {stake}");
     }
     Ok(Some(voters))
 }
@@ -137,7 +137,7 @@ async fn write_in_steps(
 
 /// What to say where a step failed behind one that was written: not that nothing was changed.
 fn undecided(error: ClusterError) -> ClusterError {
-    tracing::warn!("a membership change was only partly written:  {error}");
+    tracing::warn!("a membership change was only partly written: {error}");
     KvError::OutcomeUnknown { waited_ms: 0 }.into()
 }
 

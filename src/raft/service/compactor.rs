@@ -67,7 +67,7 @@ pub async fn keep_recent(state: Arc<ReplicatedState>) {
         {
             has_warned = true;
             tracing::warn!(
-                "disk space is low on a member: history of the last 15 minutes is compacted, now up to revision {revision}, and about {} of it are kept. Watchers that lag further must list again; add disk space",
+                "disk space is low on a member: compacting history newer than 15 minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
                 ByteSize(retention::max_bytes(Some(reserve)))
             );
         }
@@ -125,7 +125,7 @@ impl<'s> Checks<'s> {
             match purge_history(self.state).await {
                 Ok(()) => self.purged = Some(compacted),
                 Err(error) => {
-                    tracing::warn!("the deletion of compacted history failed and is tried again: {error}");
+                    tracing::warn!("the deletion of compacted history failed and will be retried: {error}");
                 }
             }
         }

@@ -174,7 +174,7 @@ fn attempt_of(
 ) -> Attempt<ForwardReply> {
     match answer {
         Ok(Ok(reply)) if reply.answers(request) => Attempt::Done(Ok(reply)),
-        Ok(Ok(_)) => Attempt::Unknown(format!("node {leader} answered another request")),
+        Ok(Ok(_)) => Attempt::Unknown(format!("node {leader} sent the response to a different request")),
         Ok(Err(error)) => Attempt::of_refusal(error),
         Err(error @ ForwardError::Unreachable { .. }) => Attempt::NotDelivered(error.to_string()),
         Err(error @ ForwardError::NoAnswer { .. }) => Attempt::Unknown(error.to_string()),

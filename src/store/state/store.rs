@@ -123,7 +123,7 @@ pub(crate) fn open_unchecked(
     OpenStore::open(Arc::new(RealDisk), dir, options, progress, 0).map(StateMachine::new)
 }
 
-/// The store with the threads that work on it. They hold the store too, so it is closed when this is dropped.
+/// The store with the threads that work on it. Dropping it ends them and closes the store.
 pub(crate) struct OpenStore {
     // Both end before the store is closed.
     saver: Option<PeriodicWork>,

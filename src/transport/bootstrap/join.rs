@@ -154,10 +154,14 @@ impl JoinServer {
             legacy::read_opening(&self.endpoint, connection, &mut recv, JOIN_REQUEST_MAX_BYTES).await?;
         let JoinMessage::Join(WithChannels { inner, tx, .. }) = request.with_remote_channels(recv, send);
         let key = public_key(&connection.remote_id());
+        let is_reachable = inner.info.is_some();
         let answer = self.join(key, inner, handlers).await;
         match &answer {
             Ok(Welcomed { node_id, .. }) => {
-                tracing::info!(%key, "a new node joins with a ticket, as node {node_id}");
+                match is_reachable {
+                    false => tracing::info!(%key, "a new node joins with a ticket, as node {node_id}"),
+                    true => tracing::info!(%key, "node {node_id} was added as a learner"),
+                }
                 // It calls before it is a member here, and comes again.
                 self.endpoint.stranger_log.expect_call_of(key);
             }

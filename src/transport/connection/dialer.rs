@@ -128,12 +128,23 @@ impl Dialer {
             // A dial that this node's own stop cuts short says nothing about the other node.
             let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
             if lane.is_vital() && !is_closing {
-                dialer.links.failures.note(target, dialed.as_ref().err());
+                match &dialed {
+                    Err(error) if dialer.follows_a_removal(target, error) => {
+                        dialer.links.failures.note_expected(target, error)
+                    }
+                    _ => dialer.links.failures.note(target, dialed.as_ref().err()),
+                }
             }
             *slot = dialed.as_ref().ok().cloned();
             dialed
         });
         dialed.await.unwrap_or_else(|error| Err(LinkError::Connect(error.to_string())))
+    }
+
+    /// Whether a dial failed because the other node was removed, or because this one was: several members reject it.
+    fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
+        self.endpoint.book.lookup(target).is_none()
+            || matches!(error, LinkError::TurnedAway { .. }) && self.links.shut_out_by().len() > 1
     }
 
     async fn dial_within_bound(

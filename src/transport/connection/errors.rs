@@ -130,7 +130,7 @@ struct Failure {
 pub(crate) struct Failures(Mutex<HashMap<NodeId, Failure>>);
 
 impl Failures {
-    /// Notes what a dial came to.
+    /// Notes the result of a dial, and logs a new kind of failure.
     pub(crate) fn note(&self, target: NodeId, failure: Option<&LinkError>) {
         let mut failures = self.lock();
         let before = failures.remove(&target);
@@ -165,6 +165,18 @@ impl Failures {
             }
         }
         failures.insert(target, Failure { since, last: error.clone(), said });
+    }
+
+    /// Notes a failure that has a known cause, so that it is not logged.
+    pub(crate) fn note_expected(&self, target: NodeId, error: &LinkError) {
+        let mut failures = self.lock();
+        let said = BTreeSet::new();
+        let failure = failures.entry(target).or_insert_with(|| Failure {
+            since: Instant::now(),
+            last: error.clone(),
+            said,
+        });
+        failure.last = error.clone();
     }
 
     /// A node came, and was let in: what it once refused is of the past. A node that turned this one away as unfit

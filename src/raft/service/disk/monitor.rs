@@ -174,10 +174,10 @@ fn say(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
         ),
         // The sync ended between two checks.
         DiskState::Stalled if sync_ms < SYNC_STALLED_MS => tracing::error!(
-            "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node must not lead for a while. Check the disk's health"
+            "the disk of node {own} is stalled (an fsync took more than {SYNC_STALLED_MS} ms): the node avoids the leadership for a while. Check the disk's health"
         ),
         DiskState::Stalled => tracing::error!(
-            "the disk of node {own} is stalled (an fsync has been in progress for {sync_ms} ms): the node must not lead. Check the disk's health; if it does not recover, restart the node on another disk"
+            "the disk of node {own} is stalled (an fsync has been in progress for {sync_ms} ms): the node avoids the leadership. Check the disk's health; if it does not recover, restart the node on another disk"
         ),
         DiskState::Full => tracing::warn!(
             "{medium} full on node {own}: {free} free, {reserve} reserved for deletes and compaction. Writes that add data are refused until space is freed; reads continue"

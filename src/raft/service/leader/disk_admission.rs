@@ -64,7 +64,7 @@ impl DiskAdmission {
         let can_be_split =
             request.session.is_some() && growth == Growth::Frees && deleted > SMALL_DELETE_MAX_BYTES as u64;
         match reserved {
-            // The client library deletes in smaller replica when it gets this error, and so frees the disk.
+            // The client library deletes in smaller parts when it gets this error, and so frees the disk.
             Err(Attempt::Done(_)) if can_be_split => {
                 let (max_keys, max_bytes) = (limits::DELETE_MAX_KEYS, SMALL_DELETE_MAX_BYTES);
                 Err(Attempt::Done(Err(KvError::DeletesTooMuch { max_keys, max_bytes }.into())))

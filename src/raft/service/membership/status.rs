@@ -88,7 +88,7 @@ fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {
         "run `aspen init` here to start one, or `aspen member add-learner TICKET` with this node's ticket on a member"
     };
     format!(
-        "{first}. A former member must not be added again: remove it there (`aspen member remove {id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "{first}. A former member must not be added again: remove it on another member (`aspen member remove {id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
@@ -134,7 +134,7 @@ fn state(replica: &Replica, metrics: &Metrics) -> (NodeState, String) {
 }
 
 fn recovering() -> (NodeState, String) {
-    (NodeState::Recovering, "the node replays its log after a start".to_owned())
+    (NodeState::Recovering, "the node is replaying its log after startup".to_owned())
 }
 
 /// Why this node serves no reads of its own state yet: it has not caught up with its log.

@@ -48,7 +48,7 @@ pub(crate) async fn raise(admissions: &Admissions, starts: &mut Starts) {
     }
     match admissions.admit(Admission::raise_version(lowest)).await.into_result(limits::REQUEST_TIMEOUT_MS) {
         Ok(_) => {
-            tracing::info!("all members support cluster version {lowest}, which the cluster has now");
+            tracing::info!("raised the cluster version to {lowest}, which all members support");
         }
         Err(error) => tracing::warn!("the cluster's version was not raised to {lowest} yet: {error}"),
     }
