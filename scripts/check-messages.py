@@ -55,7 +55,7 @@ def script_texts(source: str) -> Iterator[str]:
 def snapshot_of(crate: Path) -> str:
     lines: list[str] = []
     for file in sorted([*crate.rglob("*.rs"), *crate.rglob("*.js")]):
-        if LEFT_OUT.intersection(file.relative_to(crate).with_suffix("").parts) or file.parent == GENERATED:
+        if GENERATED in file.parents or LEFT_OUT.intersection(file.relative_to(crate).with_suffix("").parts):
             continue
         extract = rust_texts if file.suffix == ".rs" else script_texts
         texts = [text for text in dict.fromkeys(extract(file.read_text())) if SEVERAL_WORDS.search(text)]

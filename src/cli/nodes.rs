@@ -65,7 +65,7 @@ fn reachable_row(node_id: NodeId, report: &NodeReport, path: String) -> Vec<Stri
 fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
     let state = match view.unreachable_since_ms {
         Some(since_ms) => format!("unreachable since {}", time_of(since_ms)),
-        None => "silent".to_owned(),
+        None => "unresponsive".to_owned(),
     };
     let unknown = || NONE.to_owned();
     vec![view.node_id.to_string(), role, state, unknown(), unknown(), unknown(), unknown(), unknown(), path]

@@ -447,7 +447,7 @@ async fn status_shows_each_node_by_its_own_word_or_since_when_there_is_none() {
     assert!(line(&unreachable), "{}", run.stdout);
     assert!(run.stdout.contains("relay, 1.2 ms"), "{}", run.stdout);
     assert!(line(&["node", "2:", "it", "is", "cut", "off"]), "{}", run.stdout);
-    assert!(line(&["3", "learner", "silent"]), "{}", run.stdout);
+    assert!(line(&["3", "learner", "unresponsive"]), "{}", run.stdout);
     assert!(run.stdout.contains("warning: node 1 reaches only 1 of 2 voters"), "{}", run.stdout);
 
     let run = run_on(move |_, _| (200, reply.clone()), &["--json", "status"], b"").await;
