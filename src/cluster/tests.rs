@@ -175,7 +175,7 @@ async fn calls_that_cannot_be_served_are_refused_and_the_session_goes_on() {
 
     let read = LeaderCall { from: None, request: ForwardRequest::ReadIndex(None) };
     let refused = remote.lead(read, TIMEOUT).await.unwrap().unwrap_err();
-    assert!(refused.to_string().contains("no control call"), "{refused}");
+    assert!(refused.to_string().contains("not a control call"), "{refused}");
 
     let too_large = remote.operate(AgentRequest::SupportBundle, TIMEOUT).await.unwrap_err();
     assert!(too_large.to_string().contains("more than"), "{too_large}");

@@ -95,7 +95,10 @@ async fn five_nodes_are_joined_reshaped_and_operated_through_followers_while_lea
     await_lines(&cluster, &[control_line(follower, &format!("issue ticket {id}"))]);
     await_lines(&cluster, &[format!("join with ticket {id}"), raft_line("add learner 4")]);
     await_lines(&cluster, &[control_line(follower, &format!("revoke ticket {id}"))]);
-    await_lines(&cluster, &[raft_line("promote 4"), "node 4 has caught up and got its vote".to_owned()]);
+    await_lines(
+        &cluster,
+        &[raft_line("promote 4"), "node 4 has caught up and was promoted to voter".to_owned()],
+    );
 
     println!("the leader is killed, and node 5 is added through a follower that does not know that yet");
     let (leader, asked) = (cluster.leader().await, followers(&cluster).await[0]);

@@ -149,9 +149,9 @@ async fn backup_under_load_is_of_one_revision_and_is_restored_into_an_empty_and_
     let taken = run(&cluster, &["backup", path(&file)]).await;
     assert_ends(&taken, 0, &["monday.aspen: 42 keys at revision ", " of cluster "]);
     let after = load.acknowledged.load(Ordering::SeqCst);
-    assert_ends(&run(&cluster, &["backup", "--check", path(&file)]).await, 0, &["is whole: 42 keys"]);
+    assert_ends(&run(&cluster, &["backup", "--check", path(&file)]).await, 0, &["is intact: 42 keys"]);
     let kept = fs::read(&file).unwrap();
-    assert_ends(&run(&cluster, &["backup", path(&file)]).await, 2, &["is there already", "--force"]);
+    assert_ends(&run(&cluster, &["backup", path(&file)]).await, 2, &["already exists", "--force"]);
     assert!(fs::read(&file).unwrap() == kept, "the file was touched");
     let names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["monday.aspen"], "nothing unfinished is left");
@@ -224,15 +224,15 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
     let mut cases: Vec<(Vec<u8>, &str)> =
         [0, 5, 12, 20, header_end, first_chunk_end, trailer, whole.len() - 1]
             .into_iter()
-            .map(|length| (whole[..length].to_vec(), "ends in the middle"))
+            .map(|length| (whole[..length].to_vec(), "is truncated"))
             .collect();
     let step = whole.len() / 12;
     cases.extend((21..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup's ")));
-    cases.push((altered(header_end + 9, 1), "fails its checksum: it was altered, or is damaged"));
-    cases.push((altered(8, 1), "has format 3, and this program reads formats 1 to 2"));
-    cases.push((altered(0, 1), "this is no backup of Aspen's"));
-    cases.push((b"#!/bin/sh\n".to_vec(), "this is no backup of Aspen's"));
-    cases.push(([&whole[..], b"x"].concat(), "bytes follow"));
+    cases.push((altered(header_end + 9, 1), "fails its checksum: it is corrupt or was modified"));
+    cases.push((altered(8, 1), "has format 3, but this build reads only formats 1 to 2"));
+    cases.push((altered(0, 1), "this is not an Aspen backup"));
+    cases.push((b"#!/bin/sh\n".to_vec(), "this is not an Aspen backup"));
+    cases.push(([&whole[..], b"x"].concat(), "unexpected data follows"));
 
     // It takes connections, and tells of each.
     let cluster_of_nobody = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -296,8 +296,8 @@ async fn restore_survives_its_leader_and_one_that_is_cut_leaves_the_keys_alone()
     assert_eq!(ended(child).await.status.code(), None, "it had not ended by itself");
     assert_eq!(content(&client).await["large/000"][0], b'b');
     let aborted = run(&cluster, &["restore", "--abort"]).await;
-    assert_ends(&aborted, 0, &["thrown away; the keys were not touched"]);
-    assert_ends(&run(&cluster, &["restore", "--abort"]).await, 0, &["no restore is under way"]);
+    assert_ends(&aborted, 0, &["discarded its upload; the cluster's keys are unchanged"]);
+    assert_ends(&run(&cluster, &["restore", "--abort"]).await, 0, &["no restore is in progress"]);
 
     println!("the leader is killed");
     let leader = cluster.leader().await;
@@ -413,7 +413,7 @@ async fn backup_of_9a7cb37_is_checked_and_restored_also_in_a_cluster_of_version_
     let steps = steps_of_9a7cb37();
     node.post("/restore", &steps[0]).ok();
     let refused = node.post("/restore", &steps[1]);
-    assert!(refused.body.contains("takes cluster version 2"), "{refused:?}");
+    assert!(refused.body.contains("requires cluster version 2"), "{refused:?}");
 
     println!("the command converts the chunks before it sends them");
     let (address, file) = (node.http().to_string(), fixture("release-9a7cb37/backup.aspen"));

@@ -131,7 +131,7 @@ fn metrics_port_serves_probes_and_metrics_without_credentials_and_nothing_else()
     let mut second = Node::new(2, dir.path(), &["--metrics-addr", &port.to_string()]);
     second.spawn();
     assert!(!second.wait_for_end().success());
-    assert!(second.log().contains("give --metrics-addr another port"), "{}", second.log());
+    assert!(second.log().contains("set --metrics-addr to another address or port"), "{}", second.log());
     assert_eq!(node.terminate().code(), Some(0));
 }
 

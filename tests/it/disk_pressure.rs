@@ -201,7 +201,7 @@ fn node_starts_and_serves_reads_without_a_free_byte() {
     node.wait_until_ready();
     wait_until("the watch sees it", || disk_of(&node)["state"] == "exhausted");
     let refused = node.post("/nodes/1/snapshot", &json!({})).json().to_string();
-    assert!(refused.contains("must stay free"), "{refused}");
+    assert!(refused.contains("it needs up to") && refused.contains(" reserved"), "{refused}");
     // Twice as long as it takes to make all of it durable.
     let until = Instant::now() + Duration::from_secs(4);
     while Instant::now() < until {

@@ -140,7 +140,9 @@ fn a_node_serves_while_nobody_reads_its_log_and_says_how_many_lines_it_dropped()
     start_and_overfill_log(&mut node);
 
     let mut lines = BufReader::new(File::open(pipe).unwrap()).lines();
-    let reader = thread::spawn(move || lines.any(|line| line.unwrap().contains("log lines were dropped")));
+    let reader = thread::spawn(move || {
+        lines.any(|line| line.unwrap().contains("log lines because the log output was blocked"))
+    });
     wait_until("the log reports its gap", || reader.is_finished());
     assert!(reader.join().unwrap(), "the log ended without the report");
 }
@@ -169,5 +171,5 @@ fn a_node_serves_while_journald_hangs() {
         Some(String::from_utf8_lossy(&line[..length]).into_owned())
     });
     assert!(lines.any(|line| line.contains("ASPEN_ROUTE") && line.contains("/livez")), "fields arrive");
-    assert!(lines.any(|line| line.contains("log lines were dropped")));
+    assert!(lines.any(|line| line.contains("log lines because the log output was blocked")));
 }

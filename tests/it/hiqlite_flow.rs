@@ -152,12 +152,12 @@ fn a_client_of_the_cluster_reads_and_writes_and_says_what_is_wrong() {
     let wrong = secret(dir.path(), "wrong", "NotTheSecretAtAll").to_str().unwrap().to_owned();
     let mut stranger =
         remote(8, dir.path(), &[first.api_addr]).with_env("ASPEN_HIQLITE__SECRET_API_FILE", &wrong);
-    expect_no_quorum(&mut stranger, "refuses the secret");
+    expect_no_quorum(&mut stranger, "rejected the API secret");
 
     println!("TLS that the cluster does not speak");
     let client = || remote(7, dir.path(), &[first.api_addr]);
     for mut mismatched in [client().with_env(TLS, "self-signed"), verifying(client())] {
-        expect_no_quorum(&mut mismatched, "breaks off over https");
+        expect_no_quorum(&mut mismatched, "closed the https connection");
     }
 
     println!("a cluster that is not there");
@@ -184,14 +184,14 @@ fn tls_is_spoken_among_nodes_and_by_clients_and_what_does_not_match_is_said_in_t
 
     println!("a client without TLS");
     let mut plain = remote(8, dir.path(), &[first.api_addr]);
-    expect_no_quorum(&mut plain, "breaks off over http:");
+    expect_no_quorum(&mut plain, "closed the http connection");
     println!("a client that trusts authorities alone");
     let mut strict = verifying(remote(7, dir.path(), &[first.api_addr]));
     expect_no_quorum(&mut strict, "is not trusted");
     println!("a node without TLS");
     let mut third = Embedded::new(3, dir.path());
     third.node.start();
-    expect_not_added(&first, &third.node, "breaks off over https");
+    expect_not_added(&first, &third.node, "closed the https connection");
     assert_eq!(first.node.get("/cluster").ok()["members"].as_array().unwrap().len(), 2);
 }
 
@@ -204,7 +204,7 @@ fn a_node_with_another_secret_gets_no_vote() {
     println!("another secret of the API");
     let mut second = Embedded::new(2, dir.path()).with_env("ASPEN_HIQLITE__SECRET_API_FILE", &wrong);
     second.node.start();
-    expect_not_added(&first, &second.node, "refuses the secret");
+    expect_not_added(&first, &second.node, "rejected the API secret");
     let members = |node: &Node| node.get("/cluster").ok()["members"].as_array().unwrap().len();
     assert_eq!(members(&first.node), 1);
 
@@ -314,7 +314,7 @@ fn a_data_directory_belongs_to_one_backend() {
     first.node.kill();
     raft.spawn();
     assert!(!raft.wait_for_end().success());
-    assert!(raft.last_log().contains("of the control backend hiqlite"), "{}", raft.last_log());
+    assert!(raft.last_log().contains("of the backend hiqlite"), "{}", raft.last_log());
 
     println!("the same the other way round, and for an embedded node's directory in a client's hands");
     let other = tempfile::tempdir().unwrap();
@@ -324,7 +324,7 @@ fn a_data_directory_belongs_to_one_backend() {
     let mut embedded = Embedded::new(1, other.path());
     embedded.node.spawn();
     assert!(!embedded.node.wait_for_end().success());
-    assert!(embedded.node.last_log().contains("of the control backend raft"), "{}", embedded.node.last_log());
+    assert!(embedded.node.last_log().contains("of the backend raft"), "{}", embedded.node.last_log());
     let mut client = remote(1, dir.path(), &[first.api_addr]);
     client.spawn();
     assert!(!client.wait_for_end().success());
@@ -334,7 +334,7 @@ fn a_data_directory_belongs_to_one_backend() {
     let mut renamed = Embedded::new(1, dir.path());
     renamed.node.spawn();
     assert!(!renamed.node.wait_for_end().success());
-    assert!(renamed.node.last_log().contains("belongs to the node"), "{}", renamed.node.last_log());
+    assert!(renamed.node.last_log().contains("belongs to node"), "{}", renamed.node.last_log());
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn defragment_without_space_for_a_copy_says_so() {
         disk.fill_up_to(5 * MIB);
         let refusal = defragment(&node).json();
         refusal["code"] == 8
-            && refusal["message"].as_str().unwrap().contains("was not defragmented: a copy needs")
+            && refusal["message"].as_str().unwrap().contains("was not defragmented: defragmentation needs")
     });
     disk.remount("size=256m");
     defragment(&node).ok();

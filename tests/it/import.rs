@@ -144,7 +144,7 @@ impl Import {
     }
 
     async fn follows(&self) {
-        eventually("changes follow", async || self.said().contains("changes follow")).await;
+        eventually("changes follow", async || self.said().contains("mirroring changes")).await;
     }
 
     fn interrupt(&self) {
@@ -217,8 +217,8 @@ async fn import_whose_old_store_goes_says_how_far_it_has_come() {
     old.tell(json!({"canceled": true}));
     let (status, said) = import.ended();
     assert_eq!(status.code(), Some(3), "{said}");
-    assert!(said.contains("all changes up to revision 200 of http://"), "{said}");
-    assert!(said.contains("later ones may be missing"), "{said}");
+    assert!(said.contains("imported http://") && said.contains("up to its revision 200"), "{said}");
+    assert!(said.contains("later changes may be missing"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,7 +227,7 @@ async fn import_of_a_cluster_into_itself_is_refused() {
     let node = &cluster.nodes[0];
     let (status, said) = Import::start(node.http(), node).ended();
     assert_eq!(status.code(), Some(4), "{said}");
-    assert!(said.contains("is a member of the cluster"), "{said}");
+    assert!(said.contains("is a member of the destination cluster"), "{said}");
 }
 
 /// Changes a key here by a command, and then in the old store by an event. Returns its value after the import has stopped.
@@ -242,7 +242,7 @@ async fn after_conflict(command: &str, event: &str) -> Option<String> {
     old.tell(json!({"events": [{"type": event, "kv": {"key": text("last"), "mod_revision": LAST}}]}));
     let (status, said) = import.ended();
     assert_eq!(status.code(), Some(4), "{said}");
-    assert!(said.contains("up to revision 201") && said.contains("overwrote nothing"), "{said}");
+    assert!(said.contains("up to its revision 201") && said.contains("without overwriting it"), "{said}");
     node.value("last")
 }
 

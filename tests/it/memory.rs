@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::node::Node;
 use crate::support::wait_until;
 
-const FORGOTTEN: &str = "has forgotten its log and its votes";
+const FORGOTTEN: &str = "has lost its log and its votes";
 
 fn in_memory(node: Node) -> Node {
     node.with_env("ASPEN_STORAGE", "memory")
@@ -114,7 +114,9 @@ fn a_start_in_memory_leaves_the_data_on_disk_as_it_is() {
     node.start_serving();
     assert_eq!(node.value("key"), None);
     node.put("key", "in memory");
-    wait_until("it warns", || node.last_log().contains("holds data that node 1 stored on disk"));
+    wait_until("it warns", || {
+        node.last_log().contains("holds data that node 1 stored with storage = \"redb\"")
+    });
     node.kill();
     assert!(before.len() >= 3 && stored(&node) == before);
 
@@ -131,7 +133,7 @@ fn a_start_in_memory_leaves_the_data_on_disk_as_it_is() {
     node.post("/add-learner", &json!({ "ticket": other.endpoint() })).ok();
     wait_until_recorded(&node, 1);
     node.kill();
-    assert_start_is_refused(&mut on_disk(node), 2, "has forgotten its log and its votes");
+    assert_start_is_refused(&mut on_disk(node), 2, "has lost its log and its votes");
 }
 
 /// Three nodes that bootstrap a cluster together. Node 3 is in memory.
@@ -173,7 +175,7 @@ fn a_restarted_member_elects_no_leader_that_lacks_an_acknowledged_write() {
     let mut third = in_memory(third);
     second.start();
     third.start();
-    wait_until("node 3 is refused", || third.last_log().contains("another data directory"));
+    wait_until("node 3 is refused", || third.last_log().contains("a different data directory"));
     // Several elections long.
     let until = Instant::now() + Duration::from_secs(4);
     while Instant::now() < until {

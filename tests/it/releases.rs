@@ -272,11 +272,12 @@ async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
     };
     let files = || ["metadata.redb", "raft.redb", "state.redb"].map(|name| fs::read(dir.join(name)).unwrap());
     let before = files();
-    for (name, end) in [("verify", "all is well"), ("repair", "nothing to repair"), ("recover", "With --yes")]
+    for (name, end) in
+        [("verify", "no corruption found"), ("repair", "nothing to repair"), ("recover", "With --yes")]
     {
         let said = tool(&[name]);
         assert!(said.contains("release 9a7cb37 wrote this directory") && said.contains(end), "{said}");
-        assert!(!said.contains("DAMAGED") && !said.contains("empty"), "{said}");
+        assert!(!said.contains("CORRUPT") && !said.contains("empty"), "{said}");
         assert!(files() == before, "{name} has changed a file");
     }
 
@@ -324,7 +325,7 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
     let put = json!({ "key": BASE64.encode(&[b'k'; limits::KEY_MAX_BYTES + 1]) });
     for (path, request) in [("/v3/kv/deleterange", &delete), ("/v3/kv/put", &put)] {
         let refused = node.post(path, request);
-        assert!(refused.status == 400 && refused.body.contains("takes cluster version 2"), "{refused:?}");
+        assert!(refused.status == 400 && refused.body.contains("requires cluster version 2"), "{refused:?}");
     }
     let twice =
         json!({ "set_multi": { "pairs": [{ "key": "a", "value": "1" }, { "key": "a", "value": "2" }] } });

@@ -117,6 +117,6 @@ fn nodes_that_join_with_a_ticket_cause_no_warning_about_unknown_keys() {
     let_pass(JOINING_GRACE);
     for node in &nodes {
         let log = node.log();
-        assert!(!log.contains("code 403") && !log.contains("turned away"), "node {}", node.id);
+        assert!(!log.contains("code 403") && !log.contains("rejected a"), "node {}", node.id);
     }
 }

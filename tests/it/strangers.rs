@@ -192,7 +192,7 @@ async fn ten_thousand_strangers_get_nothing_leave_nothing_and_stop_nobody() {
     assert!(counted[0] >= STRANGERS_MAX_COUNT as f64, "some had their handshake: {counted:?}");
     assert!(counted[1] >= CONNECTIONS as f64 / 2.0, "most were refused by their first packet: {counted:?}");
     assert!(grown < GROWTH_MAX_BYTES, "{grown} bytes more");
-    assert!(node.log().contains("strangers keep calling"), "{}", node.log());
+    assert!(node.log().contains("connections from unknown peers before the handshake"), "{}", node.log());
 
     let is_left_to_members = async || open_connections(node) <= MEMBERS_CONNECTIONS_MAX;
     eventually("their connections are gone", is_left_to_members).await;

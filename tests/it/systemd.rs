@@ -117,22 +117,22 @@ fn a_hangup_has_the_settings_read_again_and_bad_ones_change_nothing() {
     };
 
     write("log_filter = \"debug\"\n[kv]\nhistory_revisions = 5000\n");
-    reload(&node, "the log filter is 'debug' now, and was 'info'");
-    await_line(&node, "these take effect with the next start: kv.history_revisions");
+    reload(&node, "changed the log filter from 'info' to 'debug'");
+    await_line(&node, "these settings take effect only after a restart: kv.history_revisions");
 
     write("log_filter = \"aspen=loud\"\n");
-    reload(&node, "the settings were not read again");
+    reload(&node, "cannot reload the configuration");
     await_line(&node, "aspen=loud");
 
     write("log_filter = \"info\"\n[kv]\nhistory_revisions = 5000\n");
-    reload(&node, "the log filter is 'info' now, and was 'debug'");
+    reload(&node, "changed the log filter from 'debug' to 'info'");
 
     let key = "8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c";
     assert!(!node.get("/peers").body.contains(key));
     write(&format!(
         "log_filter = \"info\"\n[[peers]]\nnode_id = 2\npublic_key = \"{key}\"\naddresses = [\"127.0.0.1:9\"]\n"
     ));
-    reload(&node, "these take effect with the next start: kv.history_revisions");
+    reload(&node, "these settings take effect only after a restart: kv.history_revisions");
     assert!(node.get("/peers").body.contains(key), "a further peer is known at once");
     assert!(node.terminate().success());
 }

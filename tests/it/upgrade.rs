@@ -62,8 +62,9 @@ fn assert_refuses_to_start(node: &mut Node) {
     let status = node.wait_for_end();
     let log = node.last_log();
     assert_eq!(status.code(), Some(1), "{log}");
-    let reason = format!("the cluster has version {NEW}, and this program supports versions up to {OLD}");
-    assert!(log.contains(&reason) && log.contains("Install the program"), "{log}");
+    let reason =
+        format!("the cluster is at version {NEW}, but this build supports only versions up to {OLD}");
+    assert!(log.contains(&reason) && log.contains("install the version that the other members run"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,8 +135,8 @@ async fn members_are_upgraded_one_by_one_under_load_and_there_is_a_way_back_unti
     newcomer.spawn();
     assert_eq!(newcomer.wait_for_end().code(), Some(1));
     let log = newcomer.last_log();
-    assert!(log.contains(&format!("the program of the new node supports versions up to {OLD}")), "{log}");
-    assert!(log.contains("install the program that the members run"), "{log}");
+    assert!(log.contains(&format!("the new node's build supports only versions up to {OLD}")), "{log}");
+    assert!(log.contains("install the members' version of Aspen"), "{log}");
 }
 
 /// Ends a node as a power cut of its process would.

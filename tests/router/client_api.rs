@@ -208,7 +208,8 @@ async fn a_follower_of_a_leader_without_a_quorum_does_not_report_that_it_serves(
     let knows_better = async |router: &AspenRouter| {
         router.raft(1).trigger().heartbeat().await.unwrap();
         let status = follower.status();
-        status.state == NodeState::NoLeader && status.detail.contains("leader 1 speaks, but no majority")
+        status.state == NodeState::NoLeader
+            && status.detail.contains("leader 1 sends heartbeats, but has had no quorum")
     };
     router.eventually_async("node 2 hears its leader and does not serve", knows_better).await;
 }
@@ -455,12 +456,12 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
     let no_sequence = Session::of(Uuid::new_v4(), 0, Revision(0));
     let revocation = Admission::revoke(TicketId::of(&SecretHash([7; 32])));
     for (proposal, reason) in [
-        (garbage(&[0x98, 6, 1]), "does not know"),
-        (garbage(&[1, 9, 9, 9]), "hold no request"),
-        (garbage(&[]), "hold no request"),
-        (garbage(&vec![1; limits::ENTRY_MAX_BYTES + 1]), "more than the"),
+        (garbage(&[0x98, 6, 1]), "this version does not support"),
+        (garbage(&[1, 9, 9, 9]), "cannot decode a request"),
+        (garbage(&[]), "cannot decode a request"),
+        (garbage(&vec![1; limits::ENTRY_MAX_BYTES + 1]), "the write is too large"),
         (encode_request(&put("k", "v").within(no_sequence)).unwrap(), "sequence is 0"),
-        (encode_request(&Request::new(revocation)).unwrap(), "only the cluster's leader makes"),
+        (encode_request(&Request::new(revocation)).unwrap(), "internal to the leader"),
     ] {
         let refused = services[0].forwarded.handle(ForwardRequest::Propose(proposal)).await.unwrap_err();
         assert_eq!(refused.code(), "leader_version");

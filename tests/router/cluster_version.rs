@@ -160,8 +160,8 @@ async fn stops_and_goes_on(mut router: AspenRouter) {
     router.start(3).await;
     let stopped = router.until(3, "its Raft ends", |metrics| metrics.running_state.is_err()).await;
     let reason = stopped.running_state.unwrap_err().to_string();
-    assert!(reason.contains("the cluster has version 2"), "{reason}");
-    assert!(reason.contains("supports versions up to 1"), "{reason}");
+    assert!(reason.contains("the cluster is at version 2"), "{reason}");
+    assert!(reason.contains("supports only versions up to 1"), "{reason}");
     router.stop(3).await;
     router.set_program(3, NEW);
     router.start(3).await;

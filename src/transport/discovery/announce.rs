@@ -201,7 +201,7 @@ mod tests {
         // For documentation: no machine has it.
         let addr: SocketAddr = "192.0.2.1:4601".parse().unwrap();
         let sentence = left_by(addr, UdpSocket::bind(addr).map(drop)).unwrap().unwrap();
-        assert!(sentence.contains("does not have the address 192.0.2.1"), "{sentence}");
+        assert!(sentence.contains("no longer has the address 192.0.2.1"), "{sentence}");
         assert!(sentence.contains("0.0.0.0:4601"), "{sentence}");
         assert_eq!(left_by(addr, Ok(())).unwrap(), None);
         for error in [rustix::io::Errno::MFILE, rustix::io::Errno::ACCESS, rustix::io::Errno::NOBUFS] {

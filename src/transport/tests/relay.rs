@@ -103,7 +103,7 @@ async fn connections_that_prove_no_key_end_in_time_and_those_of_one_address_keep
 
     let _client = relay.enter().await.unwrap();
     let stranger = relay.enter_as(SecretKey::generate()).await.unwrap_err();
-    assert!(stranger.contains("members, declared peers and clients alone"), "{stranger}");
+    assert!(stranger.contains("only a cluster's members, declared peers and clients"), "{stranger}");
     assert!(begun.elapsed() < LIMIT, "the silent ones were there meanwhile: {:?}", begun.elapsed());
 
     for stream in &mut silent {
@@ -150,7 +150,7 @@ async fn a_client_too_many_is_told_so_and_comes_in_once_another_has_left() {
         clients.push(relay.enter().await.unwrap());
     }
     let refused = relay.enter().await.unwrap_err();
-    assert!(refused.contains("as many connections as it takes"), "{refused}");
+    assert!(refused.contains("has reached its connection limit"), "{refused}");
     clients.pop();
     let begun = Instant::now();
     while let Err(refused) = relay.enter().await {

@@ -131,7 +131,7 @@ mod tests {
     fn nonsense_is_refused_without_being_repeated() {
         for nonsense in ["", "hello", "aspenjoin", "aspenjoinaaaa", "aspennodeaaaa"] {
             let error = nonsense.parse::<JoinTicket>().unwrap_err().to_string();
-            assert!(error.contains("no join ticket") && error.contains("aspen ticket new"), "{error}");
+            assert!(error.contains("not a join ticket") && error.contains("aspen ticket new"), "{error}");
         }
     }
 }

@@ -137,7 +137,7 @@ mod tests {
     fn nonsense_is_refused_with_a_sentence() {
         for nonsense in ["", "hello", "aspennode", "aspennodeaaaa", "aspennode!!", "10.0.0.1:4601"] {
             let error = nonsense.parse::<NodeTicket>().unwrap_err().to_string();
-            assert!(error.contains("is no node ticket"), "{error}");
+            assert!(error.contains("is not a node ticket"), "{error}");
         }
     }
 }

@@ -39,9 +39,9 @@ async fn a_ticket_admits_one_machine_which_finds_members_that_joined_later() {
     let ticket = cluster.nodes[0].aspen("client add laptop");
     cluster.join(2).await;
     let tunnel = Tunnel::open(&laptop, &[&ticket]);
-    Tunnel::spawn(&thief, &[&ticket]).assert_ends(4, "was used already");
-    Tunnel::spawn(&laptop, &[&ticket]).assert_ends(2, "another `aspen connect` runs");
-    Tunnel::spawn(&thief, &[&ticket[..40]]).assert_ends(2, "not understood");
+    Tunnel::spawn(&thief, &[&ticket]).assert_ends(4, "was already used");
+    Tunnel::spawn(&laptop, &[&ticket]).assert_ends(2, "another `aspen connect` is already running");
+    Tunnel::spawn(&thief, &[&ticket[..40]]).assert_ends(2, "the ticket is invalid");
     assert_eq!(put(tunnel.addr, "", "a"), 200);
 
     println!("phase: a ticket expires");

@@ -145,7 +145,9 @@ fn two_tokens_are_valid_while_one_replaces_the_other() {
     println!("phase: a file without a usable token changes nothing");
     for (count, tokens) in (1..).zip(["", "short\nshort", &format!("{old}\n{new}\n{wrong}")]) {
         reload(tokens);
-        wait_until("it is refused", || node.log().matches("were not read again").count() == count);
+        wait_until("it is refused", || {
+            node.log().matches("cannot reload the configuration").count() == count
+        });
         assert_eq!(statuses(), [200, 200, 401, 401]);
     }
 

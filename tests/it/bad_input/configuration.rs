@@ -19,15 +19,15 @@ fn flags_with_nonsense_are_refused_by_name_with_what_is_allowed() {
     let dir = temporary_directory();
     for (flags, parts) in [
         (["--peer", "nonsense"], ["peers", "'nonsense", "flag --peer", "aspennode", "`endpoint`"].as_slice()),
-        (["--peer", "aspennodeaaaa"], &["peers", "'aspennodeaaaa", "flag --peer", "is no node ticket"]),
-        (["--peers", "10.0.0.1:4601,"], &["'10.0.0.1:4601", "is no node ticket"]),
+        (["--peer", "aspennodeaaaa"], &["peers", "'aspennodeaaaa", "flag --peer", "is not a node ticket"]),
+        (["--peers", "10.0.0.1:4601,"], &["'10.0.0.1:4601", "is not a node ticket"]),
         (["--node-id", "0"], &["node_id", "flag --node-id", "a whole number from 1 to 4294967295"]),
         (["--node-id", "18446744073709551615"], &["node_id", "a whole number from 1 to 4294967295"]),
         (["--node-id", "two"], &["node_id", "\"two\"", "a whole number from 1 to 4294967295"]),
         (["--http-addr", "4600"], &["http_addr", "flag --http-addr", "such as 127.0.0.1:4600"]),
         (["--iroh-relay", "carrier pigeon"], &["iroh_relay", "carrier pigeon", "disabled, n0, or the URL"]),
         (["--serve-relay", "0.0.0.0:4602"], &["serve_relay", "0.0.0.0:4602", "set iroh_relay to its URL"]),
-        (["--iroh-paths", "relay"], &["iroh_paths", "no way to anybody", "iroh_relay"]),
+        (["--iroh-paths", "relay"], &["iroh_paths", "no node could be reached", "iroh_relay"]),
         #[cfg(not(feature = "hiqlite"))]
         (
             ["--control-backend", "hiqlite"],
@@ -69,7 +69,7 @@ fn files_with_a_mistake_are_refused_with_the_file_and_the_key() {
     for (text, parts) in [
         ("bootstrap = 3", ["bootstrap = 3", "auto, manual or static"].as_slice()),
         ("peers = \"one\"", &["peers = \"one\"", "tickets of other nodes"]),
-        ("peers = [\"one\"]", &["'one", "is no node ticket"]),
+        ("peers = [\"one\"]", &["'one", "is not a node ticket"]),
         (
             "[raft]\nheartbeat_interval_ms = \"1s\"",
             &["raft.heartbeat_interval_ms", "10 or more milliseconds"],
@@ -107,7 +107,10 @@ fn secrets_that_others_can_read_are_refused() {
     let secret = secret.to_str().expect("temporary directories have names in UTF-8");
     for (flag, key) in [("--secret-key-file", "secret_key_file"), ("--http-token-file", "http_token_file")] {
         let node = Node::new(1, dir.path(), &[flag, secret]);
-        assert_refused(node, &[key, flag, secret, "can be read by others (mode 0644)", "`chmod 600`"]);
+        assert_refused(
+            node,
+            &[key, flag, secret, "can be read by others (mode 0644)", &format!("`chmod 600 {secret}`")],
+        );
     }
 }
 
@@ -121,7 +124,8 @@ fn own_secret_key_that_others_can_read_is_refused_until_it_is_private_again() {
         fs::set_permissions(path, Permissions::from_mode(mode)).expect("the mode can be set");
     };
     set_mode(&secret, 0o644);
-    let parts = ["iroh-secret-key can be read by others (mode 0644)", "`chmod 600`"];
+    let remedy = format!("`chmod 600 {}`", secret.display());
+    let parts = ["iroh-secret-key can be read by others (mode 0644)", &remedy];
     assert_ends(&mut node, super::FAILED, &parts);
     set_mode(&secret, 0o600);
     node.start_serving();

@@ -22,7 +22,7 @@ fn directory_of_another_node_id_is_refused_and_stays_as_it_was() {
     assert_ends(
         &mut other,
         FAILED,
-        &["belongs to node 1", "says node 2", "set it to 1", "empty data directory"],
+        &["belongs to node 1", "node_id is 2", "set node_id to 1", "empty data directory"],
     );
     owner.start_serving();
     assert_data_kept(&owner);
@@ -44,7 +44,7 @@ fn directory_of_another_key_is_refused_and_stays_as_it_was() {
 
     let mut other = in_directory_of(&owner, 1, dir.path()).with_flags(["--secret-key-file", &secret]);
     let given = format!("started with the key {}", other_key.trim());
-    assert_ends(&mut other, FAILED, &["belongs to the key", &given, "put the old secret key back"]);
+    assert_ends(&mut other, FAILED, &["belongs to the key", &given, "restore the old secret key"]);
     owner.start_serving();
     assert_data_kept(&owner);
 }
@@ -59,7 +59,7 @@ fn key_file_with_something_else_is_refused_and_not_replaced() {
     assert_ends(
         &mut node,
         FAILED,
-        &["iroh-secret-key does not hold a secret key", "Restore it from a backup"],
+        &["iroh-secret-key does not hold a valid secret key", "Restore it from a backup"],
     );
     assert_eq!(fs::read(&path).expect("the file is there"), b"not a key\n");
     fs::write(&path, key).expect("the file can be written");
@@ -74,7 +74,7 @@ fn second_process_on_a_directory_is_refused_and_the_first_serves_on() {
     let mut second = in_directory_of(&first, 1, &dir.path().join("second"));
     fs::create_dir(dir.path().join("second")).expect("a directory can be made");
     let holder = format!("in use by process {}", first.pid());
-    assert_ends(&mut second, FAILED, &[&first.dir.to_string_lossy(), &holder, "Stop that one first"]);
+    assert_ends(&mut second, FAILED, &[&first.dir.to_string_lossy(), &holder, "Stop that process"]);
     assert_data_kept(&first);
 }
 
@@ -87,7 +87,7 @@ fn truncated_databases_are_refused_and_left_alone() {
         let whole = fs::read(&path).expect("the database is there");
         for length in [0, 100, whole.len() / 2] {
             fs::write(&path, &whole[..length]).expect("the file can be written");
-            assert_ends(&mut node, FAILED, &[name, "damaged", "Run `aspen-node repair`"]);
+            assert_ends(&mut node, FAILED, &[name, "corrupt", "Run `aspen-node repair --data-dir "]);
             let left = fs::read(&path).expect("the database is there");
             assert!(left == whole[..length], "{name} of {length} bytes was changed");
         }
@@ -106,7 +106,7 @@ fn databases_that_hold_something_else_are_refused_and_left_alone() {
         let whole = fs::read(&path).expect("the database is there");
         let foreign = b"#!/bin/sh\n".repeat(10_000);
         fs::write(&path, &foreign).expect("the file can be written");
-        assert_ends(&mut node, FAILED, &[name, "no file of Aspen's", "Run `aspen-node repair`"]);
+        assert_ends(&mut node, FAILED, &[name, "an Aspen file", "Run `aspen-node repair --data-dir "]);
         assert!(fs::read(&path).expect("the file is there") == foreign, "{name} was changed");
         fs::write(&path, whole).expect("the file can be written");
     }
@@ -120,8 +120,11 @@ fn lost_log_or_metadata_is_refused_and_not_made_anew() {
     let mut node = stopped_with_data(1, dir.path());
     let away = dir.path().join("away");
     for (name, parts) in [
-        ("raft-log", ["raft-log is missing", "Remove node 1 from the cluster", "under another id"]),
-        ("metadata.redb", ["metadata.redb is missing", "Run `aspen-node repair`", "how to replace the node"]),
+        ("raft-log", ["raft-log is missing", "aspen member remove 1", "without node_id"]),
+        (
+            "metadata.redb",
+            ["metadata.redb is missing", "Run `aspen-node repair --data-dir ", "how to replace the node"],
+        ),
     ] {
         let path = node.dir.join(name);
         fs::rename(&path, &away).expect("a file can be moved");
@@ -139,7 +142,7 @@ fn foreign_directories_and_files_are_refused_and_left_alone() {
     let mut node = Node::new(1, dir.path(), &[]);
     fs::create_dir(&node.dir).expect("a directory can be made");
     fs::write(node.dir.join("thesis.tex"), "x").expect("a file can be written");
-    assert_ends(&mut node, FAILED, &["n1 holds 'thesis.tex'", "left alone", "an empty or a new directory"]);
+    assert_ends(&mut node, FAILED, &["n1 contains 'thesis.tex'", "not touched", "an empty or new directory"]);
     let left: Vec<_> = fs::read_dir(&node.dir).expect("it can be listed").collect();
     assert_eq!(left.len(), 1, "{left:?}");
 

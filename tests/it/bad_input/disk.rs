@@ -77,8 +77,8 @@ fn fill_up_and_make_room(size: &str) {
             println!("{size}: the node ended, after {acknowledged} writes: {ended:?}");
             let status = node.wait_for_end();
             assert_eq!(status.code(), Some(FAILED), "{}", node.last_log());
-            assert_says(&node.last_log(), &["the node ends", "No space left on device"]);
-            assert!(!node.last_log().contains("is damaged"), "{}", node.last_log());
+            assert_says(&node.last_log(), &["the node exits", "No space left on device"]);
+            assert!(!node.last_log().contains("is corrupt"), "{}", node.last_log());
             disk.empty();
             node.start_serving();
         }

@@ -7,7 +7,7 @@ use crate::support::http::Answer;
 use crate::support::node::Node;
 use crate::support::wait_until;
 
-const TURNED_AWAY: &str = "a connection was turned away";
+const REJECTION_LINE: &str = "rejected a connection";
 const REJECTED: &str = "aspen_transport_rejected_total";
 
 fn add_learner(to: &Node, learner: &Node) -> Answer {
@@ -49,7 +49,7 @@ fn unknown_key_is_turned_away_logged_once_and_counted() {
     }
     wait_until("the attempts are counted", || known.figure(REJECTED) >= 3.0);
     let log = known.log();
-    let lines: Vec<&str> = log.lines().filter(|line| line.contains(TURNED_AWAY)).collect();
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains(REJECTION_LINE)).collect();
     assert_eq!(lines.len(), 1, "{log}");
     assert!(lines[0].contains(&stranger.peer().info.public_key.to_string()[..10]), "{log}");
 

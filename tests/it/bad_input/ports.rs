@@ -35,16 +35,24 @@ fn ports_in_use_are_named_and_cost_no_data() {
 
     let tcp = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let addr = tcp.local_addr().expect("it has an address").to_string();
-    let named = format!("the HTTP address {addr} cannot be used");
-    assert_ends(&mut again("--http-addr", &addr), FAILED, &[&named, "give --http-addr another port"]);
+    let named = format!("cannot listen on the HTTP address {addr}");
+    assert_ends(
+        &mut again("--http-addr", &addr),
+        FAILED,
+        &[&named, "set --http-addr to another address or port"],
+    );
 
-    let named = format!("the address {addr} cannot be used to serve a relay");
-    assert_ends(&mut again("--serve-relay", &addr), FAILED, &[&named, "give --serve-relay another address"]);
+    let named = format!("cannot listen on the relay address {addr}");
+    assert_ends(
+        &mut again("--serve-relay", &addr),
+        FAILED,
+        &[&named, "set --serve-relay to another address"],
+    );
 
     let udp = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
     let addr = udp.local_addr().expect("it has an address").to_string();
     let named = format!("the UDP address {addr} cannot be used");
-    assert_ends(&mut again("--iroh-addr", &addr), FAILED, &[&named, "give --iroh-addr another port"]);
+    assert_ends(&mut again("--iroh-addr", &addr), FAILED, &[&named, "set --iroh-addr to another port"]);
 
     let elsewhere = "192.0.2.1:4601";
     let named = format!("the UDP address {elsewhere} cannot be used");

@@ -67,7 +67,7 @@ fn malformed_requests_are_refused_with_the_place_and_write_nothing() {
         &node.post("/write", &base64),
         400,
         "bad_request",
-        &["put.value is no base64", "base64 with padding"],
+        &["put.value is not valid base64", "base64 with padding"],
     );
     for (body, status, code, parts) in [
         ("{\"put\":", 400, "bad_json", ["line 1 column 7", "docs/http-api.md"].as_slice()),
@@ -92,9 +92,9 @@ fn malformed_requests_are_refused_with_the_place_and_write_nothing() {
     assert_error(&plain, 415, "wrong_content_type", &["text/plain", "application/json"]);
     assert_error(&node.get("/v2/keys"), 404, "unknown_path", &["/v2/keys", "docs/http-api.md"]);
     let wrong = node.get("/write");
-    assert_error(&wrong, 405, "wrong_method", &["/write takes no GET", "'allow'"]);
+    assert_error(&wrong, 405, "wrong_method", &["GET is not allowed for /write", "'allow'"]);
     assert!(wrong.head.contains("allow: post"), "{wrong:?}");
-    assert_error(&node.get("/watch?from=0"), 400, "bad_request", &["'from' is 0", "first revision is 1"]);
+    assert_error(&node.get("/watch?from=0"), 400, "bad_request", &["'from' must be 1 or greater", "omit it"]);
     for id in [u64::MAX.to_string(), "seven".to_owned()] {
         let refused = request(addr, "GET", "/watch", &format!("last-event-id: {id}\r\n"), b"");
         assert_error(&refused, 400, "bad_request", &["last-event-id", &id]);
@@ -125,21 +125,21 @@ fn changes_to_the_cluster_that_make_no_sense_are_refused_and_change_nothing() {
             json!({ "voters": [1, 7] }),
             404,
             "unknown_node",
-            ["node 7 is no member", "`aspen member list` shows the members"].as_slice(),
+            ["node 7 is not a member", "`aspen member list` shows the members"].as_slice(),
         ),
-        (json!({ "remove": [7] }), 404, "unknown_node", &["node 7 is no member"]),
+        (json!({ "remove": [7] }), 404, "unknown_node", &["node 7 is not a member"]),
         (json!({ "voters": [] }), 400, "no_voters", &["without a voter", "at least one"]),
         (json!({ "remove": [1] }), 400, "no_voters", &["without a voter"]),
-        (json!({}), 400, "bad_request", &["neither voters nor members to remove"]),
+        (json!({}), 400, "bad_request", &["the membership change is empty", "send at least one of"]),
         (json!({ "voters": ["one"] }), 400, "bad_json", &["docs/http-api.md"]),
     ] {
         assert_error(&node.post("/change-membership", &change), status, code, parts);
     }
     for ticket in ["", "nonsense", "aspennodeaaaa", &node.endpoint()] {
         let form = json!({ "ticket": ticket });
-        assert_error(&node.post("/add-learner", &form), 400, "bad_ticket", &["the ticket cannot be used"]);
+        assert_error(&node.post("/add-learner", &form), 400, "bad_ticket", &["invalid ticket"]);
         let form = json!({ "peers": [ticket] });
-        assert_error(&node.post("/peers", &form), 400, "bad_ticket", &["the ticket cannot be used"]);
+        assert_error(&node.post("/peers", &form), 400, "bad_ticket", &["invalid ticket"]);
     }
 
     assert_eq!(membership(&node), [(json!(1), json!("leader"))]);
@@ -163,14 +163,19 @@ fn token_is_asked_for_and_must_be_the_right_one() {
         request(addr, "POST", "/write", &headers, put("k", "v").to_string().as_bytes())
     };
     let before = write("");
-    assert_error(&before, 401, "unauthorized", &["bears no token", "authorization: Bearer TOKEN"]);
+    assert_error(
+        &before,
+        401,
+        "unauthorized",
+        &["requires a token, but the request has none", "authorization: Bearer TOKEN"],
+    );
     assert!(before.head.contains("www-authenticate: bearer"), "{before:?}");
     for wrong in ["Bearer 0123456789abcdeF", "Bearer 0123456789abcde", "Bearer ", "Basic 0123456789abcdef"] {
         let answer = write(&format!("authorization: {wrong}\r\n"));
         assert_error(&answer, 401, "unauthorized", &["authorization: Bearer TOKEN"]);
     }
     for path in ["/health", "/metrics", "/iroh-metrics", "/cluster", "/peers"] {
-        assert_error(&node.get(path), 401, "unauthorized", &["bears no token"]);
+        assert_error(&node.get(path), 401, "unauthorized", &["requires a token, but the request has none"]);
     }
     assert_eq!((node.get("/livez").status, node.get("/readyz").status), (200, 200));
 

@@ -206,10 +206,10 @@ async fn nodes_that_all_moved_say_so_and_are_brought_together_by_tickets() {
 
     for node in &cluster.nodes {
         eventually("the node says that it reaches nobody", async || {
-            node.status().await.detail.contains("no other member has been reached for")
+            node.status().await.detail.contains("no other member has been reachable for")
         })
         .await;
-        wait_until("so does its log", || node.last_log().contains("no other member has been reached for"));
+        wait_until("so does its log", || node.last_log().contains("no other member has been reachable for"));
     }
     let detail = cluster.nodes[0].status().await.detail;
     println!("{detail}");
@@ -283,7 +283,7 @@ async fn a_node_that_is_bound_to_an_address_says_when_its_host_has_lost_it() {
     let mut cluster = Cluster::form(dir, nodes).await;
     let old: Ipv4Addr = hosts[1].address();
     let new = hosts[1].readdress();
-    let said = format!("the machine does not have the address {old} any more");
+    let said = format!("the machine no longer has the address {old}");
     let moved = &cluster.nodes[1];
     eventually("the status says so", async || moved.status().await.detail.contains(&said)).await;
     wait_until("the log says so", || {

@@ -185,9 +185,9 @@ async fn the_relay_admits_members_only() {
 
     println!("phase: a stranger and a client come");
     let reason = refusal(&hosts[2], &url, SecretKey::generate()).expect("a stranger is turned away");
-    assert!(reason.contains("members, declared peers and clients alone"), "{reason}");
+    assert!(reason.contains("only a cluster's members, declared peers and clients"), "{reason}");
     assert!(relay.figure("aspen_relay_rejected_total") > 0.0);
-    assert!(relay.log().contains("the relay turned a connection away"), "{}", relay.log());
+    assert!(relay.log().contains("the relay rejected a connection"), "{}", relay.log());
     assert_eq!(refusal(&hosts[2], &url, client_key), None, "a client is let in");
 
     println!("phase: a member is removed");
@@ -196,6 +196,6 @@ async fn the_relay_admits_members_only() {
     eventually("the removed node is cut off", async || connections() == 2.0).await;
     let key = std::fs::read_to_string(cluster.nodes[2].dir.join("iroh-secret-key")).unwrap();
     let key: SecretKey = key.trim().parse().expect("the file holds a key");
-    eventually("the cut is noted", async || relay.log().contains("which is let in no more")).await;
+    eventually("the cut is noted", async || relay.log().contains("which is no longer admitted")).await;
     refusal(&hosts[2], &url, key).expect("a removed node is turned away");
 }

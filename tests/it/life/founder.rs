@@ -57,7 +57,7 @@ fn founder_and_two(base: &Path, flags: &[&str]) -> Vec<Node> {
         node.wait_until_ready();
     }
     wait_until("all three vote", || voters(&nodes[0]) == [1, 2, 3]);
-    wait_for_log(&nodes[0], &["WARN", "found a second, empty cluster", "bootstrap = \"manual\""]);
+    wait_for_log(&nodes[0], &["WARN", "bootstrap a second, empty cluster", "bootstrap = \"manual\""]);
     nodes
 }
 
@@ -126,7 +126,7 @@ fn new_nodes_that_wait_to_be_added_are_not_taken_for_a_sign_of_a_lost_directory(
     for id in [2, 3] {
         let mut node = Node::new(id, dir.path(), &["--peer", &peer]);
         node.start();
-        wait_for_log(&nodes[0], &["turned away", "aspen member add-learner"]);
+        wait_for_log(&nodes[0], &["rejected a connection", "aspen member add-learner"]);
         nodes.push(node);
     }
     let addresses = [nodes[0].http()];
@@ -183,15 +183,15 @@ fn a_founder_that_lost_its_directory_and_kept_its_key_is_told_of_as_one_that_beg
     let mut nodes = founder_and_two(dir.path(), &["--secret-key-file", &key]);
     nodes[0].terminate();
     nodes[0].start_serving();
-    wait_for_log(&nodes[0], &["WARN", "found a second, empty cluster"]);
+    wait_for_log(&nodes[0], &["WARN", "bootstrap a second, empty cluster"]);
     let is_up = |node: &Node| voters(node) == [1, 2, 3];
     wait_until("it is a member again", || is_up(&nodes[0]));
 
     lose_directory(&mut nodes[0]);
     let other = cluster_id(&nodes[0]).expect("it founds again");
-    wait_for_log(&nodes[0], &["WARN", "a connection was turned away", &other, "lost its data directory"]);
+    wait_for_log(&nodes[0], &["WARN", "rejected a connection", &other, "lost its data directory"]);
     let leader = leader(&nodes[1..]);
-    wait_for_log(leader, &["WARN", "node 1 and this node do not talk", "aspen member remove 1"]);
+    wait_for_log(leader, &["WARN", "node 1 and this node cannot connect", "aspen member remove 1"]);
     let seen = leader.get("/cluster").ok();
     let reason = seen["nodes"][0]["reason"].as_str().expect("node 1 is out of reach").to_owned();
     assert!(reason.contains("aspen member remove 1"), "{reason}");

@@ -43,6 +43,11 @@ fn learners(node: &Node) -> Vec<u64> {
     ids(node, |member| member["role"] == "learner")
 }
 
+fn is_admitted_as(node: &Node, id: u64) -> bool {
+    let suffix = format!("as node {id}");
+    node.log().lines().any(|line| line.contains("admitted to cluster") && line.contains(&suffix))
+}
+
 /// The node ends with 1 and says why.
 fn assert_turned_away(node: &mut Node, parts: &[&str]) {
     node.spawn();
@@ -127,16 +132,19 @@ fn a_ticket_that_is_used_expired_or_of_another_cluster_is_refused_with_the_reaso
     let mut foreign: JoinTicket = one_use(&other).parse().expect("a ticket is valid");
     foreign.members = used.parse::<JoinTicket>().expect("a ticket is valid").members;
     let (given, own) = (foreign.cluster_id.to_string(), cluster_id(&one).expect("it serves"));
-    assert_turned_away(&mut joining(5, dir.path(), &foreign.to_string()), &["one of cluster", &given, &own]);
+    assert_turned_away(
+        &mut joining(5, dir.path(), &foreign.to_string()),
+        &["ticket is for cluster", &given, &own],
+    );
 
     // Its cluster's name, and a secret that was never issued there.
     let mut guessed: JoinTicket = used.parse().expect("a ticket is valid");
     guessed.secret = one_use(&other).parse::<JoinTicket>().expect("a ticket is valid").secret;
     let before = cluster(&one)["last_log_index"].clone();
-    assert_turned_away(&mut joining(6, dir.path(), &guessed.to_string()), &["knows no such ticket"]);
+    assert_turned_away(&mut joining(6, dir.path(), &guessed.to_string()), &["unknown ticket"]);
     assert_eq!(cluster(&one)["last_log_index"], before, "a stranger's guess costs no entry");
 
-    assert_turned_away(&mut joining(7, dir.path(), "nonsense"), &["no join ticket", "aspenjoin"]);
+    assert_turned_away(&mut joining(7, dir.path(), "nonsense"), &["not a join ticket", "aspenjoin"]);
     assert_eq!(ids(&one, |_| true), [1, 2]);
 }
 
@@ -167,7 +175,7 @@ async fn tickets_are_listed_without_their_secrets_and_one_that_is_revoked_lets_n
     let revoke = |id: &str| request(other.http(), "DELETE", &format!("/tickets/{id}"), "", b"");
     assert_eq!(revoke(id).ok(), json!({ "revoked": id }));
     assert_eq!(listed(one), [shown(&kept)]);
-    assert_turned_away(&mut joining(5, dir.path(), secret), &["knows no such ticket"]);
+    assert_turned_away(&mut joining(5, dir.path(), secret), &["unknown ticket"]);
     assert_eq!(ids(one, |_| true), [1, 2, 3, 4], "who came in stays");
     for (id, status, code) in [(id, 404, "unknown_ticket"), ("nonsense", 400, "bad_request")] {
         let refused = revoke(id);
@@ -185,7 +193,7 @@ fn a_ticket_for_one_node_that_two_use_at_once_lets_one_in() {
         rival.spawn();
     }
     let refused = |rival: &Node| rival.log().contains("the ticket is used up");
-    let came_in = |rival: &Node| rival.log().contains("this is node 2 of cluster");
+    let came_in = |rival: &Node| is_admitted_as(rival, 2);
     wait_until("each knows", || rivals.iter().all(|rival| refused(rival) || came_in(rival)));
     assert_eq!(rivals.iter().filter(|rival| came_in(rival)).count(), 1);
     wait_until("the one votes", || voters(&one) == [1, 2]);
@@ -221,7 +229,7 @@ async fn a_ticket_that_a_follower_made_is_taken_by_any_member_and_not_without_a_
     cluster.nodes[followers[1]].kill();
     let mut new = joining(9, dir.path(), &only.to_string());
     new.spawn();
-    wait_until("it waits", || new.log().contains("not let into the cluster yet"));
+    wait_until("it waits", || new.log().contains("not admitted to the cluster yet"));
     cluster.nodes[followers[1]].start();
     wait_until("it came in through a node that may be no leader", || {
         ids(&cluster.nodes[followers[0]], |_| true) == [1, 2, 3, 4]
@@ -236,7 +244,7 @@ fn a_node_that_waits_to_be_made_a_member_makes_no_cluster_of_its_own() {
     let mut one = serving(dir.path());
     let mut two = joining(2, dir.path(), &one_use(&one));
     two.spawn();
-    wait_until("it has its id", || two.log().contains("this is node 2 of cluster"));
+    wait_until("it has its id", || is_admitted_as(&two, 2));
     one.kill();
     two.kill();
     two.start();
@@ -282,7 +290,7 @@ fn a_directory_that_has_an_id_or_a_cluster_does_not_join_another() {
     two.start();
     assert!(two.terminate().success());
     let mut two = two.without_id().with_flags(["--join".to_owned(), one_use(&one)]);
-    assert_turned_away(&mut two, &["is that of node 2", "empty data directory"]);
+    assert_turned_away(&mut two, &["already belongs to node 2", "empty data directory"]);
 
     let elsewhere = dir.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("a directory can be made");
@@ -326,5 +334,5 @@ fn a_ticket_in_a_file_or_a_credential_is_taken_and_one_that_others_can_read_is_n
     let mut three = Node::new(3, dir.path(), &[]).without_id().with_env("CREDENTIALS_DIRECTORY", place);
     three.start();
     wait_until("all vote", || voters(&one) == [1, 2, 3]);
-    wait_for_log(&three, &["this is node 3 of cluster"]);
+    wait_for_log(&three, &["admitted to cluster", "as node 3"]);
 }

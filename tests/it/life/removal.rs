@@ -51,13 +51,13 @@ async fn a_leader_that_is_removed_hands_over_first_and_says_that_it_was_removed(
     let (old, through) = (&nodes[leader], &nodes[(leader + 1) % 3]);
     let changed = remove(through, old.id).ok();
     assert_eq!(changed["voters"].as_array().map(Vec::len), Some(2), "{changed}");
-    wait_for_log(old, &["hands the leadership over", "as it is to lose its vote"]);
+    wait_for_log(old, &["transfers the leadership", "before it is removed as a voter"]);
 
     wait_for_log(old, &["was removed from its cluster", "--join"]);
     wait_until("its status says so", || cluster(old)["state"] == "removed");
     let status = aspen(&[old], &["status"]);
     let status = String::from_utf8_lossy(&status.stdout);
-    assert!(status.contains("it lets this node in no more"), "{status}");
+    assert!(status.contains("it no longer admits this node"), "{status}");
     assert!(!status.contains("aspen member remove"), "the others are well: {status}");
     let term = cluster(through)["term"].clone();
     through.put("after", "the removal");
@@ -117,7 +117,7 @@ async fn a_removal_that_would_lose_quorum_is_refused_unless_forced_and_then_it_s
     let refused = error(&remove(&three.nodes[leader], alive_id), 409, "quorum_at_stake");
     let message = refused["message"].as_str().unwrap_or_default();
     assert!(
-        message.contains(&format!("node {dead_id} is silent")) && message.contains("no writes"),
+        message.contains(&format!("node {dead_id} is unresponsive")) && message.contains("no writes"),
         "{message}"
     );
     assert_eq!(voters(&three.nodes[leader]), [1, 2, 3]);
@@ -140,7 +140,7 @@ async fn a_forced_removal_says_what_is_at_stake() {
     let mut three = Cluster::start(3, &[]).await;
     let leader = three.leader().await;
     let unknown = aspen(&[&three.nodes[leader]], &["member", "remove", "9"]);
-    assert!(stderr(&unknown).contains("node 9 is no member"), "{unknown:?}");
+    assert!(stderr(&unknown).contains("node 9 is not a member"), "{unknown:?}");
     assert!(stderr(&unknown).contains(" member list` shows the members"), "{unknown:?}");
 
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -156,10 +156,13 @@ async fn a_forced_removal_says_what_is_at_stake() {
     let forced = std::thread::spawn(move || {
         aspen_at(&address.to_string(), &["--timeout", "40", "member", "remove", "--force", &alive_id])
     });
-    wait_for_log(&three.nodes[leader], &["is forced", "the cluster would take no writes"]);
+    wait_for_log(&three.nodes[leader], &["forcing a membership change", "would accept no writes"]);
     three.nodes[dead].start();
     let forced = forced.join().expect("the client runs");
-    assert!(stderr(&forced).contains("at stake: the voters would be"), "{forced:?}");
+    assert!(
+        stderr(&forced).contains("despite this risk: the change would lose quorum: the voters would be"),
+        "{forced:?}"
+    );
     assert_eq!(forced.status.code(), Some(0), "{forced:?}");
     wait_until("two are left", || voters(&three.nodes[leader]).len() == 2);
     three.nodes[leader].put("after", "the silent one came back");
@@ -274,7 +277,10 @@ async fn a_removed_members_key_gets_nothing_from_a_node_that_joined_later_and_st
     let key = Identity::resolve(&three.nodes[gone].dir, None, None).expect("the old node's key is there");
     for _ in 0..2 {
         new.wait_until_ready();
-        wait_for_log(&new, &[&format!("node {old_id}"), "was removed from the cluster: take it out"]);
+        wait_for_log(
+            &new,
+            &[&format!("node {old_id}"), "was removed from the cluster: remove it from `peers`"],
+        );
         let (endpoint, connection) = new.dial(key.secret_key().clone(), b"aspen/raft/1").await;
         let refused = connection.closed().await.to_string();
         assert!(refused.contains("neither a member's nor a declared peer's"), "{refused}");
@@ -305,7 +311,7 @@ async fn a_member_that_lost_its_disk_is_refused_under_its_old_id_and_joins_under
     std::fs::set_permissions(&place, std::os::unix::fs::PermissionsExt::from_mode(0o600))
         .expect("modes can be set");
     wiped.start();
-    wait_for_log(&wiped, &["another data directory than the cluster knows it by", "--join"]);
+    wait_for_log(&wiped, &["a different data directory than the cluster recorded", "--join"]);
     wait_for_log(&three.nodes[leader], &[&format!("node {id}"), "another data directory"]);
     assert_eq!(cluster(&wiped)["last_log_index"], Value::Null, "it was sent nothing");
     wiped.kill();

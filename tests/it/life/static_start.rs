@@ -81,7 +81,7 @@ fn three_nodes_form_one_cluster_in_whatever_order_they_start() {
             let waits = cluster(&nodes[*early]);
             assert_eq!(waits["state"], "waiting_for_init", "{waits}");
             assert!(
-                waits["detail"].as_str().is_some_and(|detail| detail.contains("founds a cluster")),
+                waits["detail"].as_str().is_some_and(|detail| detail.contains("to bootstrap a cluster")),
                 "{waits}"
             );
             assert_eq!(waits["cluster_id"], json!(null), "two of three found nothing");
@@ -141,7 +141,7 @@ fn nodes_that_name_different_peers_found_nothing_and_say_who_names_whom() {
     }
     wait_for_log(
         &nodes[0],
-        &["node 3 is to found a cluster of nodes 1 (", "this node one of 1 (", "same peers"],
+        &["node 3 is configured with the initial members 1 (", "this node with 1 (", "same peers"],
     );
     assert!(nodes.iter().all(|node| cluster_id(node).is_none()));
 
@@ -157,7 +157,7 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
     let dir = temporary_directory();
     let mut nodes = three_nodes(dir.path());
     nodes[1].start();
-    wait_for_log(&nodes[1], &["no cluster yet: waits for node 1"]);
+    wait_for_log(&nodes[1], &["no cluster yet: waiting for node 1"]);
     let refused = nodes[1]
         .post("/write", &serde_json::json!({ "put": { "key": "k", "value": "v" } }))
         .json()
@@ -167,7 +167,7 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
     assert_eq!(answer.status, 409, "{answer:?}");
     let error = &answer.json()["error"];
     assert_eq!(error["code"], "makes_no_cluster", "{error}");
-    assert!(error["message"].as_str().is_some_and(|text| text.contains("waits for node 1")), "{error}");
+    assert!(error["message"].as_str().is_some_and(|text| text.contains("waiting for node 1")), "{error}");
     nodes[0].start();
     nodes[2].start();
     assert_one_cluster(&mut nodes);
@@ -243,7 +243,7 @@ fn a_founder_that_was_removed_stays_out_of_members_that_are_restarted_and_still_
     for node in &mut nodes[..2] {
         assert!(node.terminate().success());
         node.start();
-        wait_for_log(node, &["node 3", "was removed from the cluster: take it out of the configuration"]);
+        wait_for_log(node, &["node 3", "was removed from the cluster: remove it from `peers`"]);
     }
     nodes[2].start();
     wait_for_log(&nodes[2], &["was removed from its cluster"]);

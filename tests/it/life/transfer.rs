@@ -99,7 +99,7 @@ async fn a_rolling_restart_under_load_fails_no_write_and_needs_no_election_timeo
 
         assert!(node.terminate().success(), "{}", node.log());
         let log = node.last_log();
-        let (_, stopping) = log.split_once("handed the leadership over to node").expect(&log);
+        let (_, stopping) = log.split_once("transferred the leadership to node").expect(&log);
         assert!(!stopping.contains("ERROR") && !stopping.contains("cannot be reached"), "{log}");
         node.start_serving();
         assert_eq!(voters(node), [1, 2, 3]);
