@@ -249,3 +249,36 @@ fn a_founder_that_was_removed_stays_out_of_members_that_are_restarted_and_still_
     wait_for_log(&nodes[2], &["was removed from its cluster"]);
     nodes[0].put("after", "the removal");
 }
+
+/// A machine keeps its key file when its data is lost, so the key joins again under another ID.
+#[test]
+fn members_start_with_a_list_that_has_a_rejoined_key_under_either_id() {
+    let dir = temporary_directory();
+    let (nodes, tickets) = nodes_with_tickets(dir.path(), &[1, 2, 3, 4]);
+    let list = tickets.join(",");
+    let mut nodes: Vec<_> = nodes.into_iter().map(|node| node.with_flags(["--peers", &list])).collect();
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    let rejoin = nodes[0].post("/tickets", &json!({})).ok()["ticket"].as_str().unwrap().to_owned();
+
+    println!("phase: node 4 is removed and its key joins as node 5, while node 3 is down");
+    nodes[0].post("/transfer-leader", &json!({ "to": 1 })).ok();
+    nodes[2].terminate();
+    nodes[0].post("/change-membership", &json!({ "remove": [4] })).ok();
+    wipe(&mut nodes[3]);
+    let mut rejoined = Node::new(4, dir.path(), &["--join", &rejoin, "--learner"]).without_id();
+    rejoined.start_serving();
+    assert_eq!(cluster(&rejoined)["node_id"], 5);
+
+    println!("phase: node 2 restarts with the old list");
+    nodes[1].terminate();
+    nodes[1].start_serving();
+    wait_for_log(&nodes[1], &["has joined again as node 5"]);
+
+    println!("phase: node 3 restarts with the new list");
+    let list = [&tickets[..3], &[rejoined.endpoint()]].concat().join(",");
+    let flags = ["--bootstrap", "static", "--peers", &list];
+    let mut late = Node::new(3, dir.path(), &flags).at_iroh_addr(nodes[2].iroh_addr());
+    late.start_serving();
+    assert_eq!(late.value("absent"), None);
+}
