@@ -17,8 +17,6 @@ from pathlib import Path
 Name = tuple[str, ...]
 
 TEST_MODULES = {"tests", "testing", "fuzz", "fakes"}
-# All knowledge of the formats of 9a7cb37 is in one folder, which the layers of the store both use and are used by.
-EXEMPT = {("store", "legacy")}
 COMMENTS_AND_LITERALS = re.compile(r"""//[^\n]*|\bb?r(#*)".*?"\1|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)'""", re.DOTALL)
 INLINE_TESTS = re.compile(r"^(?:pub\S* )?mod tests \{.*?^\}|#\[cfg\(test\)\]\s*(?:pub\S* )?use [^;]*;", re.M | re.S)
 USE = re.compile(r"\buse ([\w:{},*\s]+);")
@@ -53,7 +51,7 @@ class Crate:
         self.paths: dict[Name, list[Name]] = {}
         for file in sorted(root.rglob("*.rs")):
             parts = file.relative_to(root).with_suffix("").parts
-            if TEST_MODULES.isdisjoint(parts) and (root.name, parts[0]) not in EXEMPT:
+            if TEST_MODULES.isdisjoint(parts):
                 module = () if parts == ("lib",) else parts
                 code = INLINE_TESTS.sub("", COMMENTS_AND_LITERALS.sub("", file.read_text()))
                 used = [leaf for tree in USE.findall(code) for leaf in leaves(tree)]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use aspen_model::key_count;
 use aspen_store::disk::{Disk, METADATA_FILE, RealDisk};
-use aspen_store::legacy::{self, MigrationError};
+use aspen_store::migration::{self, MigrationError};
 use aspen_store::offline::recover::{self, RecoverError, Recovered, RecoveryPlan};
 use aspen_store::offline::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::offline::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
@@ -111,7 +111,7 @@ impl From<DataDirError> for CareError {
 pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, false)?;
     let verified =
-        quietly(|| legacy::verify(Path::new(HERE)).map_or_else(|| verify::verify(Path::new(HERE)), Ok));
+        quietly(|| migration::verify(Path::new(HERE)).map_or_else(|| verify::verify(Path::new(HERE)), Ok));
     let verified =
         verified.map_err(|source| CareError::Verify { dir: dir.to_owned(), source: Box::new(source) })?;
     let report = Report { data_dir: dir.to_owned(), ..verified };
@@ -130,7 +130,7 @@ pub fn verify(dir: &Path, as_json: bool) -> Result<Outcome, CareError> {
 /// Where nothing could be said, or the repair failed on its way.
 pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, !is_dry)?;
-    if let Some(report) = quietly(|| legacy::verify(Path::new(HERE))) {
+    if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
         return Ok(unmigrated(dir, &report, "there is nothing to repair"));
     }
     let plan = quietly(|| repair::plan(Path::new(HERE)));
@@ -164,13 +164,13 @@ pub fn repair(dir: &Path, is_dry: bool) -> Result<Outcome, CareError> {
 pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
     let _lock = enter(dir, yes)?;
     let mut text = String::new();
-    if let Some(report) = quietly(|| legacy::verify(Path::new(HERE))) {
+    if let Some(report) = quietly(|| migration::verify(Path::new(HERE))) {
         if !yes || !report.damage.is_empty() {
             return Ok(unmigrated(dir, &report, RECOVERY_MIGRATES));
         }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let migrated =
-            quietly(|| legacy::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
+            quietly(|| migration::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
         migrated.map_err(|source| CareError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
         text.push_str("The directory was migrated from the format of release 9a7cb37.\n");
     }

@@ -10,7 +10,7 @@ pub(crate) mod stream;
 
 pub use self::stream::BackupPieces;
 pub(crate) use self::stream::growing;
-pub use crate::legacy::backup::{is_old_chunk, to_format_1};
+pub use crate::format::legacy_backup::{is_old_chunk, to_format_1};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use format::take_row;
 pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, VERSION, etcd_padding};

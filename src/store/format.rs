@@ -1,4 +1,5 @@
 //! How records and blocks are framed and checksummed in files.
 
 pub(crate) mod blocks;
+pub(crate) mod legacy_backup;
 pub mod record;

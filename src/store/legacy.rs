@@ -1,32 +1,15 @@
-//! The stored formats of release 9a7cb37, and their migration.
+//! The commands of release 9a7cb37, which its log entries still hold after a [migration](crate::migration).
 //!
-//! That release kept its log in `raft.redb`, its history as an undo log, and its commands in postcard. A node converts
-//! the checkpointed state once, at its start ([`migrate`]), and copies the log entry by entry. Log ids, votes and the
-//! bytes of the commands stay the same, so members whose logs differ reconcile them as after any restart. An old
-//! command is applied by the rules of its release, whenever and wherever that happens.
+//! An old command is applied by the rules of its release, whenever and wherever that happens.
 //!
 //! # Invariants
-//! - Converting the state at index `n` gives the same rows as converting it earlier and applying the entries up to `n`.
-//! - No file of the old release changes before all new files are durable.
-//! - The structures and limits in this module are those of a release. They must never change.
+//! The structures and limits in this module are those of a release. They must never change.
 
 pub(crate) mod apply;
-pub(crate) mod backup;
-mod command;
-mod directory;
-mod error;
-mod history;
-mod log;
-mod progress;
+pub(crate) mod command;
+pub(crate) mod history;
 mod restore;
-mod sessions;
-mod state;
-#[cfg(test)]
-mod tests;
-pub mod verify;
+pub(crate) mod sessions;
 
 pub(crate) use apply::apply;
 pub(crate) use command::Command;
-pub use directory::migrate;
-pub use error::MigrationError;
-pub use verify::verify;

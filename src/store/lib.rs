@@ -20,9 +20,10 @@ pub mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod integrity;
-pub mod legacy;
+mod legacy;
 pub mod limits;
 pub mod metadata;
+pub mod migration;
 pub mod mvcc;
 pub mod offline;
 pub mod runtime;

@@ -1,4 +1,4 @@
-//! The state machine that openraft drives, and the reader that everyone else has.
+//! The state machine that openraft drives.
 //!
 //! Entries are applied in batches of what is there. A client gets its answer when readers can see the batch, never before.
 //!
@@ -9,36 +9,24 @@
 use std::io;
 use std::sync::Arc;
 
-use aspen_model::{
-    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
-    OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
-};
-use bytes::Bytes;
+use aspen_model::ClusterVersion;
 use futures::Stream;
 use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
-use self::query::{Found, Query};
-use self::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
-use self::watch::{WatchStream, WatchedState};
-use super::apply;
-use super::backup::BackupPieces;
-use super::batch::{Batch, PublishedMarks};
-use super::snapshot::{SnapshotData, SnapshotError, SnapshotInbox};
-use crate::apply::lease_clock::LeaseClock;
+use self::store::OpenStore;
+use self::watch::WatchedState;
+use super::batch::Batch;
+use super::snapshot::{SnapshotData, SnapshotInbox};
 use crate::disk_space::Space;
-use crate::format::blocks::BlockError;
-use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
-use crate::mvcc::head::AuthMark;
-use crate::mvcc::listing::Listing;
-use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub mod disk_health;
 mod history;
 pub mod query;
+mod reader;
 mod snapshot_builder;
 pub mod store;
 pub mod watch;
@@ -47,14 +35,11 @@ pub mod watch;
 mod tests;
 
 pub use self::history::HistoryCursor;
+pub use self::reader::StateReader;
 pub use self::snapshot_builder::SnapshotBuilder;
 pub(super) use self::snapshot_builder::make_anew;
 
 use self::snapshot_builder::Need;
-
-/// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
-/// as much that is empty.
-const ROOM_GAIN_MIN_BYTES: u64 = 1024 * 1024;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -145,319 +130,6 @@ impl StateMachine {
         }
         Ok(())
     }
-}
-
-/// Reads the state. A clone reads the same one. It keeps the store open.
-#[derive(Clone)]
-pub struct StateReader {
-    state: Arc<OpenStore>,
-    watched: Arc<WatchedState>,
-    space: Arc<Space>,
-}
-
-impl StateReader {
-    /// Reads one page from the newest applied state, with the state's revision. It blocks for as long as the disk takes;
-    /// tasks use [`Self::find`].
-    ///
-    /// # Errors
-    /// [`KvError::Compacted`], [`KvError::FutureRevision`], and [`KvError::Storage`] where the state
-    /// cannot be read.
-    pub fn read(&self, request: &RangeRequest) -> Result<(Revision, RangeResponse), KvError> {
-        self.state.read(request).map_err(|error| unreadable(&error))?
-    }
-
-    /// Does the first step of a query on the newest applied state. If keys are missing, the view is for [`Self::step`]. It
-    /// waits for the disk without a limit, so the caller sets one.
-    ///
-    /// # Errors
-    /// Those of [`Self::read`].
-    pub async fn find(&self, query: Query) -> Result<(Found, Option<View>), KvError> {
-        self.state.find(query).await.map_err(|error| unreadable(&error))?
-    }
-
-    /// Reads the next keys of a listing, up to `max_bytes`, and passes them to `map` on a thread that may block. The caller
-    /// limits the time.
-    ///
-    /// # Errors
-    /// [`KvError::Storage`] if the state cannot be read.
-    pub async fn step<T: Send + 'static>(
-        &self,
-        view: View,
-        listing: Box<Listing>,
-        max_bytes: usize,
-        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
-    ) -> Result<(Box<Listing>, T), KvError> {
-        self.state.step(view, listing, max_bytes, map).await.map_err(|error| unreadable(&error))
-    }
-
-    /// The nodes that were let into the cluster, as of the newest applied state.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn admitted(&self) -> Result<Vec<(NodeId, Admitted)>, StateError> {
-        admissions::nodes(&self.state.admissions())
-    }
-
-    /// The cluster's version, as of the newest applied state.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn cluster_version(&self) -> Result<ClusterVersion, StateError> {
-        admissions::cluster_version(&self.state.admissions())
-    }
-
-    /// The keys of those who were members and are none, as of the newest applied state; who was removed first
-    /// comes first.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn former_members(&self) -> Result<Vec<PublicKey>, StateError> {
-        let former = admissions::former_members(&self.state.admissions())?;
-        Ok(former.into_iter().map(|(key, _)| key).collect())
-    }
-
-    /// Whether the newest applied state has a ticket with this secret, expired or not.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn knows_ticket(&self, hash: &SecretHash) -> Result<bool, StateError> {
-        Ok(admissions::ticket(&self.state.admissions(), hash)?.is_some())
-    }
-
-    /// The tickets that nodes can still come in with, as of the newest applied state and of a time in
-    /// milliseconds of the Unix epoch.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn outstanding_tickets(&self, now_ms: u64) -> Result<Vec<OutstandingTicket>, StateError> {
-        admissions::outstanding(&self.state.admissions(), now_ms)
-    }
-
-    /// The hashes of their secrets.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn open_secrets(&self, now_ms: u64) -> Result<Vec<SecretHash>, StateError> {
-        admissions::open_secrets(&self.state.admissions(), now_ms)
-    }
-
-    /// Users and roles, as of the newest applied state.
-    pub fn auth(&self) -> AuthView {
-        AuthView::of(self.state.admissions())
-    }
-
-    /// Whether authentication is on, and how often users and roles were changed, as of the newest applied state.
-    pub fn auth_mark(&self) -> AuthMark {
-        self.marks().auth()
-    }
-
-    /// The time that leases have left, if this node leads.
-    pub fn leases(&self) -> &LeaseClock {
-        self.state.leases()
-    }
-
-    /// The first keys that are attached to a lease in the newest applied state, and whether there are more. The caller limits
-    /// the time.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub async fn keys_of_lease(&self, id: i64, max_count: usize) -> Result<(Vec<Bytes>, bool), StateError> {
-        let keys = self.state.look_in_task(Turn::Last, move |tables, _| {
-            crate::mvcc::leases::keys_of_lease(tables, id.cast_unsigned(), max_count, usize::MAX)
-        });
-        keys.await
-    }
-
-    /// What the keys of some ranges count for together, up to the most that one write deletes. The caller limits the time.
-    ///
-    /// # Errors
-    /// If the state cannot be read.
-    pub async fn key_bytes(&self, ranges: Vec<KeyRange>) -> Result<usize, StateError> {
-        let bytes = self.state.look_in_task(Turn::Last, move |tables, is_wanted| {
-            let (mut keys, mut bytes) = (0, 0);
-            for range in &ranges {
-                read::visit_live(tables, range, |key, _| {
-                    (keys, bytes) = (keys + 1, bytes + key.len());
-                    let fits = keys < limits::DELETE_CEILING_KEYS && bytes < apply::DELETE_CEILING_BYTES;
-                    Ok::<_, StateError>(fits && is_wanted())
-                })?;
-            }
-            Ok(bytes + keys * limits::KV_OVERHEAD_BYTES)
-        });
-        bytes.await
-    }
-
-    /// A few keys of a lease, such that each other key is in exactly the same of `ranges` as one of them. The caller limits
-    /// the time.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub async fn sample_lease(&self, id: i64, ranges: Vec<KeyRange>) -> Result<Vec<Bytes>, StateError> {
-        self.state
-            .look_in_task(Turn::First, move |tables, _| {
-                crate::mvcc::leases::sample_lease(tables, id.cast_unsigned(), &ranges)
-            })
-            .await
-    }
-
-    /// The newest records of the audit log, the oldest of them first. It blocks.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn audit(&self, count: usize) -> Result<Vec<AuditRecord>, StateError> {
-        self.state.look(|tables| audit::newest(tables, count))
-    }
-
-    /// A stream of watches, which has none yet.
-    pub fn watch(&self) -> WatchStream {
-        WatchStream::new(self.watched.clone())
-    }
-
-    /// The number of open watches on this node.
-    pub fn watch_count(&self) -> u64 {
-        self.watched.watches().count()
-    }
-
-    /// The number of live keys.
-    pub fn key_count(&self) -> u64 {
-        self.marks().keys()
-    }
-
-    /// The number of leases that have not ended.
-    pub fn lease_count(&self) -> u64 {
-        self.marks().leases()
-    }
-
-    /// The newest applied revision.
-    pub fn revision(&self) -> Revision {
-        self.marks().revision()
-    }
-
-    /// The oldest revision that can be read.
-    pub fn compacted_revision(&self) -> Revision {
-        self.marks().compacted()
-    }
-
-    /// The last applied log index.
-    pub fn applied_index(&self) -> Option<u64> {
-        self.marks().applied_index()
-    }
-
-    /// Waits until a log index is applied.
-    pub async fn applied(&self, index: u64) {
-        self.marks().applied(index).await;
-    }
-
-    /// Bytes of requests applied since the state was opened.
-    pub fn applied_bytes(&self) -> u64 {
-        self.state.applied_bytes()
-    }
-
-    /// Length of the state's file as it was seconds ago, without a look at the disk.
-    pub fn last_file_bytes(&self) -> u64 {
-        self.state.last_file_bytes()
-    }
-
-    /// Length of the state's file. It blocks.
-    ///
-    /// # Errors
-    /// Where the operating system does not tell it.
-    pub fn file_bytes(&self) -> io::Result<u64> {
-        self.state.file_bytes()
-    }
-
-    /// Begins a backup of the newest applied state. It goes on by itself until all of it is written, or
-    /// nobody reads it any more.
-    ///
-    /// # Errors
-    /// Where the state cannot be read, or the file for it cannot be made.
-    pub async fn backup(&self, origin: BackupOrigin) -> io::Result<BackupPieces> {
-        let state = self.state.clone();
-        let (write, pieces) = runtime::blocking(move || state.begin_backup(origin)).await??;
-        // How it ends, its reader is told.
-        tokio::spawn(runtime::blocking(write));
-        Ok(pieces)
-    }
-
-    /// How long a backup would be now. It blocks, and reads all of the state.
-    ///
-    /// # Errors
-    /// Where the state cannot be read.
-    pub fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
-        self.state.measure_backup(origin)
-    }
-
-    /// Checks a snapshot of this state before it is sent, every byte of it. One that is damaged is made anew
-    /// before this returns.
-    ///
-    /// # Errors
-    /// [`SnapshotError`]: it is damaged, or cannot be read.
-    pub async fn check_snapshot(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-        let Err(problem) = snapshot.snapshot.verify(&snapshot.meta).await else { return Ok(()) };
-        let (state, space, Snapshot { meta, snapshot }) =
-            (self.state.clone(), self.space.clone(), snapshot.clone());
-        runtime::blocking(move || {
-            snapshot_builder::make_anew(&state, &space, &meta, &snapshot, &problem);
-            Err(problem)
-        })
-        .await
-        .map_err(BlockError::Io)?
-    }
-
-    /// Looks whether a snapshot fits onto the disk.
-    ///
-    /// # Errors
-    /// It does not, or the disk cannot be asked.
-    pub async fn ensure_room_for_snapshot(&self) -> io::Result<()> {
-        snapshot_builder::fits(&self.state, &self.space).await
-    }
-
-    /// Whether what the log holds up to an index would be there after a crash: in the log, or in the state.
-    pub fn is_on_disk(&self, index: u64) -> bool {
-        self.state.is_on_disk(index)
-    }
-
-    /// Writes the applied state to disk now, if the log is there as far as that. Returns whether it is. It blocks.
-    ///
-    /// # Errors
-    /// Those of the storage engine.
-    pub fn save(&self) -> Result<bool, StateError> {
-        self.state.checkpoint()
-    }
-
-    /// Copies the state into a new file, which has no free pages, and goes on with that. It blocks, while
-    /// others read and write.
-    ///
-    /// # Errors
-    /// [`ShrinkError`]; the state then goes on as it was.
-    pub fn shrink(&self) -> Result<Option<Shrunk>, ShrinkError> {
-        self.state.shrink_within(&self.space, 0)
-    }
-
-    /// The same, but only where that gives back as much room as it is worth while the disk is full.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn give_back(&self) -> Result<Option<Shrunk>, ShrinkError> {
-        self.state.shrink_within(&self.space, ROOM_GAIN_MIN_BYTES)
-    }
-
-    /// Reads all of the newest applied state and says what it comes to.
-    ///
-    /// # Errors
-    /// Those of the storage engine.
-    #[cfg(any(test, feature = "simulated-disk"))]
-    pub fn digest(&self) -> Result<crate::testing::digest::StateDigest, StateError> {
-        self.state.digest()
-    }
-
-    fn marks(&self) -> &PublishedMarks {
-        self.state.marks()
-    }
-}
-
-fn unreadable(error: &StateError) -> KvError {
-    KvError::Storage { reason: error.to_string() }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use aspen_store::disk::{Disk, RealDisk};
-use aspen_store::legacy::{self, MigrationError};
+use aspen_store::migration::{self, MigrationError};
 use tokio_util::sync::CancellationToken;
 
 use crate::os::systemd;
@@ -16,7 +16,7 @@ pub(crate) async fn run(dir: &Path, asked_to_stop: &CancellationToken) -> Result
     let (dir, asked_to_stop, began) = (dir.to_owned(), asked_to_stop.clone(), Instant::now());
     let migration = tokio::task::spawn_blocking(move || {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        legacy::migrate(&disk, &dir, &mut |progress| {
+        migration::migrate(&disk, &dir, &mut |progress| {
             tracing::info!("{progress}");
             systemd::still_starting(progress);
             if asked_to_stop.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -33,7 +33,7 @@ use super::lease_clock::LeaseChange;
 use super::{Applier, RESTORE_REVISION_GAP};
 use crate::backup::{BackupRow, RowLimits, take_rows};
 use crate::format::blocks::Totals;
-use crate::legacy;
+use crate::format::legacy_backup;
 use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Restored, Restoring};
@@ -112,8 +112,8 @@ impl Applier<'_> {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
         // The commit names the checksums of the chunks as they were sent, so old rows cannot be converted before the log.
-        let is_old = limits.allows_old_rows && legacy::backup::is_old_chunk(rows);
-        let converted = is_old.then(|| legacy::backup::convert(rows)).flatten();
+        let is_old = limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
+        let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();
         let rows = converted.as_deref().unwrap_or(&rows[..]);
         let taken = match take_rows(rows, &restoring.last_key, restoring.backup_revision, limits) {
             Ok(taken) => taken,

@@ -19,7 +19,7 @@ use crate::format::blocks::{
     self, BLOCK_HEAD_BYTES, BlockError, ChunkWriter, Magic, Part, SNAPSHOT_CHUNK_MAX_BYTES,
     SNAPSHOT_CHUNK_READ_MAX_BYTES, Totals,
 };
-use crate::legacy;
+use crate::format::legacy_backup;
 use crate::mvcc::encoding::{self, Live};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -362,14 +362,14 @@ impl BackupDecoder {
             return Ok(Decoded::End(BackupTotals { keys, chunks, checksum }));
         };
         self.totals.add_chunk(checksum);
-        let (checksum, rows) =
-            if *self.has_old_rows.get_or_insert_with(|| legacy::backup::is_old_chunk(&rows)) {
-                let converted = legacy::backup::convert(&rows);
-                let rows = converted.ok_or_else(|| BlockError::malformed(part, "a row is cut off"))?;
-                (crc32c::crc32c(&rows), rows)
-            } else {
-                (checksum, rows)
-            };
+        let (checksum, rows) = if *self.has_old_rows.get_or_insert_with(|| legacy_backup::is_old_chunk(&rows))
+        {
+            let converted = legacy_backup::convert(&rows);
+            let rows = converted.ok_or_else(|| BlockError::malformed(part, "a row is cut off"))?;
+            (crc32c::crc32c(&rows), rows)
+        } else {
+            (checksum, rows)
+        };
         let taken = take_rows(&rows, &self.last_key, header.revision, RowLimits::SECOND_VERSION);
         let taken = taken.map_err(|reason| BlockError::malformed(part, reason))?;
         let keys = taken.len() as u64;
@@ -386,7 +386,7 @@ impl BackupDecoder {
 fn read_version(mut start: &[u8]) -> Result<u32, BlockError> {
     match blocks::read_start(&mut start, MAGIC, VERSION) {
         Ok(()) => Ok(VERSION),
-        Err(BlockError::Version { found: legacy::backup::VERSION, .. }) => Ok(legacy::backup::VERSION),
+        Err(BlockError::Version { found: legacy_backup::VERSION, .. }) => Ok(legacy_backup::VERSION),
         Err(error) => Err(error),
     }
 }

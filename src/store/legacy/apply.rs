@@ -26,7 +26,7 @@ use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 
 /// The version of a migrated cluster. Every program that can apply the old commands supports it.
-pub(super) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
+pub(crate) const MIGRATED_VERSION: ClusterVersion = ClusterVersion::SECOND;
 
 // What one transaction could read and delete, in all its operations together.
 const READ_MAX_BYTES: usize = 1024 * 1024;

@@ -31,8 +31,8 @@ const COMMAND_VERSION: u8 = 1;
 /// A write that release 9a7cb37 logged. No client can send one.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Command {
-    pub(super) session: Option<SessionTag>,
-    pub(super) op: WriteOp,
+    pub(crate) session: Option<SessionTag>,
+    pub(crate) op: WriteOp,
 }
 
 impl Command {
@@ -46,14 +46,14 @@ impl Command {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct SessionTag {
-    pub(super) id: Uuid,
-    pub(super) sequence: u64,
-    pub(super) since: Revision,
+pub(crate) struct SessionTag {
+    pub(crate) id: Uuid,
+    pub(crate) sequence: u64,
+    pub(crate) since: Revision,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) enum WriteOp {
+pub(crate) enum WriteOp {
     Txn(Txn),
     Compact { revision: Revision },
     Restore(RestoreOp),
@@ -61,21 +61,21 @@ pub(super) enum WriteOp {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Txn {
-    pub(super) compare: Vec<Compare>,
-    pub(super) success: Vec<TxnOp>,
-    pub(super) failure: Vec<TxnOp>,
+pub(crate) struct Txn {
+    pub(crate) compare: Vec<Compare>,
+    pub(crate) success: Vec<TxnOp>,
+    pub(crate) failure: Vec<TxnOp>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Compare {
-    pub(super) key: Bytes,
-    pub(super) op: CompareOp,
-    pub(super) target: CompareTarget,
+pub(crate) struct Compare {
+    pub(crate) key: Bytes,
+    pub(crate) op: CompareOp,
+    pub(crate) target: CompareTarget,
 }
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
-pub(super) enum CompareOp {
+pub(crate) enum CompareOp {
     Equal,
     NotEqual,
     Greater,
@@ -83,7 +83,7 @@ pub(super) enum CompareOp {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) enum CompareTarget {
+pub(crate) enum CompareTarget {
     Value(Bytes),
     Version(u64),
     CreateRevision(u64),
@@ -92,14 +92,14 @@ pub(super) enum CompareTarget {
 
 /// The release had no leases. It reserved the field, and never gave it a meaning.
 #[derive(Debug, Deserialize)]
-pub(super) enum TxnOp {
+pub(crate) enum TxnOp {
     Put { key: Bytes, value: Bytes, _lease: u64 },
     Delete { range: Keys },
     Range { range: Keys, limit: Option<u64>, keys_only: bool },
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) enum Keys {
+pub(crate) enum Keys {
     Key(Bytes),
     Prefix(Bytes),
     Span { start: Bytes, end: Option<Bytes> },
@@ -116,7 +116,7 @@ impl From<&Keys> for KeyRange {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) enum RestoreOp {
+pub(crate) enum RestoreOp {
     Begin { id: RestoreId, revision: Revision, replace: bool },
     Chunk { id: RestoreId, number: u64, checksum: u32, rows: Bytes },
     Commit { id: RestoreId, totals: Totals },
@@ -125,7 +125,7 @@ pub(super) enum RestoreOp {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     keys: u64,
     chunks: u64,
     checksum: u32,
@@ -138,7 +138,7 @@ impl From<Totals> for BackupTotals {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) enum MemberOp {
+pub(crate) enum MemberOp {
     IssueTicket { hash: [u8; 32], now_ms: u64, expires_at_ms: u64, uses: u32 },
     Redeem { hash: [u8; 32], now_ms: u64, public_key: PublicKey, incarnation: u64, wants_vote: bool },
     NoteIncarnations { members: Vec<(NodeId, PublicKey, u64)> },
@@ -147,35 +147,35 @@ pub(super) enum MemberOp {
 
 /// A reply as a session stored it. The errors that a session could store are encoded as they are today.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct WriteReply {
-    pub(super) revision: Revision,
-    pub(super) succeeded: bool,
-    pub(super) results: Vec<OpResult>,
-    pub(super) replayed: bool,
+pub(crate) struct WriteReply {
+    pub(crate) revision: Revision,
+    pub(crate) succeeded: bool,
+    pub(crate) results: Vec<OpResult>,
+    pub(crate) replayed: bool,
 }
 
 impl WriteReply {
     /// The reply to a command that is no transaction.
-    pub(super) fn at(revision: Revision, succeeded: bool) -> Self {
+    pub(crate) fn at(revision: Revision, succeeded: bool) -> Self {
         Self { revision, succeeded, results: Vec::new(), replayed: false }
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum OpResult {
+pub(crate) enum OpResult {
     Put,
     Delete { deleted: u64, more: bool },
     Range { kvs: Vec<Pair>, more: bool },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Pair {
-    pub(super) key: Bytes,
-    pub(super) value: Bytes,
-    pub(super) create_revision: Revision,
-    pub(super) mod_revision: Revision,
-    pub(super) version: u64,
-    pub(super) lease: u64,
+pub(crate) struct Pair {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) create_revision: Revision,
+    pub(crate) mod_revision: Revision,
+    pub(crate) version: u64,
+    pub(crate) lease: u64,
 }
 
 impl From<WriteReply> for Reply {

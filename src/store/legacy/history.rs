@@ -23,7 +23,7 @@ use crate::mvcc::tables::Tables;
 const STEP_MAX_RECORDS: usize = 1_000;
 
 /// Does one step. The reply says whether the compaction is complete.
-pub(super) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<WriteReply, Failure> {
+pub(crate) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<WriteReply, Failure> {
     let current = applier.head.revisions.current;
     if requested > current {
         return Err(KvError::FutureRevision { requested, current }.into());
@@ -46,7 +46,7 @@ pub(super) fn compact(applier: &mut Applier<'_>, requested: Revision) -> Result<
 }
 
 /// Drops the whole history, which ends before the compacted revision.
-pub(super) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
+pub(crate) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
     for change in oldest(applier.tables, usize::MAX)? {
         forget(applier, change)?;
     }
@@ -55,7 +55,7 @@ pub(super) fn forget_all(applier: &mut Applier<'_>) -> Result<(), StateError> {
 }
 
 /// The purge position of a state whose oldest undo record is that of `oldest`.
-pub(super) fn purge_position(compacted: Revision, oldest: Option<Change>) -> Option<Change> {
+pub(crate) fn purge_position(compacted: Revision, oldest: Option<Change>) -> Option<Change> {
     let inside = oldest.filter(|oldest| oldest.revision == compacted);
     let sub = inside.map_or(u32::MAX, |oldest| oldest.sub.saturating_sub(1));
     (compacted > Revision(0)).then_some(Change { revision: compacted, sub })

@@ -16,13 +16,13 @@ use crate::mvcc::tables::Tables;
 use crate::mvcc::{encoding, head};
 
 /// The fact that holds the length of all stored replies in the old encoding. It is absent until a session is stored.
-pub(super) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
+pub(crate) const REPLY_BYTES: &[u8] = b"legacy_reply_bytes";
 
 const SESSIONS_MAX_COUNT: u64 = 10_000;
 const REPLIES_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Runs a command, unless the session shows that it ran before or may have.
-pub(super) fn run_once(
+pub(crate) fn run_once(
     applier: &mut Applier<'_>,
     tag: &SessionTag,
     run: impl FnOnce(&mut Applier<'_>) -> Result<Answer, StateError>,
@@ -55,7 +55,7 @@ pub(super) fn run_once(
 }
 
 /// The length of an answer in the old encoding.
-pub(super) fn old_length(answer: &Answer) -> u64 {
+pub(crate) fn old_length(answer: &Answer) -> u64 {
     let old = answer.as_ref().map(WriteReply::from);
     postcard::experimental::serialized_size(&old).expect("a reply encodes") as u64
 }

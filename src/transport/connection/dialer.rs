@@ -130,7 +130,7 @@ impl Dialer {
             if lane.is_vital() && !is_closing {
                 match &dialed {
                     Err(error) if dialer.follows_a_removal(target, error) => {
-                        dialer.links.failures.note_expected(target, error)
+                        dialer.links.failures.note_expected(target, error);
                     }
                     _ => dialer.links.failures.note(target, dialed.as_ref().err()),
                 }

@@ -9,13 +9,13 @@ use openraft::vote::RaftLeaderId;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 
-use super::command::Command;
 use super::error::MigrationError;
 use super::progress::Progress;
 use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::Disk;
 use crate::format::record;
+use crate::legacy::command::Command;
 use crate::types::{Entry, LogId, Vote};
 
 /// The file in a data directory.

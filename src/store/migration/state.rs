@@ -24,14 +24,14 @@ use redb::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::apply::MIGRATED_VERSION;
-use super::command::{Totals, WriteReply};
 use super::error::MigrationError;
 use super::progress::Progress;
-use super::{history, sessions};
 use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::Disk;
+use crate::legacy::apply::MIGRATED_VERSION;
+use crate::legacy::command::{Totals, WriteReply};
+use crate::legacy::{history, sessions};
 use crate::mvcc::admissions::VERSION_KEY;
 use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
 use crate::mvcc::head::{self, Head, Restoring, Revisions, SessionTotals};

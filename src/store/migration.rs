@@ -1,0 +1,23 @@
+//! Migrates a data directory of release 9a7cb37.
+//!
+//! That release kept its log in `raft.redb`, its history as an undo log, and its commands in postcard. A node converts
+//! the checkpointed state once, at its start ([`migrate`]), and copies the log entry by entry. Log ids, votes and the
+//! bytes of the commands stay the same, so members whose logs differ reconcile them as after any restart.
+//!
+//! # Invariants
+//! - Converting the state at index `n` gives the same rows as converting it earlier and applying the entries up to `n`.
+//! - No file of the old release changes before all new files are durable.
+//! - The structures in this module are those of a release. They must never change.
+
+mod directory;
+mod error;
+mod log;
+mod progress;
+mod state;
+#[cfg(test)]
+mod tests;
+pub mod verify;
+
+pub use directory::migrate;
+pub use error::MigrationError;
+pub use verify::verify;
