@@ -109,7 +109,7 @@ fn full_disk_refuses_data_in_time_and_takes_it_again_once_there_is_room() {
     assert!(node.value("k2") == Some(value(2)));
     wait_until("the watch sees it", || disk_of(&node)["state"] == "full");
     assert_disk_full(&write(&node, 0), 1);
-    let line = "the disk of node 1 is full";
+    let line = "disk full on node 1";
     wait_until("the log tells", || node.last_log().contains(line));
     assert_disk_full(&write(&node, 0), 1);
     assert_eq!(node.last_log().matches(line).count(), 1, "one line, not one a write: {}", node.last_log());

@@ -206,7 +206,7 @@ fn a_kept_ticket_gives_a_new_id_and_the_first_node_bootstraps_no_second_cluster(
     second.kill();
     assert_keeps_nothing(&second, "by a snapshot");
 
-    assert_start_is_refused(&mut second, 1, "the key belongs to node 2 already");
+    assert_start_is_refused(&mut second, 1, "key already belongs to node 2");
     first.post("/change-membership", &json!({ "remove": [2] })).ok();
     second.start_serving();
     assert_eq!(cluster(&second)["node_id"], 3);

@@ -34,7 +34,7 @@ async fn each_member_tells_who_did_what_also_without_a_quorum_and_after_a_recove
         &format!("uid {uid}|backup||done"),
         &format!("uid {uid}|restore commit|0 keys|done"),
         "client ann|user add|bob?root|done",
-        "client ann|role delete|none|error: there is no role 'none'",
+        "client ann|role delete|none|error: role 'none' does not exist",
         "client ann|member change|remove 3, forced|done",
     ] {
         eventually(expected, async || lines(&cluster.nodes[0]).await.contains(expected)).await;

@@ -106,7 +106,7 @@ async fn a_new_certificate_takes_effect_and_garbage_or_an_expired_one_does_not()
 
     let mut kept = Kept::open(&node, files(dir, "old", None)).await;
     write_secret(&dir.join("server"), "garbage");
-    logs("holds no certificate in PEM format. The previous certificate stays in use");
+    logs("contains no certificate in PEM format. The previous certificate stays in use");
     put(&node, files(dir, "old", None)).await.unwrap();
     assert_eq!(kept.post("maintenance/status", "").await, Some(200));
     new.issue(dir, "server", EXPIRED);
@@ -148,7 +148,7 @@ async fn a_client_needs_a_valid_certificate_whose_name_is_its_user() {
     ] {
         assert_eq!(root.post(method, body).await, Some(200), "{method}");
     }
-    assert!(put(&node, of(Some("ann"))).await.unwrap_err().contains("no role"));
+    assert!(put(&node, of(Some("ann"))).await.unwrap_err().contains("none of the user's roles allows"));
 
     println!("phase: the authority of clients is replaced, which ends their connections");
     Authority::new(dir, "clients");

@@ -312,7 +312,7 @@ async fn a_member_that_lost_its_disk_is_refused_under_its_old_id_and_joins_under
         .expect("modes can be set");
     wiped.start();
     wait_for_log(&wiped, &["a different data directory than the cluster recorded", "--join"]);
-    wait_for_log(&three.nodes[leader], &[&format!("node {id}"), "another data directory"]);
+    wait_for_log(&three.nodes[leader], &[&format!("node {id}"), "a different data directory"]);
     assert_eq!(cluster(&wiped)["last_log_index"], Value::Null, "it was sent nothing");
     wiped.kill();
 

@@ -185,7 +185,7 @@ fn a_first_node_that_lost_its_disk_founds_no_second_cluster_and_is_told_how_to_r
 
     wipe(&mut nodes[0]);
     nodes[0].start();
-    wait_for_log(&nodes[0], &["another data directory", "member remove 1", "--join"]);
+    wait_for_log(&nodes[0], &["a different data directory", "member remove 1", "--join"]);
     wait_until("the others serve", || {
         nodes[1..].iter().all(|node| {
             node.try_post("/read", &json!({ "get": { "key": "by-1" } }))
@@ -212,7 +212,7 @@ fn a_node_that_lost_its_disk_elects_nobody_who_lacks_what_was_acknowledged() {
     wipe(&mut nodes[2]);
     nodes[1].start();
     nodes[2].start();
-    wait_for_log(&nodes[2], &["another data directory"]);
+    wait_for_log(&nodes[2], &["a different data directory"]);
     // Several elections long.
     let until = std::time::Instant::now() + Duration::from_secs(4);
     while std::time::Instant::now() < until {
