@@ -117,7 +117,8 @@ after_summary() { sed -n '/^ *Summary \[.*\(failed\|timed out\)/,$p' "$1"; }
 # failed_tests LOG: prints the names of the tests that failed, crashed or timed out.
 failed_tests() {
   if after_summary "$1" | grep -a . >/dev/null; then
-    after_summary "$1" | sed -nE 's/^ *(FAIL|FAIL \+ LEAK|TIMEOUT|SIG[A-Z]+) \[[^]]*\] (\([^)]*\) )?(.*)/\3 (\1)/p' | sort -u
+    # From the whole log: a run that was interrupted does not repeat them after its summary.
+    sed -nE 's/^ *(FAIL|FAIL \+ LEAK|TIMEOUT|SIG[A-Z]+) \[[^]]*\] (\([^)]*\) )?(.*)/\3 (\1)/p' "$1" | sort -u
   else
     sed -n 's/^---- \(.*\) stdout ----$/\1/p' "$1"
   fi
