@@ -368,7 +368,7 @@ async fn the_time_without_an_answer_is_that_of_all_attempts() {
     };
     let waited_ms = error.number("waited_ms").expect("it says how long it waited");
     assert!(waited_ms > 8 && u128::from(waited_ms) <= start.elapsed().as_millis(), "{error:?}");
-    assert!(error.message.contains(&format!("no answer within {waited_ms} ms")), "{error:?}");
+    assert!(error.message.contains(&format!("no response within {waited_ms} ms")), "{error:?}");
 }
 
 #[tokio::test]

@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(of(&all, &[(2, Ok(all.clone())), (3, Ok(all.clone()))]), Verdict::Ready(None));
         let gone = Err("gone".to_owned());
         let waits = reason(of(&all, &[(2, Ok(all.clone())), (3, gone.clone())]));
-        assert!(waits.contains("node 3") && waits.contains("gone"), "{waits}");
+        assert!(waits.contains("initial member 3") && waits.contains("gone"), "{waits}");
         let waits = reason(of(&all, &[(2, gone), (3, Ok(view(&[1, 3])))]));
         assert!(waits.contains("node 3 is configured with") && waits.contains("same peers"), "{waits}");
         let manual = FoundingView { founders: None, ..all.clone() };
