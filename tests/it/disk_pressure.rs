@@ -31,7 +31,7 @@ fn assert_disk_full(answer: &Answer, node_id: u64) {
     assert_eq!(answer.status, 507, "{answer:?}");
     let error = &answer.json()["error"];
     assert_eq!((&error["code"], &error["details"]["node_id"]), (&json!("disk_full"), &json!(node_id)));
-    assert!(error["action"].as_str().is_some_and(|action| action.contains("room")), "{error}");
+    assert!(error["action"].as_str().is_some_and(|action| action.contains("free or add space")), "{error}");
 }
 
 fn disk_of(node: &Node) -> Value {

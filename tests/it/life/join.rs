@@ -290,7 +290,7 @@ fn a_directory_that_has_an_id_or_a_cluster_does_not_join_another() {
     two.start();
     assert!(two.terminate().success());
     let mut two = two.without_id().with_flags(["--join".to_owned(), one_use(&one)]);
-    assert_turned_away(&mut two, &["already belongs to node 2", "empty data directory"]);
+    assert_turned_away(&mut two, &["directory belongs to node 2", "empty data directory"]);
 
     let elsewhere = dir.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("a directory can be made");
