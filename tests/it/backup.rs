@@ -245,7 +245,11 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
         }
     }
     let absent = dir.path().join("absent");
-    assert_ends(&output_of(aspen_at(&address, &["restore", path(&absent)])).await, 2, &["cannot read", path(&absent)]);
+    assert_ends(
+        &output_of(aspen_at(&address, &["restore", path(&absent)])).await,
+        2,
+        &["cannot read", path(&absent)],
+    );
     let asked = cluster_of_nobody.accept().map(drop).map_err(|error| error.kind());
     assert_eq!(asked, Err(ErrorKind::WouldBlock), "something was sent");
 }

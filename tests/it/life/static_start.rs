@@ -77,11 +77,11 @@ fn three_nodes_form_one_cluster_in_whatever_order_they_start() {
         nodes[order[1]].start();
         let last = order[2] + 1;
         for early in &order[..2] {
-            wait_for_log(&nodes[*early], &["no cluster yet", &format!("node {last}")]);
+            wait_for_log(&nodes[*early], &["no cluster yet", &format!("initial member {last}")]);
             let waits = cluster(&nodes[*early]);
             assert_eq!(waits["state"], "waiting_for_init", "{waits}");
             assert!(
-                waits["detail"].as_str().is_some_and(|detail| detail.contains("to bootstrap a cluster")),
+                waits["detail"].as_str().is_some_and(|detail| detail.contains("waiting for initial member")),
                 "{waits}"
             );
             assert_eq!(waits["cluster_id"], json!(null), "two of three found nothing");
@@ -157,7 +157,7 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
     let dir = temporary_directory();
     let mut nodes = three_nodes(dir.path());
     nodes[1].start();
-    wait_for_log(&nodes[1], &["no cluster yet: waiting for node 1"]);
+    wait_for_log(&nodes[1], &["no cluster yet: waiting for initial member 1"]);
     let refused = nodes[1]
         .post("/write", &serde_json::json!({ "put": { "key": "k", "value": "v" } }))
         .json()
@@ -167,7 +167,10 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
     assert_eq!(answer.status, 409, "{answer:?}");
     let error = &answer.json()["error"];
     assert_eq!(error["code"], "makes_no_cluster", "{error}");
-    assert!(error["message"].as_str().is_some_and(|text| text.contains("waiting for node 1")), "{error}");
+    assert!(
+        error["message"].as_str().is_some_and(|text| text.contains("waiting for initial member 1")),
+        "{error}"
+    );
     nodes[0].start();
     nodes[2].start();
     assert_one_cluster(&mut nodes);
