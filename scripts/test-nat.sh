@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Uses a cluster behind one NAT from a client behind another, through `aspen connect`: etcdctl and a Kubernetes API server
 # write and watch while the leader is killed, and then the client is revoked. tests/nat/network.py draws the network.
+# Before that, tests/nat/sites.py runs clusters whose members are at different sites.
 #
 #   scripts/test-nat.sh            runs the test
 #   scripts/test-nat.sh --check    only finds out whether it can run here
@@ -22,5 +23,6 @@ said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge; echo 1 
   cannot "$said"
 [[ $* != --check ]] || exit 0
 
+run_scenario tests/nat/sites.py
 find_kubernetes || true
 run_scenario tests/nat/run.py

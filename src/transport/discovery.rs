@@ -2,4 +2,5 @@
 
 pub mod announce;
 pub mod gossip;
+pub mod nat;
 pub mod peers;

@@ -2,6 +2,7 @@
 
 pub mod allowlist;
 mod mdns;
+pub(crate) mod observed;
 pub mod quic;
 pub mod reach;
 pub mod relay_pass;
@@ -21,6 +22,7 @@ use iroh_relay::server::Metrics as RelayMetrics;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
+use self::observed::ObservedAddresses;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
@@ -68,6 +70,7 @@ pub struct NodeEndpoint {
     pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
+    pub(crate) observed: ObservedAddresses,
     pub(crate) stranger_log: StrangerLog,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
@@ -107,6 +110,7 @@ impl NodeEndpoint {
         let mdns = settings.mdns.then(|| mdns::start(&endpoint, book.clone()));
         Ok(Arc::new(Self {
             boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
+            observed: ObservedAddresses::new(endpoint.clone()),
             iroh: endpoint,
             metadata,
             book,
@@ -139,11 +143,14 @@ impl NodeEndpoint {
     /// What others need to know to reach this node, at this moment.
     pub fn own_peer(&self) -> Peer {
         let addr = self.iroh.addr();
-        let mut addresses: Vec<SocketAddr> = if self.reach.bind_addr.ip().is_unspecified() {
+        let mut local: Vec<SocketAddr> = if self.reach.bind_addr.ip().is_unspecified() {
             addr.ip_addrs().copied().collect()
         } else {
             self.iroh.bound_sockets()
         };
+        let observed = self.observed.get();
+        local.retain(|addr| !observed.contains(addr));
+        let mut addresses: Vec<SocketAddr> = observed.into_iter().chain(local).collect();
         // Others take no more of them.
         addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
         // Before it has got there, it is on its way to its own relay.

@@ -376,7 +376,7 @@ pub fn client_seeds() -> Seeds {
     let listen = "[::1]:2379".parse().expect("it is an address");
     let hello = tunnel::Hello { cluster_id: Some(a_cluster()), secret: Some(some_secret()), listen };
     let members = vec![Peer { node_id: NodeId(1), info: some_info() }];
-    let report = Report { has_leader: true, cluster: Some((a_cluster(), members)) };
+    let report = Report { has_leader: true, cluster: Some((a_cluster(), members)), observed: Some(listen) };
     vec![
         ("hello", seed(0, &[message(&hello)])),
         ("report", answer(1, &report)),

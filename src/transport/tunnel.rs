@@ -8,6 +8,7 @@ mod client;
 mod direct;
 mod endpoint;
 mod member;
+mod nat;
 mod server;
 
 use std::net::SocketAddr;
@@ -49,4 +50,7 @@ pub(crate) struct Report {
     pub(crate) has_leader: bool,
     /// Present in the first report, and when it has changed.
     pub(crate) cluster: Option<(ClusterId, Vec<Peer>)>,
+    /// The address under which the node sees the client, unless the connection is relayed.
+    #[serde(deserialize_with = "crate::wire::messages::or_empty")]
+    pub(crate) observed: Option<SocketAddr>,
 }

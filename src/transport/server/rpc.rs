@@ -3,6 +3,7 @@
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::dialer::Dialer;
 use crate::discovery::gossip::Gossip;
+use crate::discovery::nat;
 use crate::handlers::Handlers;
 use crate::raft::forward;
 use crate::rollback::RollbackWatch;
@@ -123,6 +124,10 @@ impl RpcServer {
             }
             RaftRpcMessage::TellReached(WithChannels { inner, tx, .. }) => {
                 tx.send(self.rollback.hear_reached(connection, inner)).await
+            }
+            RaftRpcMessage::TellObserved(WithChannels { inner, tx, .. }) => {
+                nat::receive_report(&self.dialer, connection, inner.0);
+                tx.send(()).await
             }
         };
         sent.map_err(|error| StreamError::Send(error.to_string()))

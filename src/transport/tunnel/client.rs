@@ -22,8 +22,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint::{TunnelError, bind};
 use super::member::{Member, Trouble};
-use super::{ClientTicket, Hello};
+use super::{ClientTicket, Hello, nat};
 use crate::endpoint::close_endpoint;
+use crate::endpoint::observed::ObservedAddresses;
 use crate::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
 use aspen_access::connection_limit::ACCEPT_RETRY_MS;
 
@@ -73,6 +74,7 @@ pub enum TunnelEvent {
 /// The client's end.
 pub struct Tunnel {
     endpoint: Endpoint,
+    observed: Arc<ObservedAddresses>,
     ticket: ClientTicket,
     listen: SocketAddr,
     /// The connection that new local connections use.
@@ -97,7 +99,8 @@ impl Tunnel {
         let (current, used) = watch::channel(None);
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
         let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
-        Ok(Self { endpoint, ticket, listen, current, places, _accepting })
+        let observed = Arc::new(ObservedAddresses::new(endpoint.clone()));
+        Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
     }
 
     /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
@@ -110,7 +113,12 @@ impl Tunnel {
             self.current.send_replace(Some(member.connection.clone()));
             self.learn_members(&member, tell);
             tell(TunnelEvent::Connected(member.node_id));
-            match self.await_trouble(&member, tell).await {
+            let (endpoint, observed, hello) = (self.endpoint.clone(), self.observed.clone(), self.hello());
+            let trouble = tokio::select! {
+                trouble = self.await_trouble(&member, tell) => trouble,
+                never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
+            };
+            match trouble {
                 Trouble::Refused(reason) if self.ticket.secret.is_some() => {
                     return TunnelError::Refused(reason);
                 }
@@ -156,6 +164,10 @@ impl Tunnel {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    fn hello(&self) -> Hello {
+        Hello { cluster_id: self.ticket.cluster_id, secret: self.ticket.secret.clone(), listen: self.listen }
     }
 
     fn addresses(&self) -> BTreeSet<SocketAddr> {
@@ -214,8 +226,8 @@ impl Tunnel {
 
     /// Dials each member once. Returns the first one that has a leader, or else any that admits the key.
     async fn find(&self, used: Option<&Member>) -> Result<Member, TunnelError> {
-        let ClientTicket { cluster_id, members, secret } = &self.ticket;
-        let hello = &Hello { cluster_id: *cluster_id, secret: secret.clone(), listen: self.listen };
+        let ClientTicket { members, secret, .. } = &self.ticket;
+        let hello = &self.hello();
         let mut peers: Vec<_> = members.iter().collect();
         let mut troubles = Vec::new();
         if let Some(used) = used {

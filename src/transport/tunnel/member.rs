@@ -1,5 +1,6 @@
 //! A client's connection to one member, and what the member reports on it.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::{ClusterId, NodeId, Peer};
@@ -38,6 +39,7 @@ struct Heard {
     /// When the member last reported a leader.
     leader_at: Option<Instant>,
     cluster: Option<(ClusterId, Vec<Peer>)>,
+    observed: Option<SocketAddr>,
 }
 
 /// Why a member is of no use.
@@ -82,18 +84,19 @@ impl Member {
             };
             let (mut send, mut reports) = connection.open_bi().await?;
             write_message(&mut send, hello).await.map_err(broken)?;
-            let Report { has_leader, cluster } = match read_first_within(&mut reports, REPORT_MAX_BYTES).await
-            {
-                Ok(report) => report,
-                Err(_) if legacy::explains_failure(endpoint, &connection).await => {
-                    return Err(Trouble::Refused(legacy::node_too_old(peer.node_id)));
-                }
-                Err(error) => return Err(broken(error)),
-            };
+            let Report { has_leader, cluster, observed } =
+                match read_first_within(&mut reports, REPORT_MAX_BYTES).await {
+                    Ok(report) => report,
+                    Err(_) if legacy::explains_failure(endpoint, &connection).await => {
+                        return Err(Trouble::Refused(legacy::node_too_old(peer.node_id)));
+                    }
+                    Err(error) => return Err(broken(error)),
+                };
             let (told, heard) = watch::channel(Heard {
                 at: Instant::now(),
                 leader_at: has_leader.then(Instant::now),
                 cluster,
+                observed,
             });
             let reader = AbortOnDropHandle::new(tokio::spawn(read_reports(reports, told)));
             Ok(Self { node_id: peer.node_id, connection, heard, reader })
@@ -106,6 +109,16 @@ impl Member {
     /// The cluster and its members, as last reported.
     pub(super) fn cluster(&self) -> Option<(ClusterId, Vec<Peer>)> {
         self.heard.borrow().cluster.clone()
+    }
+
+    /// The address under which the member sees this client. There is none while the connection is relayed.
+    pub(super) fn observed(&self) -> Option<SocketAddr> {
+        self.heard.borrow().observed
+    }
+
+    /// Whether the connection has no direct path.
+    pub(super) fn is_relayed(&self) -> bool {
+        self.connection.paths().iter().all(|path| path.is_relay())
     }
 
     /// None while the member serves.
@@ -134,12 +147,13 @@ impl Drop for Member {
 /// QUIC's idle timeout limits the wait for a report.
 async fn read_reports(mut reports: RecvStream, told: watch::Sender<Heard>) {
     while let Ok(Some(len)) = next_len(&mut reports, REPORT_MAX_BYTES).await
-        && let Ok(Report { has_leader, cluster }) = read_rest(&mut reports, len).await
+        && let Ok(Report { has_leader, cluster, observed }) = read_rest(&mut reports, len).await
     {
         told.send_modify(|heard| {
             heard.at = Instant::now();
             heard.leader_at = has_leader.then_some(heard.at).or(heard.leader_at);
             heard.cluster = cluster.or(heard.cluster.take());
+            heard.observed = observed;
         });
     }
 }

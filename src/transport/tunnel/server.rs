@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{HELLO_MAX_BYTES, Hello, NOT_NOW, REPORT_INTERVAL_MS, Report};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::connection::dialer::Dialer;
+use crate::endpoint::observed::observe;
 use crate::legacy::read_opening;
 use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
@@ -168,7 +169,7 @@ impl TunnelServer {
                     .ok();
             }
         };
-        let report = tunnels.stopping.run_until_cancelled(self.report(reports, &tunnels.service));
+        let report = tunnels.stopping.run_until_cancelled(self.report(connection, reports, &tunnels.service));
         metrics::gauge!("aspen_tunnels").increment(1);
         tokio::select! {
             _ = futures::future::join(accept, report) => {}
@@ -178,7 +179,7 @@ impl TunnelServer {
     }
 
     /// Reports until the stream fails. The end of the stream sends the client to another member.
-    async fn report(&self, mut reports: SendStream, service: &Services) {
+    async fn report(&self, connection: &Connection, mut reports: SendStream, service: &Services) {
         // Reports overtake bulk, so that a busy tunnel does not look dead.
         reports.set_priority(1).ok();
         let mut told = None;
@@ -192,6 +193,7 @@ impl TunnelServer {
             let report = Report {
                 has_leader: service.replica.has_leader(),
                 cluster: cluster.clone().filter(|_| cluster != told),
+                observed: observe(connection).map(|(addr, _)| addr),
             };
             if write_message(&mut reports, &report).await.is_err() {
                 return;

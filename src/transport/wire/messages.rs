@@ -1,6 +1,8 @@
 //! The messages between nodes. Encoded with postcard; fields and variants are only ever added at the
 //! end, and the ALPN's number grows when that is not enough.
 
+use std::net::SocketAddr;
+
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
@@ -115,10 +117,12 @@ pub(crate) struct Welcome {
     pub boots: Vec<u64>,
 }
 
-/// Reads a list at the end of a message, which earlier programs do not send.
+/// Reads a field at the end of a message, which earlier programs do not send.
 #[expect(clippy::unnecessary_wraps, reason = "serde asks for a result")]
-fn or_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
-    Ok(Vec::deserialize(deserializer).unwrap_or_default())
+pub(crate) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 /// Why a hello was refused.
@@ -205,6 +209,9 @@ pub(crate) enum RaftRpcProtocol {
     /// How far a member has got on disk. The answer is the furthest that it has said.
     #[rpc(tx = oneshot::Sender<Reached>)]
     TellReached(TellReached),
+    /// The address under which the caller sees the callee.
+    #[rpc(tx = oneshot::Sender<()>)]
+    TellObserved(TellObserved),
 }
 
 /// Opens a stream of append-entries.
@@ -262,6 +269,10 @@ pub(crate) struct TellReached {
     /// Its last committed entry and its vote.
     pub reached: Reached,
 }
+
+/// The address under which the caller sees the callee.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TellObserved(pub SocketAddr);
 
 /// Snapshots.
 #[rpc_requests(message = SnapshotRpcMessage)]
