@@ -62,6 +62,8 @@ struct State {
     /// Who was removed, as the own state told last; absent until it tells of a cluster.
     former: Option<BTreeSet<PublicKey>>,
     lookup: Option<MemoryLookup>,
+    /// The relay that iroh is given in place of any node's own.
+    loopback_relay: Option<String>,
 }
 
 /// Why a peer was not taken.
@@ -399,9 +401,10 @@ impl AddressBook {
     }
 
     /// From now on, addresses go to where iroh looks them up.
-    pub(crate) fn publish_to(&self, lookup: MemoryLookup) {
+    pub(crate) fn publish_to(&self, lookup: MemoryLookup, loopback_relay: Option<String>) {
         let mut state = self.lock();
         state.lookup = Some(lookup);
+        state.loopback_relay = loopback_relay;
         for node_id in state.ids() {
             state.publish(node_id);
         }
@@ -528,7 +531,8 @@ impl State {
     }
 
     fn publish(&self, node_id: NodeId) {
-        let (Some(lookup), Some(info)) = (&self.lookup, self.merged(node_id)) else { return };
+        let (Some(lookup), Some(mut info)) = (&self.lookup, self.merged(node_id)) else { return };
+        info.relay_url = info.relay_url.map(|own| self.loopback_relay.clone().unwrap_or(own));
         if let Some(addr) = endpoint_addr(&info) {
             lookup.set_endpoint_info(addr);
         }

@@ -16,7 +16,7 @@ use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::Metadata;
 use futures::{Stream, StreamExt};
 use iroh::address_lookup::MemoryLookup;
-use iroh::{Endpoint, SecretKey, Watcher};
+use iroh::{Endpoint, RelayUrl, SecretKey, Watcher};
 use iroh_metrics::Registry;
 use iroh_relay::server::Metrics as RelayMetrics;
 use tokio_util::task::AbortOnDropHandle;
@@ -26,6 +26,7 @@ use self::observed::ObservedAddresses;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
+use crate::relay_mux::RelayMux;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::{crypto_provider, wire};
 
@@ -59,6 +60,11 @@ pub enum BindError {
         /// The error of the system.
         reason: String,
     },
+    /// The port through which the endpoint uses its relays cannot be opened.
+    #[error(
+        "cannot open a TCP port on 127.0.0.1, which is needed to use relays: {0}. Check that the loopback interface is up"
+    )]
+    Relays(std::io::Error),
 }
 
 /// The bound endpoint. It needs no storage, so it opens before the log and the state do.
@@ -70,6 +76,7 @@ pub struct NodeEndpoint {
     pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
+    pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) observed: ObservedAddresses,
     pub(crate) stranger_log: StrangerLog,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
@@ -78,6 +85,7 @@ pub struct NodeEndpoint {
     boot: u64,
     /// Runs for as long as the endpoint exists.
     _mdns: Option<AbortOnDropHandle<()>>,
+    _following_relays: Option<AbortOnDropHandle<()>>,
 }
 
 impl NodeEndpoint {
@@ -91,13 +99,23 @@ impl NodeEndpoint {
         book: AddressBook,
     ) -> Result<Arc<Self>, BindError> {
         crypto_provider::choose_provider();
-        let lookup = MemoryLookup::new();
-        book.publish_to(lookup.clone());
-        let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
         let reach = settings.reach;
+        let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
+        if let Relay::Url(own) = &reach.relay
+            && RelayMux::is_for(own)
+        {
+            let pass = reach.pass.as_ref().map(|pass| pass.as_str().to_owned());
+            let mux = RelayMux::start(settings.secret_key.clone(), pass).await.map_err(BindError::Relays)?;
+            let following = tokio::spawn(follow_relays(mux.clone(), own.clone(), book.clone()));
+            (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
+            (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
+        }
+        let lookup = MemoryLookup::new();
+        book.publish_to(lookup.clone(), relays.as_ref().map(|mux| mux.url().to_string()));
+        let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
         let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
         let stranger_log = StrangerLog::default();
-        let endpoint = reach
+        let endpoint = for_iroh
             .builder(settings.secret_key)
             .map_err(refused)?
             .alpns(wire::messages::accepted_alpns())
@@ -121,7 +139,9 @@ impl NodeEndpoint {
             http_addr: settings.http_addr,
             stranger_log,
             relay_metrics: settings.serves_relay.then(Arc::default),
+            relays,
             _mdns: mdns,
+            _following_relays: following_relays,
         }))
     }
 
@@ -153,15 +173,20 @@ impl NodeEndpoint {
         let mut addresses: Vec<SocketAddr> = observed.into_iter().chain(local).collect();
         // Others take no more of them.
         addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
-        // Before it has got there, it is on its way to its own relay.
+        // iroh may not have reached the configured relay yet, or may know only the one on loopback.
         let own = match &self.reach.relay {
             Relay::Url(url) => Some(url),
             Relay::Disabled | Relay::N0 => None,
         };
-        let relay_url = addr.relay_urls().next().or(own).map(ToString::to_string);
+        let relay_url = own.or(addr.relay_urls().next()).map(ToString::to_string);
         let public_key = PublicKey(*self.iroh.id().as_bytes());
         let info = NodeInfo { public_key, addresses, relay_url, http_addr: self.http_addr };
         Peer { node_id: self.node_id(), info }
+    }
+
+    /// Another node's addresses as iroh must dial them.
+    pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
+        self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
     }
 
     /// This node, and other members, up to a number.
@@ -195,6 +220,16 @@ impl NodeEndpoint {
     /// Says goodbye to all peers and closes the endpoint, within a second.
     pub async fn close(&self) {
         close_endpoint(&self.iroh).await;
+    }
+}
+
+/// Keeps this node connected to its own relay and to those of all known nodes.
+async fn follow_relays(mux: Arc<RelayMux>, own: RelayUrl, book: AddressBook) {
+    let mut changes = book.changes();
+    loop {
+        let others = book.all().into_iter().filter_map(|peer| peer.info.relay_url?.parse().ok());
+        mux.set_relays([own.clone()].into_iter().chain(others));
+        changes.changed().await.expect("this holds the book");
     }
 }
 

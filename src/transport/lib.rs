@@ -26,6 +26,8 @@ pub mod handlers;
 mod legacy;
 pub mod raft;
 pub mod relay;
+mod relay_listener;
+mod relay_mux;
 pub mod rollback;
 pub mod server;
 #[cfg(test)]

@@ -276,7 +276,7 @@ impl Server {
 fn place(addr: &IncomingAddr) -> String {
     match addr {
         IncomingAddr::Ip(addr) => addr.to_string(),
-        IncomingAddr::Relay { url, endpoint_id } => format!("{} through {url}", endpoint_id.fmt_short()),
+        IncomingAddr::Relay { endpoint_id, .. } => format!("{} through a relay", endpoint_id.fmt_short()),
         other => format!("{other:?}"),
     }
 }

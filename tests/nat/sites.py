@@ -5,6 +5,7 @@ Arguments select scenarios by the names of their functions.
 """
 
 import ipaddress
+import itertools
 import json
 import os
 import re
@@ -132,10 +133,51 @@ def ordinary_routers(internet: Host) -> None:
     other.node.crash()
 
 
+def symmetric_routers(internet: Host) -> None:
+    voters = [Site(internet, number, SYMMETRIC) for number in (11, 12, 13)]
+    first, second = relays = [Site(internet, number) for number in (14, 15)]
+
+    def await_all_connected() -> None:
+        for site in relays:
+            wait_for(f"all at relay {site.number}", lambda s=site: "aspen_relay_connections 6\n" in s.get("/metrics"))
+
+    with phase("voters behind symmetric routers and a client learn of a second relay"):
+        addresses = {site.number: f"10.{site.number}.0.1:4601" for site in voters}
+        write_settings(internet, addresses, 'network_profile = "wan"', relay_url=first.relay)
+        for site in relays:
+            site.start(f"--node-id {site.number} --bootstrap manual --serve-relay {site.address}:4602")
+        for site in voters:
+            site.start_voter(f"--iroh-relay {first.relay}")
+        await_writes(voters)
+        for site in relays:
+            voters[0].host.run(f"aspen --timeout 60 member add-learner {site.host.run('aspen ticket')}")
+        client = Site(internet, 16, SYMMETRIC)
+        # Without UDP the client depends on the relays, whichever member it uses.
+        client.edge.run("nft insert rule ip router forward meta l4proto udp drop")
+        tunnel = connect(client, voters[0])
+        await_all_connected()
+        await_writes([*voters, client])
+    with phase("writes go on when the first relay's site stops answering"):
+        first.cut()
+        await_writes([*voters, client], FAILOVER_MAX_S)
+        for site, peer in itertools.permutations(voters, 2):
+            assert site.path_to(peer)[0] != "direct", "the routers are not symmetric"
+        wait_for("the second relay in a path", lambda: voters[0].path_to(voters[1]) == ("relay", f"{second.relay}/"))
+    with phase("the first relay returns, and writes go on when the second one is killed"):
+        first.node.crash()
+        first.heal()
+        first.start(first.flags)
+        await_all_connected()
+        second.node.crash()
+        await_writes([*voters, client], FAILOVER_MAX_S)
+    for program in (tunnel, first.node, *(site.node for site in voters)):
+        program.crash()
+
+
 def play() -> None:
     internet = Host(os.getpid())
     add_switch(internet, GATEWAY)
-    for scenario in (ordinary_routers,):
+    for scenario in (ordinary_routers, symmetric_routers):
         if scenario.__name__ in sys.argv or len(sys.argv) == 1:
             # `aspen` remembers the cluster at an address, and each scenario has a new cluster at the same one.
             os.environ["XDG_STATE_HOME"] = str(Path(scenario.__name__).resolve())

@@ -203,7 +203,8 @@ pub async fn ask_to_join(
 ) -> Result<Welcomed, JoinError> {
     let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
     let own = endpoint.node_id();
-    let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).cloned().collect();
+    let dialable = |peer: &Peer| Peer { node_id: peer.node_id, info: endpoint.dialable(&peer.info) };
+    let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).map(dialable).collect();
     ask_in_turn(&endpoint.iroh, &others, &request, endpoint.timeouts.connect).await
 }
 

@@ -269,7 +269,7 @@ impl Dialer {
                 return Err(LinkError::Unknown);
             };
             // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
-            let addr = endpoint_addr(&peer.info).ok_or(LinkError::Unknown)?;
+            let addr = endpoint_addr(&self.endpoint.dialable(&peer.info)).ok_or(LinkError::Unknown)?;
             places += 1;
             tokio::select! {
                 connected = messages::connect(&self.endpoint.iroh, addr, lane.alpn()) => {
@@ -334,7 +334,9 @@ impl Dialer {
 
     /// The open connections to and from a node.
     pub fn connections_of(&self, key: PublicKey) -> Vec<PeerConnection> {
-        self.links.connections_of(key).iter().map(PeerConnection::of).collect()
+        let relay = self.endpoint.relays.as_ref().and_then(|mux| mux.relay_to(&key));
+        let describe = |connection| PeerConnection::of(connection, relay.as_ref());
+        self.links.connections_of(key).iter().map(describe).collect()
     }
 
     /// Why the last attempt to reach a node failed, unless one has succeeded since.

@@ -13,7 +13,7 @@ use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT};
 use aspen_model::{NodeId, NodeInfo, PublicKey};
-use iroh::TransportAddr;
+use iroh::{RelayUrl, TransportAddr};
 
 /// The code that a connection is closed with which is to be opened again.
 pub(super) const DIAL_AGAIN: u32 = 409;
@@ -181,7 +181,8 @@ pub struct PeerConnection {
 }
 
 impl PeerConnection {
-    pub(super) fn of(connection: &Connection) -> Self {
+    /// `relay` is the real relay, if iroh knows only the one on loopback.
+    pub(super) fn of(connection: &Connection, relay: Option<&RelayUrl>) -> Self {
         let paths = connection.paths();
         // iroh selects one path for all connections to a node, and uses another one where that is not open yet.
         let used = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
@@ -191,7 +192,7 @@ impl PeerConnection {
             is_relayed: used.as_ref().is_some_and(|path| path.is_relay()),
             path: used.map(|path| match path.remote_addr() {
                 TransportAddr::Ip(addr) => addr.to_string(),
-                TransportAddr::Relay(url) => url.to_string(),
+                TransportAddr::Relay(url) => relay.unwrap_or(url).to_string(),
                 other => format!("{other:?}"),
             }),
         }

@@ -122,7 +122,7 @@ impl Gossip {
     pub(crate) async fn vouch_to(&self, newcomer: &Peer, members: Members) -> bool {
         let limit = self.dialer.endpoint.timeouts.connect;
         let told = tokio::time::timeout(limit, async {
-            let addr = endpoint_addr(&newcomer.info)?;
+            let addr = endpoint_addr(&self.dialer.endpoint.dialable(&newcomer.info))?;
             let connection = connect(&self.dialer.endpoint.iroh, addr, ALPN_RAFT).await.ok()?;
             self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
             let client =

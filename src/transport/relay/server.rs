@@ -18,20 +18,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::{HeaderMap, Method, StatusCode};
+use hyper::HeaderMap;
 use iroh::EndpointId;
 use iroh_relay::KeyCache;
-use iroh_relay::http::RELAY_PROBE_PATH;
-use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId, Handlers, RelayService};
+use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId, RelayService};
 use tokio::net::TcpListener;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::{RELAY_HANDSHAKE_TIMEOUT_MS, pending};
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::relay_pass::RelayPass;
+use crate::relay_listener::{self, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
 use aspen_store::state::StateReader;
@@ -67,7 +64,7 @@ impl RelayServer {
             RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
         tokio::select! {
             () = stop.cancelled() => {}
-            () = pending::accept(listener, &service, &figures) => {}
+            () = relay_listener::accept(listener, &service, &figures) => {}
             () = access.keep_watch(&service) => {}
         }
         let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
@@ -75,19 +72,6 @@ impl RelayServer {
             tracing::debug!("the relay stopped without waiting for all connections");
         }
     }
-}
-
-/// What is answered beside the relay itself: what endpoints measure the way to it by.
-fn handlers() -> Handlers {
-    let mut handlers = Handlers::default();
-    handlers.insert(
-        (Method::GET, RELAY_PROBE_PATH),
-        Box::new(|_, response| {
-            let response = response.status(StatusCode::OK).body(Box::new(Empty::<Bytes>::new()) as _)?;
-            Ok(response)
-        }),
-    );
-    handlers
 }
 
 /// Decides who may use the relay, and knows who does.

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::support::{PATIENCE, TestNode, client_secret, counted, recorder};
-use crate::relay::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
+use crate::relay_listener::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
 use aspen_access::open_files::{RELAY_ARRIVALS_MAX_COUNT, RELAY_CLIENTS_MAX_COUNT};
 
 const LIMIT: Duration = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);

@@ -12,15 +12,15 @@ use aspen_model::NodeId;
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
+use iroh::SecretKey;
 use iroh::endpoint::Connection;
-use iroh::{Endpoint, SecretKey};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::endpoint::{TunnelError, bind};
+use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
 use super::{ClientTicket, Hello, nat};
 use crate::endpoint::close_endpoint;
@@ -73,7 +73,7 @@ pub enum TunnelEvent {
 
 /// The client's end.
 pub struct Tunnel {
-    endpoint: Endpoint,
+    endpoint: ClientEndpoint,
     observed: Arc<ObservedAddresses>,
     ticket: ClientTicket,
     listen: SocketAddr,
@@ -95,11 +95,11 @@ impl Tunnel {
         listener: TcpListener,
     ) -> Result<Self, TunnelError> {
         let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
-        let endpoint = bind(secret_key, &ticket).await?;
+        let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
         let (current, used) = watch::channel(None);
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
         let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
-        let observed = Arc::new(ObservedAddresses::new(endpoint.clone()));
+        let observed = Arc::new(ObservedAddresses::new(endpoint.iroh.clone()));
         Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
     }
 
@@ -142,7 +142,7 @@ impl Tunnel {
 
     /// Tells the member that this client is gone.
     pub async fn close(self) {
-        close_endpoint(&self.endpoint).await;
+        close_endpoint(&self.endpoint.iroh).await;
     }
 
     async fn await_trouble(&mut self, member: &Member, tell: &mut dyn FnMut(TunnelEvent)) -> Trouble {
@@ -171,7 +171,7 @@ impl Tunnel {
     }
 
     fn addresses(&self) -> BTreeSet<SocketAddr> {
-        self.endpoint.addr().ip_addrs().copied().collect()
+        self.endpoint.iroh.addr().ip_addrs().copied().collect()
     }
 
     /// Only a member with a leader is believed: another one may have been removed.
@@ -180,6 +180,7 @@ impl Tunnel {
             return;
         };
         if (Some(cluster_id), &members) != (self.ticket.cluster_id, &self.ticket.members) {
+            self.endpoint.use_relays_of(&members);
             (self.ticket.cluster_id, self.ticket.members) = (Some(cluster_id), members);
             tell(TunnelEvent::Members(ClientTicket { secret: None, ..self.ticket.clone() }));
         }

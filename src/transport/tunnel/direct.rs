@@ -16,12 +16,12 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use iroh::SecretKey;
 use iroh::endpoint::{RecvStream, SendStream};
-use iroh::{Endpoint, SecretKey};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Hello;
-use super::endpoint::{TunnelError, bind};
+use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
 use crate::endpoint::close_endpoint;
 use crate::ticket::client::ClientTicket;
@@ -38,7 +38,7 @@ type Slot = Arc<tokio::sync::Mutex<Weak<Member>>>;
 /// The endpoint of a client whose key is admitted already. Clones share it.
 #[derive(Clone, Debug)]
 pub struct DirectEndpoint {
-    endpoint: Endpoint,
+    endpoint: ClientEndpoint,
     slots: Arc<Mutex<HashMap<PublicKey, Slot>>>,
 }
 
@@ -47,7 +47,7 @@ pub struct DirectEndpoint {
 pub struct DirectConnection {
     member: Arc<Member>,
     /// The connection ends with its endpoint.
-    _endpoint: Endpoint,
+    _endpoint: ClientEndpoint,
 }
 
 /// Why a request got no reply.
@@ -67,7 +67,8 @@ impl DirectEndpoint {
     /// # Errors
     /// [`TunnelError::Socket`].
     pub async fn open(secret_key: SecretKey, members: Vec<Peer>) -> Result<Self, TunnelError> {
-        let endpoint = bind(secret_key, &ClientTicket { cluster_id: None, members, secret: None }).await?;
+        let ticket = ClientTicket { cluster_id: None, members, secret: None };
+        let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
         Ok(Self { endpoint, slots: Arc::default() })
     }
 
@@ -91,7 +92,7 @@ impl DirectEndpoint {
 
     /// Closes all connections and the endpoint, within a second.
     pub async fn close(&self) {
-        close_endpoint(&self.endpoint).await;
+        close_endpoint(&self.endpoint.iroh).await;
     }
 
     fn slot(&self, key: PublicKey) -> Slot {

@@ -1,12 +1,16 @@
 //! The iroh endpoint of a client.
 
+use std::sync::Arc;
+
+use aspen_model::{NodeInfo, Peer};
 use iroh::endpoint::{PortmapperConfig, VarInt, presets};
-use iroh::{Endpoint, RelayMap, RelayMode, SecretKey};
+use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
 
 use crate::crypto_provider;
 use crate::endpoint::quic::{LinkTimeouts, quic_builder};
 use crate::endpoint::reach;
 use crate::endpoint::relay_pass::RelayPass;
+use crate::relay_mux::RelayMux;
 use crate::ticket::client::ClientTicket;
 use crate::ticket::node::public_key;
 
@@ -14,7 +18,7 @@ use crate::ticket::node::public_key;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TunnelError {
     /// The system gives no socket.
-    #[error("no UDP socket can be opened: {0}")]
+    #[error("no socket can be opened: {0}")]
     Socket(String),
     /// The cluster does not admit the key.
     #[error("the cluster refuses this client: {0}")]
@@ -24,23 +28,56 @@ pub enum TunnelError {
     Unreachable(String),
 }
 
-/// Opens an endpoint that contacts only the members of the ticket and their relays.
-pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Endpoint, TunnelError> {
-    crypto_provider::choose_provider();
-    let pass = ticket
-        .secret
-        .as_ref()
-        .map(|secret| RelayPass::new(&secret.hash(), &public_key(&secret_key.public())));
-    let urls = ticket.members.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok());
-    let relays: RelayMap = urls.map(|url| reach::config(url, pass.as_ref())).collect();
-    // Each stream has a window of its own. A common one would let programs that do not read block all others.
-    let quic = quic_builder(&LinkTimeouts::wan())
-        .receive_window(VarInt::MAX)
-        .max_concurrent_bidi_streams(VarInt::from_u32(0));
-    let endpoint = Endpoint::builder(presets::Minimal)
-        .secret_key(secret_key)
-        .relay_mode(if relays.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(relays) })
-        .portmapper_config(PortmapperConfig::Disabled)
-        .transport_config(quic.build());
-    Box::pin(endpoint.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))
+/// An endpoint that contacts only the members of a cluster and their relays. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct ClientEndpoint {
+    pub(super) iroh: Endpoint,
+    relays: Option<Arc<RelayMux>>,
+}
+
+impl ClientEndpoint {
+    /// Opens one for the members of the ticket.
+    pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Self, TunnelError> {
+        crypto_provider::choose_provider();
+        let key = public_key(&secret_key.public());
+        let pass = ticket.secret.as_ref().map(|secret| RelayPass::new(&secret.hash(), &key));
+        let mut relays = None;
+        let map: RelayMap = if relays_of(&ticket.members).any(|url| RelayMux::is_for(&url)) {
+            let mux = RelayMux::start(secret_key.clone(), pass.map(|pass| pass.as_str().to_owned())).await;
+            let mux = relays.insert(mux.map_err(|error| TunnelError::Socket(error.to_string()))?);
+            reach::config(mux.url().clone(), None).into()
+        } else {
+            relays_of(&ticket.members).map(|url| reach::config(url, pass.as_ref())).collect()
+        };
+        // Each stream has a window of its own. A common one would let programs that do not read block all others.
+        let quic = quic_builder(&LinkTimeouts::wan())
+            .receive_window(VarInt::MAX)
+            .max_concurrent_bidi_streams(VarInt::from_u32(0));
+        let builder = Endpoint::builder(presets::Minimal)
+            .secret_key(secret_key)
+            .relay_mode(if map.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(map) })
+            .portmapper_config(PortmapperConfig::Disabled)
+            .transport_config(quic.build());
+        let iroh =
+            Box::pin(builder.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
+        let endpoint = Self { iroh, relays };
+        endpoint.use_relays_of(&ticket.members);
+        Ok(endpoint)
+    }
+
+    /// Connects to the relays of these members, and disconnects from all others.
+    pub(super) fn use_relays_of(&self, members: &[Peer]) {
+        if let Some(mux) = &self.relays {
+            mux.set_relays(relays_of(members));
+        }
+    }
+
+    /// A member's addresses as iroh must dial them.
+    pub(super) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
+        self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
+    }
+}
+
+fn relays_of(members: &[Peer]) -> impl Iterator<Item = RelayUrl> {
+    members.iter().filter_map(|peer| peer.info.relay_url.as_ref()?.parse().ok())
 }

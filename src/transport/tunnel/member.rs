@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::{ClusterId, NodeId, Peer};
-use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, RecvStream, VarInt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::endpoint::ClientEndpoint;
 use super::{Hello, REPORT_INTERVAL_MS, Report};
 use crate::legacy;
 use crate::ticket::node::endpoint_addr;
@@ -73,11 +73,11 @@ impl From<ConnectionError> for Trouble {
 
 impl Member {
     /// Connects, and waits for the first report.
-    pub(super) async fn dial(endpoint: &Endpoint, peer: &Peer, hello: &Hello) -> Result<Self, Trouble> {
+    pub(super) async fn dial(endpoint: &ClientEndpoint, peer: &Peer, hello: &Hello) -> Result<Self, Trouble> {
         let dialed = async {
-            let addr = endpoint_addr(&peer.info)
+            let addr = endpoint_addr(&endpoint.dialable(&peer.info))
                 .ok_or_else(|| Trouble::Closed("its key is not valid".to_owned()))?;
-            let connection = messages::connect(endpoint, addr, ALPN_CLIENT).await;
+            let connection = messages::connect(&endpoint.iroh, addr, ALPN_CLIENT).await;
             let connection = connection.map_err(|error| Trouble::Closed(format!("{error:#}")))?;
             let broken = |error: StreamError| {
                 connection.close_reason().map_or(Trouble::Closed(error.to_string()), Trouble::from)
@@ -87,7 +87,7 @@ impl Member {
             let Report { has_leader, cluster, observed } =
                 match read_first_within(&mut reports, REPORT_MAX_BYTES).await {
                     Ok(report) => report,
-                    Err(_) if legacy::explains_failure(endpoint, &connection).await => {
+                    Err(_) if legacy::explains_failure(&endpoint.iroh, &connection).await => {
                         return Err(Trouble::Refused(legacy::node_too_old(peer.node_id)));
                     }
                     Err(error) => return Err(broken(error)),

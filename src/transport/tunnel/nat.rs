@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use aspen_model::{NodeId, Peer};
 use futures::future::join_all;
-use iroh::Endpoint;
 use tokio::time::{Instant, sleep};
 
+use super::endpoint::ClientEndpoint;
 use super::member::Member;
 use super::{Hello, REPORT_INTERVAL_MS};
 use crate::endpoint::observed::ObservedAddresses;
@@ -24,7 +24,7 @@ const REPORTS_MAX_COUNT: usize = 6;
 
 /// Keeps `observed` up to date while a member is in use.
 pub(super) async fn learn_addresses(
-    endpoint: &Endpoint,
+    endpoint: &ClientEndpoint,
     observed: &ObservedAddresses,
     used: &Member,
     hello: &Hello,
@@ -49,7 +49,7 @@ pub(super) async fn learn_addresses(
     }
 }
 
-async fn ask(endpoint: &Endpoint, peer: &Peer, hello: &Hello) -> Option<SocketAddr> {
+async fn ask(endpoint: &ClientEndpoint, peer: &Peer, hello: &Hello) -> Option<SocketAddr> {
     let member = Member::dial(endpoint, peer, hello).await.ok()?;
     for _ in 0..REPORTS_MAX_COUNT {
         if member.observed().is_some() {

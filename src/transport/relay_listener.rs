@@ -16,25 +16,49 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hyper::Request;
+use bytes::Bytes;
+use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use iroh_relay::http::RELAY_PROBE_PATH;
 use iroh_relay::server::http_server::RelayServiceWithNotify;
 use iroh_relay::server::streams::MaybeTlsStream;
-use iroh_relay::server::{Metrics as RelayFigures, RelayService};
+use iroh_relay::server::{Handlers, Metrics as RelayFigures, RelayService};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
 use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Place, Source};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_access::open_files::RELAY_ARRIVALS_MAX_COUNT;
 
+/// Connections from one address, or of IPv6 from one network, that are not admitted yet. As many are left to
+/// all others.
+pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
+
+/// Time for a connection to the relay to prove its key, and for all connections to end at a stop.
+pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
+
+const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
+
+/// What is answered beside the relay itself: what endpoints measure the way to it by.
+pub(crate) fn handlers() -> Handlers {
+    let mut handlers = Handlers::default();
+    handlers.insert(
+        (Method::GET, RELAY_PROBE_PATH),
+        Box::new(|_, response| {
+            let response = response.status(StatusCode::OK).body(Box::new(Empty::<Bytes>::new()) as _)?;
+            Ok(response)
+        }),
+    );
+    handlers
+}
+
 /// Takes connections. It never ends.
-pub(super) async fn accept(listener: TcpListener, service: &RelayService, figures: &Arc<RelayFigures>) {
+pub(crate) async fn accept(listener: TcpListener, service: &RelayService, figures: &Arc<RelayFigures>) {
     let places = ConnectionLimit::new(RELAY_ARRIVALS_MAX_COUNT, RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT);
     let mut closed = LogThrottle::default();
     let mut arrivals = JoinSet::new();
@@ -70,6 +94,8 @@ async fn see_in(stream: TcpStream, service: RelayService, figures: Arc<RelayFigu
             return;
         }
     };
+    // Nagle's algorithm would hold a datagram back until the one before it is acknowledged.
+    stream.set_nodelay(true).ok();
     figures.http_connections.inc();
     let decided = CancellationToken::new();
     let spoken = speak(stream, service, decided.clone().drop_guard());
