@@ -17,6 +17,15 @@ rec {
       description = "IP address and port from 1 to 65535, such as 192.0.2.1:4601";
     };
 
+  # The daemon checks a name more closely, when the configuration is built.
+  peerType =
+    lib.types.addCheck (lib.types.strMatching "([0-9a-zA-Z._-]+|\\[[0-9a-fA-F:.]+]):[1-9][0-9]{0,4}") (
+      address: port address <= 65535
+    )
+    // {
+      description = "IP address or host name, and port from 1 to 65535, such as 192.0.2.1:4601";
+    };
+
   isLoopback =
     address:
     host address == "[::1]"

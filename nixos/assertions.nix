@@ -31,7 +31,8 @@ let
 in
 [
   {
-    assertion = cfg.nodeId != null || cfg.joinTicketFile != null;
+    assertion =
+      cfg.nodeId != null || cfg.joinTicketFile != null || (cfg.peers != { } && cfg.secretKeyFile != null);
     message = ''
       services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or
       set services.aspen.joinTicketFile, with which the cluster assigns one.

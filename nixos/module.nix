@@ -117,7 +117,8 @@ in
       example = 1;
       description = ''
         The node's ID in its cluster. It never changes, and is never used again for another machine or
-        an empty disk. Leave it out with {option}`joinTicketFile`: the cluster then assigns it.
+        an empty disk. Leave it out with {option}`joinTicketFile`: the cluster then assigns it. A node
+        with a {option}`secretKeyFile` finds it in {option}`peers` by its key.
       '';
     };
 
@@ -198,14 +199,14 @@ in
               description = "The node's public key, as `aspen-node keygen` prints it.";
             };
             addresses = mkOption {
-              type = types.listOf address.type;
+              type = types.listOf address.peerType;
               default = [ ];
               example = [
                 "192.0.2.1:4601"
                 "[2001:db8::1]:4601"
               ];
               description = ''
-                IP addresses and UDP ports at which the node can be reached; names are not resolved. A node
+                IP addresses or host names, with UDP ports, at which the node can be reached. A node
                 without addresses is reached through its relay, or connects to the others itself.
               '';
             };

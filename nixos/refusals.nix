@@ -126,7 +126,10 @@ let
   # What is refused, by the sentence.
   refused = {
     "no node id" = {
-      given = removeAttrs good [ "nodeId" ];
+      given = removeAttrs good [
+        "nodeId"
+        "peers"
+      ];
       says = ''
         services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or set
         services.aspen.joinTicketFile, with which the cluster assigns one.
@@ -331,9 +334,9 @@ let
         publicKey = "aa";
       };
     };
-    "a name as a peer's address" = {
+    "a peer's address without a port" = {
       peers.berlin = peers.berlin // {
-        addresses = [ "berlin.example.com:4601" ];
+        addresses = [ "berlin.example.com" ];
       };
     };
     "a relay that is no URL" = {

@@ -80,7 +80,9 @@ impl Reload {
             tracing::info!("changed the log filter from '{before}' to '{filter}'");
         }
         for setting in &loaded.config.peers {
-            match self.book.declare_configured(crate::startup::resources::peer(setting)?) {
+            let peer = crate::startup::resources::peer(setting)?;
+            self.book.set_host_names(peer.info.public_key, setting.host_names());
+            match self.book.declare_configured(peer) {
                 Ok(()) | Err(DeclareError::Own(_)) => {}
                 Err(error) => tracing::warn!("ignoring a configured peer: {error}"),
             }

@@ -14,6 +14,8 @@
 //! that joined later: the replicated state tells who was removed. Only whoever declares it anew at runtime lets
 //! it in again, until the node's next start.
 
+pub mod host_names;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,6 +27,7 @@ use aspen_store::types::LogId;
 use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 
+use self::host_names::HostName;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::members::Members;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
@@ -54,6 +57,8 @@ struct State {
     heard: BTreeMap<NodeId, NodeInfo>,
     /// What others said since about a node's addresses.
     hearsay: BTreeMap<NodeId, NodeInfo>,
+    /// The host names in the settings, each with the addresses that it last resolved to.
+    host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     /// The last process of each node, by its own word, and how far that has got.
     met: BTreeMap<PublicKey, Process>,
     /// All who were members at some time, so that whoever is one no more stays out for good. Who was it longest
@@ -364,7 +369,9 @@ impl AddressBook {
             .chain(members.nodes.values())
             .chain(vouched.nodes.values())
             .chain(heard.values());
-        infos.any(|info| info.addresses.contains(addr))
+        infos.any(|info| {
+            info.addresses.contains(addr) || state.resolved(&info.public_key).any(|it| it == addr)
+        })
     }
 
     /// What is known of a node, with its newest addresses first.
@@ -492,19 +499,24 @@ impl State {
 
     /// A node's info with the addresses that are newest in front of those it had before.
     fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
-        self.joined(node_id, self.hearsay.get(&node_id))
+        let hearsay = self.hearsay.get(&node_id).into_iter().flat_map(|info| &info.addresses);
+        self.joined(node_id, self.resolved(&self.info(node_id)?.public_key).chain(hearsay))
     }
 
     /// The same without what others say of it.
     fn first_hand(&self, node_id: NodeId) -> Option<Peer> {
-        self.joined(node_id, None).map(|info| Peer { node_id, info })
+        self.joined(node_id, std::iter::empty()).map(|info| Peer { node_id, info })
     }
 
-    fn joined(&self, node_id: NodeId, hearsay: Option<&NodeInfo>) -> Option<NodeInfo> {
+    fn joined<'a>(
+        &'a self,
+        node_id: NodeId,
+        unverified: impl Iterator<Item = &'a SocketAddr>,
+    ) -> Option<NodeInfo> {
         let mut info = self.info(node_id)?.clone();
-        let newer = [hearsay, self.heard.get(&node_id), self.declared.get(&node_id)];
+        let known = [self.heard.get(&node_id), self.declared.get(&node_id), self.info(node_id)];
         let mut addresses: Vec<SocketAddr> = Vec::new();
-        for addr in newer.into_iter().flatten().flat_map(|newer| &newer.addresses).chain(&info.addresses) {
+        for addr in unverified.chain(known.into_iter().flatten().flat_map(|known| &known.addresses)) {
             if !addresses.contains(addr) {
                 addresses.push(*addr);
             }

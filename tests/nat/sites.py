@@ -174,10 +174,38 @@ def symmetric_routers(internet: Host) -> None:
         program.crash()
 
 
+def host_names(internet: Host) -> None:
+    sites = [Site(internet, number) for number in (21, 22)]
+
+    def publish() -> None:
+        Path("hosts").write_text("".join(f"{site.address} site{site.number}.test\n" for site in sites))
+
+    with phase("nodes with one configuration start before their names resolve, and form a cluster afterwards"):
+        # The mounts are private to the test's namespace, in which the file is the only source of names.
+        for name, text in (("hosts", ""), ("nsswitch.conf", "hosts: files\n")):
+            Path(name).write_text(text)
+            internet.run(f"mount --bind {name} /etc/{name}")
+        write_settings(internet, {site.number: f"site{site.number}.test:4601" for site in sites})
+        for site in sites:
+            site.start_voter()
+        for site in sites:
+            wait_for("a warning", lambda s=site: s.node.assert_running() or "cannot resolve" in s.node.log.read_text())
+        publish()
+        await_writes(sites)
+    with phase("both move at once, and find each other when their names follow"):
+        for site in sites:
+            site.cut()
+        for site in sites:
+            site.readdress()
+            site.heal()
+        publish()
+        await_writes(sites, FAILOVER_MAX_S)
+
+
 def play() -> None:
     internet = Host(os.getpid())
     add_switch(internet, GATEWAY)
-    for scenario in (ordinary_routers, symmetric_routers):
+    for scenario in (ordinary_routers, symmetric_routers, host_names):
         if scenario.__name__ in sys.argv or len(sys.argv) == 1:
             # `aspen` remembers the cluster at an address, and each scenario has a new cluster at the same one.
             os.environ["XDG_STATE_HOME"] = str(Path(scenario.__name__).resolve())

@@ -75,7 +75,7 @@ pub const KEYS: &[Key] = &[
         allowed: "a whole number from 1 to 4294967295",
         description: "The ID of this node in its cluster. It is fixed once the data directory exists. If \
             it is not set, the node uses the stored ID, the ID that the cluster assigns when the node \
-            joins with a ticket, or 1.",
+            joins with a ticket, the ID that `peers` lists for its key, or 1.",
     },
     Key {
         name: "data_dir",
@@ -208,11 +208,12 @@ pub const KEYS: &[Key] = &[
         default: Default::EmptyList,
         allowed: "tickets of other nodes, from the file `endpoint` in their data directories; in a \
             configuration file, also tables of node_id, public_key (64 hex digits), addresses (such as \
-            [\"10.0.0.1:4601\"]) and relay_url",
+            [\"10.0.0.1:4601\", \"berlin.example.com:4601\"]) and relay_url",
         description: "Other nodes that this node accepts connections from and knows how to reach. A table \
             describes a node that has not run yet, and may omit `addresses` or `relay_url`: `{ node_id = \
-            2, public_key = \"7662…\", addresses = [\"10.0.0.2:4601\"] }`. A node skips its own entry, so \
-            all nodes can share one list.",
+            2, public_key = \"7662…\", addresses = [\"10.0.0.2:4601\"] }`. Host names are resolved again while \
+            a node is unreachable. A new node takes its ID from its own entry, so all nodes can share one \
+            configuration.",
     },
     Key {
         name: "client_keys",

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_transport::address_book::host_names::{HostName, ParseHostNameError};
 use serde::{Deserialize, Deserializer};
 
 use super::text_or::TextOr;
@@ -15,8 +16,18 @@ use super::text_or::TextOr;
 pub enum PeerSetting {
     /// Its ticket, checked by whoever loaded the settings.
     Ticket(String),
-    /// What a ticket would say.
-    Node(Peer),
+    /// What a ticket would say, and the node's host names.
+    Node(Peer, Vec<HostName>),
+}
+
+impl PeerSetting {
+    /// The host names among its addresses.
+    pub fn host_names(&self) -> &[HostName] {
+        match self {
+            Self::Ticket(_) => &[],
+            Self::Node(_, names) => names,
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -25,16 +36,26 @@ struct Table {
     node_id: NodeId,
     public_key: PublicKey,
     #[serde(default)]
-    addresses: Vec<SocketAddr>,
+    addresses: Vec<String>,
     #[serde(default)]
     relay_url: Option<String>,
 }
 
-impl From<Table> for Peer {
-    fn from(table: Table) -> Self {
-        let Table { node_id, public_key, addresses, relay_url } = table;
+impl TryFrom<Table> for PeerSetting {
+    type Error = ParseHostNameError;
+
+    fn try_from(table: Table) -> Result<Self, Self::Error> {
+        let Table { node_id, public_key, addresses: given, relay_url } = table;
+        let (mut addresses, mut names) = (Vec::new(), Vec::new());
+        for address in given {
+            match address.parse::<SocketAddr>() {
+                Ok(address) => addresses.push(address),
+                Err(_) => names.push(address.parse()?),
+            }
+        }
         // The node tells its HTTP address itself, when it is met.
-        Self { node_id, info: NodeInfo { public_key, addresses, relay_url, http_addr: None } }
+        let info = NodeInfo { public_key, addresses, relay_url, http_addr: None };
+        Ok(Self::Node(Peer { node_id, info }, names))
     }
 }
 
@@ -43,7 +64,7 @@ impl<'de> Deserialize<'de> for PeerSetting {
         let expected = "a ticket, or a table of node_id, public_key, addresses and relay_url";
         Ok(match TextOr::<Table>::deserialize(deserializer, expected)? {
             TextOr::Text(ticket) => Self::Ticket(ticket),
-            TextOr::Table(table) => Self::Node(table.into()),
+            TextOr::Table(table) => table.try_into().map_err(serde::de::Error::custom)?,
         })
     }
 }

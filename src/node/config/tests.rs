@@ -171,14 +171,16 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     Given::file(text).refused(&["not valid TOML"]);
     let entry = format!("node_id = 3, public_key = '{key}'");
     let peers = |peers: String| -> Given { Given::file(format!("peers = [{peers}]").leak()) };
-    let loaded = peers(format!("'ticket2', {{ {entry}, addresses = ['10.0.0.3:4601'] }}")).load().unwrap();
+    let loaded = peers(format!("'ticket2', {{ {entry}, addresses = ['10.0.0.3:4601', 'node3:4601'] }}"))
+        .load()
+        .unwrap();
     let info = NodeInfo {
         public_key: aspen_model::PublicKey(*key.as_bytes()),
         addresses: vec!["10.0.0.3:4601".parse().unwrap()],
         relay_url: None,
         http_addr: None,
     };
-    let node = PeerSetting::Node(Peer { node_id: NodeId(3), info });
+    let node = PeerSetting::Node(Peer { node_id: NodeId(3), info }, vec!["node3:4601".parse().unwrap()]);
     assert_eq!(loaded.config.peers, [PeerSetting::Ticket("ticket2".to_owned()), node]);
     let rendered: &'static str = loaded.render().leak();
     assert_eq!(Given::file(rendered).config().peers, loaded.config.peers, "{rendered}");
@@ -188,7 +190,7 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     assert_eq!(Given::file(table.leak()).config().peers.len(), 1);
     peers("{ node_id = 3 }".to_owned()).refused(&["peers", "file /", "missing field `public_key`"]);
     peers(format!("{{ {entry}, port = 1 }}")).refused(&["peers", "port", "node_id, public_key"]);
-    peers(format!("{{ {entry}, addresses = ['node3:4601'] }}")).refused(&["peers", "address"]);
+    peers(format!("{{ {entry}, addresses = ['node3'] }}")).refused(&["peers", "address"]);
     peers(format!("{{ {entry}, relay_url = 'n0' }}")).refused(&["'n0'", "relay_url of node 3"]);
     peers(format!("{{ node_id = 0, public_key = '{key}' }}")).refused(&["node_id must be 1 or greater"]);
     let no_point = "02".to_owned() + &"00".repeat(31);
@@ -557,7 +559,9 @@ fn the_printed_configuration_means_the_same_when_it_is_read() {
 #[test]
 fn what_the_nixos_module_writes_is_accepted() {
     let config = Given::file(include_str!("../../../tests/fixtures/nixos-settings.toml")).config();
-    assert!(matches!(config.peers.as_slice(), [PeerSetting::Node(peer)] if peer.info.addresses.len() == 2));
+    assert!(
+        matches!(config.peers.as_slice(), [PeerSetting::Node(peer, _)] if peer.info.addresses.len() == 2)
+    );
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
             PeerSetting::Ticket(ticket) => validate_peer(ticket).map_err(|reason| {
                 format!("{} is not a valid ticket: {reason}", print::short(&Value::from(ticket.as_str())))
             }),
-            PeerSetting::Node(peer) => check_peer(peer),
+            PeerSetting::Node(peer, names) => check_peer(peer, names.len()),
         };
         checked.map_err(|reason| loaded.refused("peers", reason))?;
     }
@@ -236,7 +236,7 @@ fn check_clients(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-fn check_peer(peer: &Peer) -> Result<(), String> {
+fn check_peer(peer: &Peer, name_count: usize) -> Result<(), String> {
     let Peer { node_id, info } = peer;
     if node_id.0 == 0 {
         return Err("node_id must be 1 or greater".to_owned());
@@ -244,11 +244,11 @@ fn check_peer(peer: &Peer) -> Result<(), String> {
     if iroh::EndpointId::from_bytes(&info.public_key.0).is_err() {
         return Err(format!("{}, the key of node {node_id}, is not a valid public key", info.public_key));
     }
-    if info.addresses.len() > PEER_ADDRESSES_MAX_COUNT {
+    let count = info.addresses.len() + name_count;
+    if count > PEER_ADDRESSES_MAX_COUNT {
         return Err(format!(
             "node {node_id} has {} addresses, more than the limit of {}",
-            info.addresses.len(),
-            PEER_ADDRESSES_MAX_COUNT
+            count, PEER_ADDRESSES_MAX_COUNT
         ));
     }
     match &info.relay_url {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aspen_client::token::HttpToken;
-use aspen_model::{Founders, Peer};
+use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
@@ -56,7 +56,7 @@ pub(crate) struct Listeners {
 impl Resources {
     /// Prepares it, unless the node is asked to stop while it waits to be let into a cluster.
     pub(crate) async fn prepare(
-        config: Config,
+        mut config: Config,
         asked_to_stop: &CancellationToken,
     ) -> Result<(Self, Listeners), NodeError> {
         let data_dir = DataDir::open(&config.data_dir)?;
@@ -82,6 +82,13 @@ impl Resources {
             }
             read => read?,
         };
+        // A stored ID, or one that the cluster assigns, takes precedence: the entry may be from before the key joined again.
+        if config.node_id.is_none()
+            && come_in.is_none()
+            && !medium.holds(&data_dir.path().join(METADATA_FILE))
+        {
+            config.node_id = listed_id(&config, identity.public_key())?;
+        }
         medium.claim(&config, data_dir.path(), come_in.is_some())?;
         let pass = come_in.as_ref().map(|come_in| come_in.relay_pass(&identity));
         let reach =
@@ -198,7 +205,9 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
         }
     }
     for setting in &config.peers {
-        match book.declare_configured(peer(setting)?) {
+        let peer = peer(setting)?;
+        book.set_host_names(peer.info.public_key, setting.host_names());
+        match book.declare_configured(peer.clone()) {
             // One list of peers for all nodes names each of them as well.
             Ok(()) | Err(DeclareError::Own(_)) => {}
             // A member's key has joined again, which gave it a higher ID. Either side may have missed that.
@@ -209,7 +218,7 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
                     );
                 } else {
                     book.forget(known);
-                    book.declare_configured(peer(setting)?)?;
+                    book.declare_configured(peer)?;
                 }
             }
             Err(error) => return Err(error.into()),
@@ -220,11 +229,17 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
     Ok(book)
 }
 
+/// The ID that `peers` lists for a key.
+fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
+    let peers: Vec<Peer> = config.peers.iter().map(peer).collect::<Result<_, _>>()?;
+    Ok(peers.into_iter().find(|peer| peer.info.public_key == key).map(|peer| peer.node_id))
+}
+
 /// The node that a setting names.
 pub(crate) fn peer(setting: &PeerSetting) -> Result<Peer, NodeError> {
     match setting {
         PeerSetting::Ticket(ticket) => Ok(ticket.parse::<NodeTicket>()?.into()),
-        PeerSetting::Node(peer) => Ok(peer.clone()),
+        PeerSetting::Node(peer, _) => Ok(peer.clone()),
     }
 }
 

@@ -12,6 +12,7 @@ use aspen_raft::service::membership::{RaftCluster, promotion, removal};
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::discovery::announce::Announcer;
+use aspen_transport::discovery::dns::resolve_host_names;
 use aspen_transport::discovery::gossip::Gossip;
 use aspen_transport::discovery::nat::report_observed_addresses;
 use aspen_transport::rollback::RollbackWatch;
@@ -116,6 +117,7 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
 
     tasks.keep("gossip", dialer, |dialer| async move { Gossip::new(dialer).ask_members().await });
     tasks.keep("announce", dialer, |dialer| async move { Announcer::new(dialer).keep_in_touch().await });
+    tasks.keep("host-names", dialer, resolve_host_names);
     tasks.keep("direct-paths", dialer, move_off_relay);
     tasks.keep("observed-addresses", dialer, report_observed_addresses);
     tasks.keep("addresses-of-members", &services.reconfiguration, |leader| async move {

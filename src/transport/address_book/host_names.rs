@@ -1,0 +1,120 @@
+//! The host names that the settings give for nodes, and the addresses that they last resolved to.
+//!
+//! Like any address, those are only places to try: the handshake proves who answers. They are not stored.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+use aspen_model::PublicKey;
+
+use super::{AddressBook, State};
+use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
+
+/// Longest name in DNS.
+const NAME_MAX_BYTES: usize = 253;
+
+/// Resolved addresses of one node that are dialed. The rest of the limit is left to those that it announces.
+const RESOLVED_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT / 2;
+
+/// A host name and a UDP port.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostName {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+/// Text that is no host name with a port.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "'{0}' is not an IP address or a host name with a port, such as 192.0.2.1:4601 or berlin.example.com:4601"
+)]
+pub struct ParseHostNameError(String);
+
+impl FromStr for HostName {
+    type Err = ParseHostNameError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (host, port) = text.rsplit_once(':')?;
+            let port = port.parse().ok().filter(|port| *port != 0)?;
+            let is_label = |label: &str| {
+                !label.is_empty()
+                    && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            };
+            let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
+            // A number at the end is a mistyped IP address.
+            let is_number = labels.clone().next_back()?.bytes().all(|byte| byte.is_ascii_digit());
+            let is_name = host.len() <= NAME_MAX_BYTES && !is_number && labels.all(is_label);
+            is_name.then(|| Self { host: host.to_owned(), port })
+        };
+        parse().ok_or_else(|| ParseHostNameError(text.to_owned()))
+    }
+}
+
+impl fmt::Display for HostName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+impl AddressBook {
+    /// Replaces the host names of the owner of a key.
+    pub fn set_host_names(&self, key: PublicKey, names: &[HostName]) {
+        let mut state = self.lock();
+        let mut before = state.host_names.remove(&key).unwrap_or_default();
+        let names = names.iter().map(|name| (name.clone(), before.remove(name).unwrap_or_default()));
+        state.host_names.insert(key, names.collect());
+        drop(state);
+        self.notify();
+    }
+
+    /// The host names of all admitted nodes.
+    pub(crate) fn host_names(&self) -> Vec<(PublicKey, HostName)> {
+        let state = self.lock();
+        let admitted = state.host_names.iter().filter(|(key, _)| state.node_of(key).is_some());
+        admitted.flat_map(|(key, names)| names.keys().map(|name| (*key, name.clone()))).collect()
+    }
+
+    /// Replaces the addresses of one name.
+    pub(crate) fn resolved(&self, key: &PublicKey, name: &HostName, mut addresses: Vec<SocketAddr>) {
+        addresses.truncate(RESOLVED_MAX_COUNT);
+        let mut state = self.lock();
+        let known = state.host_names.get_mut(key).and_then(|names| names.get_mut(name));
+        let Some(known) = known.filter(|known| **known != addresses) else { return };
+        *known = addresses;
+        if let Some(node_id) = state.node_of(key) {
+            state.publish(node_id);
+        }
+        drop(state);
+        self.notify();
+    }
+}
+
+impl State {
+    /// The addresses that the names of a key's owner resolved to.
+    pub(super) fn resolved(&self, key: &PublicKey) -> impl Iterator<Item = &SocketAddr> + use<'_> {
+        self.host_names
+            .get(key)
+            .into_iter()
+            .flat_map(|names| names.values().flatten())
+            .take(RESOLVED_MAX_COUNT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_needs_a_port_and_is_no_mistyped_address() {
+        for name in ["node3:4601", "berlin.example.com.:1", "3com.my_site-1.example:65535"] {
+            assert_eq!(name.parse::<HostName>().unwrap().to_string(), name);
+        }
+        for wrong in
+            ["node3", "node3:0", "node3:65536", ":1", "a..b:1", "10.0.0.256:1", "::1:1", "http://a:1"]
+        {
+            assert!(wrong.parse::<HostName>().is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Resolves the host names of peers with the system's resolver: at the start, and again while a peer is lost.
+//!
+//! # Invariants
+//! - A lookup has a thread of its own, because it cannot be cancelled. Neither the runtime nor a stop waits for it.
+//! - One lookup of a name runs at a time, also after it has timed out.
+//! - A name keeps its last addresses while it does not resolve.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use aspen_model::PublicKey;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::address_book::host_names::HostName;
+use crate::connection::dialer::Dialer;
+
+/// Time after which a lookup counts as failed. A late answer is still used.
+const LOOKUP_TIMEOUT_MS: u64 = 5_000;
+
+/// Pause between two checks whether a peer is lost, and the first pause between two lookups.
+const RETRY_MIN_MS: u64 = 1_000;
+
+/// Longest pause between two lookups for a lost peer. Records of dynamic DNS are cached for longer.
+const RETRY_MAX_MS: u64 = 8_000;
+
+type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
+
+/// Keeps the addresses of all host names in the address book. It never ends.
+pub async fn resolve_host_names(dialer: Dialer) {
+    let mut changes = dialer.book().changes();
+    let mut tasks: BTreeMap<(PublicKey, HostName), AbortOnDropHandle<()>> = BTreeMap::new();
+    loop {
+        let names = dialer.book().host_names();
+        tasks.retain(|name, _| names.contains(name));
+        for entry in names {
+            tasks.entry(entry).or_insert_with_key(|(key, name)| {
+                AbortOnDropHandle::new(tokio::spawn(keep_resolved(dialer.clone(), *key, name.clone())))
+            });
+        }
+        changes.changed().await.expect("the dialer holds the book");
+    }
+}
+
+async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
+    let (mut running, mut known) = (None, Vec::new());
+    let (mut has_failed, mut pause_ms) = (false, RETRY_MIN_MS);
+    loop {
+        match resolve(&name, &mut running).await {
+            Ok(addresses) => {
+                if std::mem::take(&mut has_failed) || addresses != known {
+                    let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+                    tracing::info!("the peer address {name} resolves to {}", list.join(", "));
+                }
+                known.clone_from(&addresses);
+                dialer.book().resolved(&key, &name, addresses);
+            }
+            Err(error) if !has_failed => {
+                has_failed = true;
+                tracing::warn!(
+                    "cannot resolve the peer address {name}: {error}. The node keeps trying; check the name in `peers` and this machine's DNS"
+                );
+            }
+            Err(_) => {}
+        }
+        sleep(Duration::from_millis(pause_ms)).await;
+        pause_ms = (pause_ms * 2).min(RETRY_MAX_MS);
+        while !has_failed && !dialer.links.connections_of(key).is_empty() {
+            pause_ms = RETRY_MIN_MS;
+            sleep(Duration::from_millis(RETRY_MIN_MS)).await;
+        }
+    }
+}
+
+/// Waits for the running lookup, or for a new one. After a timeout the lookup stays in `running`.
+async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
+    let mut lookup = running.take().map_or_else(|| start(name.clone()), Ok)?;
+    let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
+        *running = Some(lookup);
+        return Err(io::Error::other(format!("no answer within {LOOKUP_TIMEOUT_MS} ms")));
+    };
+    let mut addresses = answer.map_err(io::Error::other)??;
+    // Name servers rotate their answers.
+    addresses.sort_unstable();
+    addresses.dedup();
+    Ok(addresses)
+}
+
+fn start(HostName { host, port }: HostName) -> io::Result<Lookup> {
+    let (answer, lookup) = oneshot::channel();
+    std::thread::Builder::new().name("aspen-resolve".to_owned()).spawn(move || {
+        answer.send((host, port).to_socket_addrs().map(Iterator::collect)).ok();
+    })?;
+    Ok(lookup)
+}
