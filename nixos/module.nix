@@ -329,6 +329,10 @@ in
             example = true;
             description = "Whether a node that joins with a ticket stays a learner.";
           };
+          leader_priority = setting (types.ints.between 0 1000) 2 ''
+            The leadership moves to the healthy voter with the highest priority, which is 1 unless it is set. A voter
+            with 0 leads only until another one can.
+          '';
           network_profile = mkOption {
             type = types.enum [
               "lan"

@@ -279,6 +279,10 @@ impl NodeAgents for FakeAgents {
         vec![NodeView { node_id: NodeId(2), reachable: false, unreachable_since_ms, reason, report: None }]
     }
 
+    async fn diagnose(&self) -> Result<aspen_model::Diagnosis, AgentError> {
+        Err(AgentError::UnsupportedByBackend { backend: "fake".to_owned() })
+    }
+
     async fn ask(&self, node_id: NodeId, _: AgentRequest) -> Result<AgentReply, AgentError> {
         let answer = self.0.lock().unwrap().clone().filter(|_| node_id == NodeId(2));
         answer.unwrap_or(Err(AgentError::NotAMember { node_id }))

@@ -294,6 +294,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/replace-member", post(http::cluster::replace_member))
         .route("/transfer-leader", post(http::cluster::transfer_leader))
         .route("/cluster", get(http::cluster::cluster))
+        .route("/doctor", get(http::cluster::doctor))
         .route("/nodes/{id}", get(http::nodes::report))
         .route("/nodes/{id}/activity", get(http::nodes::activity))
         .route("/nodes/{id}/snapshot", post(http::nodes::snapshot))

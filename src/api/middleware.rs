@@ -307,7 +307,9 @@ fn is_for_everybody(method: &Method, route: &str) -> bool {
     match route {
         "/read" | "/write" | "/watch" | "/leases" | "/leases/{id}" | "/leases/{id}/renew" => true,
         _ if is_of_etcd(route) => true,
-        "/cluster" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" | "/readable-prefixes" => is_look,
+        "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" | "/readable-prefixes" => {
+            is_look
+        }
         _ => is_look && UNCOUNTED_PATHS.contains(&route),
     }
 }

@@ -323,6 +323,7 @@ async fn token_is_asked_for_everywhere_but_on_the_two_probes() {
         "/activity",
         "/nodes/2/activity",
         "/cluster",
+        "/doctor",
         "/peers",
         "/nowhere",
     ] {

@@ -78,7 +78,7 @@ Run aspen without a command on a terminal to start an interactive shell with com
 
 Exit codes:
   0  success
-  1  the key was not found, or a comparison of the transaction failed
+  1  the key was not found, a comparison of the transaction failed, or doctor found a single point of failure
   2  invalid arguments or input
   3  the cluster is unreachable, has no quorum, or is not bootstrapped yet
   4  the cluster refused the request
@@ -113,6 +113,9 @@ const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 pub enum Command {
     /// Show the status of the cluster and its nodes; exits with 3 if the queried node is not serving
     Status,
+    /// Check whether the cluster survives the loss of any one member or relay, and show what to change
+    #[command(after_help = DOCTOR_HELP)]
+    Doctor,
     /// Print the URL of the web console, and open it in a browser
     #[command(after_help = UI_HELP)]
     Ui(UiArgs),
@@ -191,6 +194,15 @@ pub enum Command {
     #[command(after_help = BENCH_HELP)]
     Bench(BenchArgs),
 }
+
+const DOCTOR_HELP: &str = "\
+The queried node asks every member, and needs no leader. It also shows paths, round trips, clock offsets, fsync
+times and versions.
+
+Exit codes:
+  0  the cluster survives the loss of any one member or relay
+  1  it serves, but one such loss would stop it
+  3  it is unreachable, has no quorum or no leader, or is not bootstrapped yet";
 
 const UI_HELP: &str = "\
 The URL is that of a reachable member from --addr. The browser is the command in BROWSER, or xdg-open if there

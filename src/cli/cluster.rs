@@ -153,8 +153,23 @@ async fn transfer_leader(
         terminal.json(&serde_json::json!({ "leader": leader }))?;
     } else {
         terminal.line(&format!("node {leader} is the leader"))?;
+        if let Some(preferred) = preferred_to(client, leader).await {
+            terminal.note(&format!(
+                "node {preferred} has a higher leader_priority, so the leadership will move there. To keep it on node {leader}, change the priorities and reload the settings"
+            ));
+        }
     }
     Ok(Exit::Done)
+}
+
+/// The healthy voter of the highest priority, if that is above the leader's and the node can tell.
+async fn preferred_to(client: &KvClient, leader: NodeId) -> Option<NodeId> {
+    let members = client.diagnose().await.ok()?.members;
+    let voters = members.iter().filter(|member| member.is_healthy && member.role != Role::Learner);
+    let priorities = voters.filter_map(|voter| Some((voter.leader_priority?, voter.node_id)));
+    // A leader of an older version has no priority, and keeps the leadership.
+    let (own, _) = priorities.clone().find(|(_, node_id)| *node_id == leader)?;
+    priorities.filter(|(priority, _)| *priority > own).max().map(|(_, node_id)| node_id)
 }
 
 async fn list(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<Exit, CliError> {

@@ -29,7 +29,7 @@ const USER_ACTION: &str = "pass a token with --token-file FILE: the node's token
 pub enum Exit {
     /// It did what it was asked to.
     Done,
-    /// There is no such key, or a comparison failed.
+    /// There is no such key, a comparison failed, or the cluster is not fault tolerant.
     NotFound,
     /// The command line or its input is wrong.
     Usage,

@@ -11,6 +11,7 @@ mod bench;
 mod cluster;
 mod colour;
 mod connect;
+mod doctor;
 mod error;
 mod etcdctl;
 mod hints;
@@ -111,6 +112,7 @@ async fn dispatch(
     let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
     match command {
         Command::Status => cluster::status(client, terminal, json, &reach).await,
+        Command::Doctor => doctor::run(client, terminal, json, &reach).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => kv::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,

@@ -11,7 +11,7 @@ use super::args::NodeCommand;
 use super::error::{CliError, Exit};
 use super::output::{Terminal, time_of};
 
-const NONE: &str = "-";
+pub(super) const NONE: &str = "-";
 
 /// A line for each member, by its own word, or since when there is none.
 pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOverview) -> Result<(), CliError> {
@@ -72,7 +72,7 @@ fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
 }
 
 /// The kind of path from the answering node to another one, and its round-trip time.
-fn path_cell(path: &PeerPath) -> String {
+pub(super) fn path_cell(path: &PeerPath) -> String {
     let kind = match path.path_type {
         Some(PathType::Direct) => "direct",
         Some(PathType::Relay) => "relay",

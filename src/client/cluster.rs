@@ -12,7 +12,8 @@ use aspen_model::json::{
     PeersForm, ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 use aspen_model::{
-    ClusterOverview, ClusterStatus, MembershipChange, MembershipChanged, NodeId, OutstandingTicket, TicketId,
+    ClusterOverview, ClusterStatus, Diagnosis, MembershipChange, MembershipChanged, NodeId,
+    OutstandingTicket, TicketId,
 };
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -39,6 +40,14 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn overview(&self) -> Result<ClusterOverview, ClientError> {
         self.glance("/cluster", None).await
+    }
+
+    /// Which failures the cluster survives, as the answering node finds. It needs no leader.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn diagnose(&self) -> Result<Diagnosis, ClientError> {
+        self.glance("/doctor", None).await
     }
 
     /// Whether the answering node serves. A node that does not is no error.

@@ -8,6 +8,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::DiskHealth;
 use async_trait::async_trait;
 use serde_json::Value;
 
@@ -21,6 +22,8 @@ pub struct Agent {
     pub service: Services,
     /// Its state.
     pub reader: StateReader,
+    /// Its disk.
+    pub disk: Arc<DiskHealth>,
     /// Its view of the cluster.
     pub cluster: Arc<RaftCluster>,
     /// Its connections to other nodes.
@@ -31,6 +34,8 @@ pub struct Agent {
     pub started: Instant,
     /// The URLs that the node advertises to clients.
     pub client_urls: Vec<String>,
+    /// The address at which the node serves a relay.
+    pub serve_relay: Option<String>,
 }
 
 impl Agent {
@@ -42,6 +47,12 @@ impl Agent {
 /// The process that a node runs in: its settings, logs, metrics and files.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
+    /// The setting `leader_priority` in force.
+    fn leader_priority(&self) -> u32;
+
+    /// Whether the node was told to stop.
+    fn is_stopping(&self) -> bool;
+
     /// The log filter in force.
     fn log_filter(&self) -> String;
 

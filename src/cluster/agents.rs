@@ -4,14 +4,17 @@
 //! A call ends within the time for its kind of request. Calls to different nodes never wait for each other.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use aspen_model::clock::now_ms;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, NodeId, NodeReport, NodeState, NodeView,
+    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport, NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use async_trait::async_trait;
 
 use super::control_plane::ActorCluster;
+use super::doctor::{self, ClockOffset};
 use super::handler::timeout_of;
 use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
@@ -39,10 +42,37 @@ impl Agents {
         self.actors.operate(node_id, request, timeout).await
     }
 
-    async fn view(&self, node_id: NodeId) -> NodeView {
+    async fn view(&self, node_id: NodeId) -> (NodeView, Option<ClockOffset>) {
+        let (sent_ms, began) = (now_ms(), Instant::now());
         let answer = self.call(node_id, AgentRequest::Report).await;
+        let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let is_own = node_id == self.actors.own.node_id();
-        view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)))
+        let view = view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)));
+        let clock = view.report.as_ref().and_then(|report| report.vitals.as_ref()).map(|vitals| {
+            if is_own {
+                ClockOffset::default()
+            } else {
+                ClockOffset::measure(sent_ms, took_ms, vitals.clock_ms)
+            }
+        });
+        (view, clock)
+    }
+
+    /// Asks all members at once for their reports.
+    async fn poll(&self, status: &ClusterStatus) -> Vec<(NodeView, Option<ClockOffset>)> {
+        let views = status.members.iter().map(|member| self.view(member.node_id));
+        let mut views = futures::future::join_all(views).await;
+        if status.state == NodeState::Removed {
+            // To one that was removed, members look as if they had begun anew.
+            for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
+                "it no longer admits this node".clone_into(reason);
+            }
+        }
+        let committed = views.iter().filter_map(|(view, _)| view.report.as_ref()?.committed_index).max();
+        for report in views.iter_mut().filter_map(|(view, _)| view.report.as_mut()) {
+            NodeReport::count_lag_from(report, committed);
+        }
+        views
     }
 
     fn is_member(&self, node_id: NodeId) -> bool {
@@ -75,22 +105,12 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
 #[async_trait]
 impl NodeAgents for Agents {
     async fn overview(&self) -> Vec<NodeView> {
-        let ClusterStatus { members, state, .. } = self.cluster.status();
-        let views = members.iter().map(|member| self.view(member.node_id));
-        let mut views = futures::future::join_all(views).await;
-        if state == NodeState::Removed {
-            // To one that was removed, members look as if they had begun anew.
-            for reason in views.iter_mut().filter_map(|view| view.reason.as_mut()) {
-                "it no longer admits this node".clone_into(reason);
-            }
-        }
-        let reports =
-            |views: &[NodeView]| views.iter().filter_map(|view| view.report.as_ref()?.committed_index).max();
-        let committed = reports(&views);
-        for report in views.iter_mut().filter_map(|view| view.report.as_mut()) {
-            NodeReport::count_lag_from(report, committed);
-        }
-        views
+        self.poll(&self.cluster.status()).await.into_iter().map(|(view, _)| view).collect()
+    }
+
+    async fn diagnose(&self) -> Result<Diagnosis, AgentError> {
+        let status = self.cluster.status();
+        Ok(doctor::diagnose(status.node_id, &status.members, &self.poll(&status).await))
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

@@ -12,6 +12,7 @@ mod bundle;
 pub mod connections;
 pub mod control_actor;
 pub mod control_plane;
+mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;
@@ -20,8 +21,11 @@ pub mod legacy;
 pub mod messages;
 pub mod node_server;
 mod operations;
+pub mod placement;
 mod reachability;
 mod report;
 mod sessions;
+#[cfg(test)]
+mod test_reports;
 #[cfg(test)]
 mod tests;

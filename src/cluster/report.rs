@@ -1,6 +1,7 @@
 //! How a node is, from what it knows at once: nothing here waits for a disk or another node.
 
-use aspen_model::{NodeReport, PathType, Peer, PeerPath};
+use aspen_model::clock::now_ms;
+use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
 
 use super::agent::Agent;
@@ -27,6 +28,13 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
         log_filter: parts.host.log_filter(),
         peers: paths(&parts.dialer),
         client_urls: parts.client_urls.clone(),
+        vitals: Some(NodeVitals {
+            leader_priority: parts.host.leader_priority(),
+            is_stopping: parts.host.is_stopping(),
+            serve_relay: parts.serve_relay.clone(),
+            clock_ms: now_ms(),
+            fsync_us: parts.disk.syncs().log_average_us(),
+        }),
     };
     report.count_lag_from(report.committed_index);
     report

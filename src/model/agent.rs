@@ -97,6 +97,27 @@ pub struct NodeReport {
     /// Its setting `advertise_client_urls`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_urls: Vec<String>,
+    /// What leader placement and `aspen doctor` need. Absent in the report of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vitals: Option<NodeVitals>,
+}
+
+/// The `leader_priority` of a node that sets none, or whose version has no such setting.
+pub const LEADER_PRIORITY_DEFAULT: u32 = 1;
+
+/// Settings and measurements of a node that other members act on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeVitals {
+    /// Its setting `leader_priority`.
+    pub leader_priority: u32,
+    /// Whether it was told to stop. It still serves while it finishes its requests.
+    pub is_stopping: bool,
+    /// Its setting `serve_relay`.
+    pub serve_relay: Option<String>,
+    /// Its clock, in milliseconds since 1970.
+    pub clock_ms: u64,
+    /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
+    pub fsync_us: Option<u64>,
 }
 
 impl NodeReport {

@@ -12,6 +12,7 @@ mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
+mod diagnosis;
 mod error;
 mod join;
 pub mod json;
@@ -36,8 +37,8 @@ pub use self::join::{
 pub use self::restore_id::RestoreId;
 pub use activity::{Activity, ActivitySample};
 pub use agent::{
-    AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LogFilterSet,
-    NodeReport, NodeView, PathType, PeerPath, SnapshotMade,
+    AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LEADER_PRIORITY_DEFAULT,
+    LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, SnapshotMade,
 };
 pub use auth::ROOT;
 pub use cluster::{
@@ -45,6 +46,7 @@ pub use cluster::{
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
+pub use diagnosis::{Diagnosis, Finding, Loss, MemberCheck, Severity};
 pub use error::{KvError, LeaderHint};
 pub use messages::aspen::{
     Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupTotals, Client,

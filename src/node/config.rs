@@ -106,6 +106,8 @@ pub struct Config {
     pub join_ticket_file: Option<PathBuf>,
     /// Whether a node that joins with a ticket never gets a vote by itself.
     pub learner: bool,
+    /// The leadership moves to the healthy voter for which this is highest.
+    pub leader_priority: u32,
     /// Where the data is kept.
     pub storage: Storage,
     /// What replicates it.

@@ -440,6 +440,10 @@ impl NodeAgents for NoAgents {
         Vec::new()
     }
 
+    async fn diagnose(&self) -> Result<aspen_model::Diagnosis, AgentError> {
+        Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
+    }
+
     async fn ask(&self, _: NodeId, _: AgentRequest) -> Result<AgentReply, AgentError> {
         Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
     }

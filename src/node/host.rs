@@ -8,6 +8,7 @@ use aspen_model::Activity;
 use async_trait::async_trait;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::Loaded;
 use crate::logging::{LogControl, TelemetryError};
@@ -30,6 +31,8 @@ pub(super) struct ProcessHost {
     pub data_dir: PathBuf,
     /// Held by the thread that lists files. A disk that hangs holds up no second one.
     pub listing: Arc<tokio::sync::Mutex<()>>,
+    /// Cancelled when the node is told to stop, before it transfers the leadership and finishes its requests.
+    pub asked_to_stop: CancellationToken,
 }
 
 /// A file in the data directory.
@@ -41,6 +44,14 @@ pub(super) struct DataFile {
 
 #[async_trait]
 impl Host for ProcessHost {
+    fn leader_priority(&self) -> u32 {
+        self.settings.lock().expect("no code panics while it holds this lock").config.leader_priority
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.asked_to_stop.is_cancelled()
+    }
+
     fn log_filter(&self) -> String {
         self.logs.filter()
     }

@@ -134,7 +134,7 @@ impl Node {
         let (resources, listeners) =
             Resources::prepare(around.settings.config.clone(), asked_to_stop).await?;
         let endpoint = resources.endpoint.clone();
-        let node = Self::start_on(resources, listeners, around, stop).await;
+        let node = Self::start_on(resources, listeners, around, asked_to_stop.clone(), stop).await;
         if node.is_err() {
             endpoint.close().await;
         }
@@ -146,6 +146,7 @@ impl Node {
         resources: Resources,
         listeners: Listeners,
         ProcessContext { figures, logs, settings, source }: ProcessContext,
+        asked_to_stop: CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let Resources { config, data_dir, metadata, .. } = &resources;
@@ -158,6 +159,7 @@ impl Node {
             figures: figures.clone(),
             data_dir: data_dir.path().to_owned(),
             listing: Arc::default(),
+            asked_to_stop,
         };
         let running = startup::services::start(&resources, &started, &supervision, host).await?;
         let StartedServices { services, cluster, .. } = &running;

@@ -1,5 +1,5 @@
-//! Settings read again while the node runs, as SIGHUP asks for: tokens, clients, certificates, the log filter, and
-//! further peers.
+//! Settings read again while the node runs, as SIGHUP asks for: tokens, clients, certificates, the log filter, the
+//! leader priority, and further peers.
 //!
 //! Everything else takes effect with the next start, and the log says what that is. Settings that are refused
 //! change nothing.
@@ -20,7 +20,7 @@ use aspen_api::Tls;
 use aspen_transport::address_book::{AddressBook, DeclareError};
 
 /// The settings that take effect without a restart.
-const RELOADED: [&str; 4] = ["log_filter", "peers", "client_keys", "http_token_file"];
+const RELOADED: [&str; 5] = ["log_filter", "leader_priority", "peers", "client_keys", "http_token_file"];
 
 /// Reads all settings from where they came.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;

@@ -3,9 +3,9 @@
 use std::io;
 
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, KvError,
-    MembershipChange, MembershipChanged, NodeId, NodeView, OutstandingTicket, Peer, RangeRequest, ReadReply,
-    Request, SecretHash, TicketId, WriteReply,
+    AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, Diagnosis,
+    KvError, MembershipChange, MembershipChanged, NodeId, NodeView, OutstandingTicket, Peer, RangeRequest,
+    ReadReply, Request, SecretHash, TicketId, WriteReply,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -53,6 +53,12 @@ pub trait ClusterController: Send + Sync + 'static {
 pub trait NodeAgents: Send + Sync + 'static {
     /// All members, each by its own word; within a second, whatever has become of them.
     async fn overview(&self) -> Vec<NodeView>;
+
+    /// Which failures the cluster survives, from the same reports and within the same time. It needs no leader.
+    ///
+    /// # Errors
+    /// [`AgentError::UnsupportedByBackend`].
+    async fn diagnose(&self) -> Result<Diagnosis, AgentError>;
 
     /// Has the agent of a member do something, within a time that fits what it is.
     ///

@@ -2,6 +2,7 @@
 
 mod founder;
 mod join;
+mod priority;
 mod removal;
 mod rollback;
 mod static_start;

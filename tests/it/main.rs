@@ -20,6 +20,7 @@ mod connections;
 mod damage;
 mod discovery;
 mod disk_pressure;
+mod doctor;
 mod documents;
 mod etcd;
 mod examples;

@@ -94,6 +94,7 @@ def members(api, second, third):
     api("GET /peers")
     api("POST /transfer-leader", {"to": 2})
     until("contact between the members", lambda: all(node["reachable"] for node in api("GET /cluster")["nodes"]))
+    assert "too_few_voters" in [finding["code"] for finding in api("GET /doctor")["findings"]]
     api("POST /nodes/{id}/transfer-leader", {"to": 1}, id=2)
     api("POST /replace-member", {"node_id": 2, "ticket": third})
     assert api("POST /change-membership", {"remove": [3]})["voters"] == [1]

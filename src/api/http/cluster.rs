@@ -8,8 +8,8 @@ use aspen_model::json::{
     RevokedForm, TicketsForm, TransferLeaderForm,
 };
 use aspen_model::{
-    ClusterError, ClusterOverview, ClusterStatus, KvError, MembershipChange, MembershipChanged, TicketId,
-    limits,
+    ClusterError, ClusterOverview, ClusterStatus, Diagnosis, KvError, MembershipChange, MembershipChanged,
+    TicketId, limits,
 };
 use axum::Json;
 use axum::extract::State;
@@ -122,4 +122,9 @@ pub(crate) async fn change_membership(
 pub(crate) async fn cluster(State(shared): State<Arc<Shared>>) -> Json<ClusterOverview> {
     let nodes = shared.api.agents.overview().await;
     Json(ClusterOverview { status: shared.api.cluster.status(), nodes })
+}
+
+/// Which failures the cluster survives, and what to change.
+pub(crate) async fn doctor(State(shared): State<Arc<Shared>>) -> Result<Json<Diagnosis>, ApiError> {
+    Ok(Json(shared.api.agents.diagnose().await?))
 }

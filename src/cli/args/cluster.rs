@@ -110,7 +110,7 @@ pub enum MemberCommand {
         #[arg(long = "with", value_name = "TICKET")]
         ticket: String,
     },
-    /// Transfer leadership to another voter
+    /// Transfer leadership to another voter; it moves on within seconds if a voter has a higher leader_priority
     TransferLeader {
         /// The node ID of the new leader [default: the voter with the longest log]
         #[arg(value_name = "ID")]

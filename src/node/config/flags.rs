@@ -24,8 +24,8 @@ override the file, and the file overrides the environment. Raft timings, storage
 retention and Hiqlite's settings have no flags: set them in a table of the file, or in a variable such as
 ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes every setting.
 
-SIGHUP reloads the log filter, peers, client keys, token and TLS files, and logs which other changes need
-a restart. SIGTERM and SIGINT stop the node gracefully.
+SIGHUP reloads the log filter, leader priority, peers, client keys, token and TLS files, and logs which other
+changes need a restart. SIGTERM and SIGINT stop the node gracefully.
 
 Exit codes:
   0  the node stopped on request
@@ -178,6 +178,11 @@ pub struct Flags {
     #[arg(long, num_args = 0, default_missing_value = "true")]
     pub learner: Option<String>,
 
+    /// Leadership moves to the healthy voter with the highest priority, 0 to 1000; a voter with 0 leads only until
+    /// another one can [default: 1]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub leader_priority: Option<String>,
+
     /// Where data is stored; memory writes no key to disk and loses all data when the node exits [default:
     /// redb]
     #[arg(long, value_name = "redb|memory")]
@@ -279,6 +284,7 @@ impl Flags {
             ("bootstrap", &self.bootstrap),
             ("join_ticket_file", &self.join_ticket_file),
             ("learner", &self.learner),
+            ("leader_priority", &self.leader_priority),
             ("storage", &self.storage),
             ("control_backend", &self.control_backend),
             ("network_profile", &self.network_profile),

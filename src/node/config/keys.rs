@@ -253,6 +253,15 @@ pub const KEYS: &[Key] = &[
             it. Otherwise it becomes a voter once it has caught up.",
     },
     Key {
+        name: "leader_priority",
+        kind: Kind::Number,
+        default: Default::Number(aspen_model::LEADER_PRIORITY_DEFAULT as u64),
+        allowed: "a whole number from 0 to 1000",
+        description: "The leader transfers the leadership to the healthy voter with the highest priority, \
+            if that is higher than its own. A voter with priority 0 leads only until another one can. The \
+            backend `hiqlite` ignores it.",
+    },
+    Key {
         name: "storage",
         kind: Kind::Text,
         default: Default::Text("redb"),

@@ -72,6 +72,7 @@ mod tests {
             ),
             ("storage_options.disk_reserve_bytes", [DISK_RESERVE_MIN_BYTES, DISK_RESERVE_MAX_BYTES]),
             ("storage_options.scrub_interval_s", [SCRUB_MIN_INTERVAL_S, SCRUB_MAX_INTERVAL_S]),
+            ("leader_priority", [0, LEADER_PRIORITY_MAX]),
             ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
             ("kv.max_txn_ops", [1, TXN_OPS_CEILING_COUNT as u64]),
             ("kv.max_request_bytes", [REQUEST_MIN_BYTES, REQUEST_CEILING_BYTES as u64]),

@@ -284,6 +284,18 @@ fn a_relay_is_disabled_n0_or_a_url() {
 }
 
 #[test]
+fn a_leader_priority_is_a_number_from_zero_to_a_thousand() {
+    let given = |priority: &str| Given::flags(&["--leader-priority", priority]);
+    assert_eq!(
+        [Given::default(), given("0"), given("1000")].map(|given| given.config().leader_priority),
+        [1, 0, 1_000]
+    );
+    for wrong in ["1001", "-1", "high", "4294967296"] {
+        given(wrong).refused(&["leader_priority", "from 0 to 1000"]);
+    }
+}
+
+#[test]
 fn a_node_that_serves_a_relay_uses_it_unless_it_names_others() {
     let serving = |addr: &str| Given::flags(&["--serve-relay", addr]);
     let named = |config: Config| match config.relay() {

@@ -75,6 +75,9 @@ pub(super) const REQUEST_MIN_BYTES: u64 = 1024;
 /// Most URLs that a node advertises. Every report of the node carries them.
 pub(super) const CLIENT_URLS_MAX_COUNT: usize = 16;
 
+/// Highest `leader_priority`. Only the order of priorities matters, so this leaves ample gaps.
+pub(super) const LEADER_PRIORITY_MAX: u64 = 1_000;
+
 const _: () = assert!(HEARTBEAT_MIN_INTERVAL_MS <= HEARTBEAT_LAN_INTERVAL_MS);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= ELECTION_MAX_TIMEOUT_MS);
 const _: () = assert!(VERSION_RAISED_AFTER_MS <= VERSION_RAISED_AFTER_MAX_MS);
@@ -118,6 +121,7 @@ pub(super) fn check(
         config.storage_options.scrub_interval_s,
         SCRUB_MIN_INTERVAL_S..=SCRUB_MAX_INTERVAL_S,
     )?;
+    within(loaded, "leader_priority", config.leader_priority.into(), 0..=LEADER_PRIORITY_MAX)?;
     check_kv(loaded)?;
     if config.control_backend == ControlBackend::Hiqlite {
         hiqlite::check(loaded)?;

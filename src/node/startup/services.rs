@@ -51,7 +51,7 @@ pub(crate) async fn start(
         control: Some(Arc::new(actors.clone())),
         freshness,
         voters,
-        disk,
+        disk: disk.clone(),
         limits: resources.config.kv.limits(),
     });
     let endpoint = resources.endpoint.clone();
@@ -69,10 +69,12 @@ pub(crate) async fn start(
         service: services.clone(),
         reader,
         cluster: cluster.clone(),
+        disk,
         dialer,
         host: Box::new(host),
         started: Instant::now(),
         client_urls: client_urls.collect(),
+        serve_relay: resources.config.serve_relay.as_ref().map(ToString::to_string),
     }));
     Ok(StartedServices { services, cluster, actors, progress })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aspen_api::ApiState;
 use aspen_cluster::connections::Connections;
+use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{monitor, reclaim};
@@ -90,6 +91,10 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("promotion", *services, promotion::promote);
+    let placing = (started.raft.clone(), (*services).clone(), member.api.agents.clone());
+    tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
+        placement::keep(&raft, &services, &*agents).await;
+    });
     tasks.keep("removal", &services.replica, removal::watch);
     tasks.once("leaders", &started.raft, observe::log_leaders);
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });

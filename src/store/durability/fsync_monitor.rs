@@ -59,6 +59,8 @@ pub struct Syncs {
     since_us: [AtomicU64; 2],
     /// When the last one ended that took as long as a stalled one; 0 if there was none.
     stalled_us: AtomicU64,
+    /// The moving average of the log's syncs; 0 if there was none.
+    log_average_us: AtomicU64,
 }
 
 /// Counts the time for which the process has run.
@@ -87,7 +89,12 @@ impl Default for Syncs {
         SyncedFile::ALL.into_iter().for_each(|file| count_slow(file, 0));
         let clock =
             RunningClock { last_heartbeat: Instant::now(), running: Duration::ZERO, gap_max: Duration::MAX };
-        Self { clock: Mutex::new(clock), since_us: Default::default(), stalled_us: AtomicU64::new(0) }
+        Self {
+            clock: Mutex::new(clock),
+            since_us: Default::default(),
+            stalled_us: AtomicU64::new(0),
+            log_average_us: AtomicU64::new(0),
+        }
     }
 }
 
@@ -115,7 +122,18 @@ impl Syncs {
         let synced = self.watch(file, sync);
         let took = self.running(Instant::now()).saturating_sub(began);
         metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(took);
+        if file == SyncedFile::Log {
+            let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+            let average_us =
+                self.log_average_us().map_or(took_us, |before| before - before / 8 + took_us / 8);
+            self.log_average_us.store(average_us.max(1), Ordering::Relaxed);
+        }
         synced
+    }
+
+    /// The moving average of the log's syncs in microseconds, in which the last one weighs an eighth.
+    pub fn log_average_us(&self) -> Option<u64> {
+        Some(self.log_average_us.load(Ordering::Relaxed)).filter(|average| *average > 0)
     }
 
     /// The sync that has been under way for longest, and for how long.

@@ -1,0 +1,88 @@
+//! `aspen doctor`: prints a node's diagnosis of its cluster.
+
+use aspen_client::KvClient;
+use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Severity};
+
+use super::colour::{BAD, GOOD};
+use super::error::{CliError, Exit};
+use super::hints::Reach;
+use super::nodes::{NONE, listed_role, path_cell};
+use super::output::Terminal;
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    reach: &Reach,
+) -> Result<Exit, CliError> {
+    let diagnosis = client.diagnose().await?;
+    if json {
+        terminal.json(&diagnosis)?;
+    } else {
+        print(terminal, &diagnosis, reach)?;
+    }
+    Ok(match diagnosis {
+        Diagnosis { is_available: false, .. } => Exit::Unavailable,
+        Diagnosis { is_fault_tolerant: false, .. } => Exit::NotFound,
+        _ => Exit::Done,
+    })
+}
+
+fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> Result<(), CliError> {
+    let Diagnosis { summary, findings, losses, members, .. } = diagnosis;
+    terminal.line(&terminal.colours.out(if diagnosis.is_fault_tolerant { GOOD } else { BAD }, summary))?;
+    for Finding { severity, message, action, .. } in findings {
+        let severity = match severity {
+            Severity::Critical => "critical",
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+        };
+        terminal.line(&format!("\n{severity}: {message}\n  {}", reach.complete(action)))?;
+    }
+    let mut table = |header: &[&str], rows: Vec<Vec<String>>| {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        terminal.line("")?;
+        terminal.table(header, rows)
+    };
+    table(&["LOSS OF", "SURVIVED"], losses.iter().map(loss_row).collect())?;
+    let header = ["ID", "ROLE", "HEALTHY", "PRIORITY", "CLOCK", "FSYNC", "VERSION", "SERVES RELAY"];
+    table(&header, members.iter().map(member_row).collect())?;
+    table(&["FROM", "TO", "PATH", "VIA"], members.iter().flat_map(path_rows).collect())
+}
+
+fn loss_row(loss: &Loss) -> Vec<String> {
+    let name = match loss.node_id {
+        Some(node_id) => format!("node {node_id}"),
+        None => format!("relay {}", cell(loss.relay.as_ref())),
+    };
+    vec![name, yes_or_no(loss.is_survived)]
+}
+
+fn member_row(member: &MemberCheck) -> Vec<String> {
+    vec![
+        member.node_id.to_string(),
+        listed_role(member.role).to_string(),
+        yes_or_no(member.is_healthy),
+        cell(member.leader_priority),
+        cell(member.clock_offset_ms.map(|ms| format!("{ms:+} ms"))),
+        cell(member.fsync_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))),
+        cell(member.version.as_ref()),
+        cell(member.serve_relay.as_ref()),
+    ]
+}
+
+fn path_rows(member: &MemberCheck) -> impl Iterator<Item = Vec<String>> {
+    member.paths.iter().map(|path| {
+        vec![member.node_id.to_string(), path.node_id.to_string(), path_cell(path), cell(path.path.as_ref())]
+    })
+}
+
+fn cell(value: Option<impl ToString>) -> String {
+    value.map_or(NONE.to_owned(), |value| value.to_string())
+}
+
+fn yes_or_no(is: bool) -> String {
+    if is { "yes" } else { "no" }.to_owned()
+}

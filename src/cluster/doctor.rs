@@ -1,0 +1,75 @@
+//! Works out from the members' reports which failures the cluster survives, and what to change.
+//!
+//! `aspen doctor`, the console and the gauge all show the result of [`diagnose`]. It needs no leader, and calls no node.
+//! `topology` answers whether a quorum is left after a loss, and `findings` explains why not.
+
+mod findings;
+#[cfg(test)]
+mod tests;
+mod topology;
+
+use aspen_model::{Diagnosis, Loss, Member, MemberCheck, NodeId, NodeView};
+
+pub(crate) use self::topology::ClockOffset;
+use self::topology::{Node, Outage, Topology};
+
+/// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down.
+pub(crate) fn diagnose(
+    own: NodeId,
+    members: &[Member],
+    answers: &[(NodeView, Option<ClockOffset>)],
+) -> Diagnosis {
+    let topology = Topology::new(members, answers);
+    let is_available = topology.has_quorum(Outage::default()) && topology.has_leader();
+    let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
+    let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });
+    let losses: Vec<Loss> = of_members
+        .chain(of_relays)
+        .map(|outage| Loss {
+            node_id: outage.node,
+            relay: outage.relay.map(str::to_owned),
+            is_survived: topology.has_quorum(outage),
+        })
+        .collect();
+    Diagnosis {
+        node_id: own,
+        is_available,
+        is_fault_tolerant: is_available && losses.iter().all(|loss| loss.is_survived),
+        summary: if is_available {
+            summary(&losses)
+        } else {
+            format!("the cluster is unavailable from node {own}")
+        },
+        losses,
+        findings: findings::all(own, &topology),
+        members: topology.nodes.iter().map(|node| check(node, members)).collect(),
+    }
+}
+
+fn summary(losses: &[Loss]) -> String {
+    let name = |loss: &Loss| match loss.node_id {
+        Some(node_id) => format!("node {node_id}"),
+        None => format!("the relay {}", loss.relay.as_deref().unwrap_or_default()),
+    };
+    let fatal: Vec<String> = losses.iter().filter(|loss| !loss.is_survived).map(name).collect();
+    if fatal.is_empty() {
+        return "the cluster survives the loss of any one member or relay".to_owned();
+    }
+    format!("the cluster does not survive the loss of {}", fatal.join(" or "))
+}
+
+fn check(node: &Node<'_>, members: &[Member]) -> MemberCheck {
+    let paths = node.report.iter().flat_map(|report| &report.peers);
+    let paths = paths.filter(|path| members.iter().any(|member| member.node_id == path.node_id));
+    MemberCheck {
+        node_id: node.id(),
+        role: node.member.role,
+        is_healthy: node.fault().is_none(),
+        version: node.report.map(|report| report.version.clone()),
+        leader_priority: node.vitals().map(|vitals| vitals.leader_priority),
+        serve_relay: node.serve_relay().map(str::to_owned),
+        clock_offset_ms: node.clock.map(|clock| clock.ahead_ms),
+        fsync_us: node.vitals().and_then(|vitals| vitals.fsync_us),
+        paths: paths.cloned().collect(),
+    }
+}

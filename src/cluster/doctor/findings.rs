@@ -1,0 +1,206 @@
+//! The problems of a cluster, each with its remedy. Their codes must stay stable.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{DiskState, Finding, NodeId, Severity};
+use aspen_raft::consensus::observe::join;
+
+use super::topology::{Fault, Node, Outage, Topology, relays_between};
+
+/// Clock offset that is worth a note. Consensus and leases do not compare clocks, but tickets and certificates do.
+const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
+
+/// Average fsync time that is worth a note. A spinning disk takes a third of it.
+const FSYNC_MAX_US: u64 = 100_000;
+
+/// All findings, the most severe first.
+pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
+    if topology.nodes.is_empty() {
+        let action = "run `aspen status` to see what it waits for";
+        return vec![finding(
+            Severity::Critical,
+            "no_cluster",
+            format!("node {own} is not in a cluster yet"),
+            action,
+        )];
+    }
+    let mut findings = Vec::new();
+    findings.extend(availability(own, topology));
+    findings.extend(voter_count(topology));
+    findings.extend(topology.nodes.iter().filter_map(|node| health(own, node)));
+    findings.extend(relays(topology));
+    findings.extend(paths(topology));
+    findings.extend(topology.nodes.iter().filter_map(|node| clock(own, node)));
+    findings.extend(topology.nodes.iter().filter_map(slow_disk));
+    findings.extend(versions(topology));
+    findings.extend(priorities(topology));
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}
+
+fn finding(severity: Severity, code: &str, message: String, action: impl Into<String>) -> Finding {
+    Finding { severity, code: code.to_owned(), message, action: action.into() }
+}
+
+fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
+    if !topology.has_quorum(Outage::default()) {
+        let (needed, voters) = (topology.majority(), topology.voters().count());
+        let message = format!(
+            "a quorum is {needed} of {voters} voters, and node {own} finds fewer that are healthy and reach each other"
+        );
+        let action = "ask another member with --addr, in case only this one is cut off. If a majority is permanently lost, see `aspen-node recover --help`";
+        return Some(finding(Severity::Critical, "no_quorum", message, action));
+    }
+    (!topology.has_leader()).then(|| {
+        let message = "a majority of the voters reach each other, but they have no leader".to_owned();
+        let action =
+            "wait for the election. If it lasts, look for packet loss, overloaded CPUs and slow disks";
+        finding(Severity::Critical, "no_leader", message, action)
+    })
+}
+
+fn voter_count(topology: &Topology<'_>) -> Option<Finding> {
+    let count = topology.voters().count();
+    let learner = topology.nodes.iter().find(|node| !node.is_voter() && node.fault().is_none());
+    let add = match learner {
+        Some(learner) => format!("promote a learner with `aspen member promote {}`", learner.id()),
+        None => "add a voter with `aspen ticket new` and `aspen-node --join TICKET`".to_owned(),
+    };
+    if count < 3 {
+        let message = format!("it takes 3 voters to survive the loss of one, and the cluster has {count}");
+        let action = format!("{add}. A small machine with leader_priority = 0 is enough for the third");
+        return Some(finding(Severity::Warning, "too_few_voters", message, action));
+    }
+    count.is_multiple_of(2).then(|| {
+        let message = format!(
+            "{count} voters survive no more failures than {}, and stop if the network splits them in half",
+            count - 1
+        );
+        finding(Severity::Note, "even_voters", message, format!("{add}, or remove one"))
+    })
+}
+
+fn health(own: NodeId, node: &Node<'_>) -> Option<Finding> {
+    let id = node.id();
+    let (code, problem, action) = match node.fault()? {
+        Fault::Down => (
+            "member_down",
+            format!("does not answer node {own}: {}", node.reason.unwrap_or("it was added just now")),
+            format!(
+                "start it, or check its network. If it is permanently lost and the others have a quorum, run `aspen member remove {id}` and add another"
+            ),
+        ),
+        Fault::Stopping => ("member_not_serving", "is stopping".to_owned(), "start it again".to_owned()),
+        Fault::NotServing(detail) => (
+            "member_not_serving",
+            format!("is not serving: {detail}"),
+            "read its log, and wait for it before you stop another member".to_owned(),
+        ),
+        Fault::Disk(state) => (
+            "disk_unhealthy",
+            format!("has a disk that is {}", state.as_str()),
+            if state == DiskState::Stalled { "check the disk's health" } else { "free some space" }
+                .to_owned(),
+        ),
+        Fault::Lags(entries) => (
+            "member_lags",
+            format!("is {entries} entries behind"),
+            "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader"
+                .to_owned(),
+        ),
+    };
+    let (severity, role) =
+        if node.is_voter() { (Severity::Warning, "voter") } else { (Severity::Note, "learner") };
+    Some(finding(severity, code, format!("{role} {id} {problem}"), action))
+}
+
+fn relays(topology: &Topology<'_>) -> Vec<Finding> {
+    let action = "set serve_relay on another member that all voters can reach, or open UDP between the voters. Members of older versions use only one relay";
+    let servers = topology.nodes.iter().map(Node::id);
+    let servers = servers.filter(|id| topology.fails_by_relay(Outage { node: Some(*id), relay: None }));
+    let of_members = servers.map(|id| {
+        let message = format!(
+            "the other voters need the relay on node {id} to reach each other, and it fails with that node"
+        );
+        finding(Severity::Warning, "relay_on_member", message, action)
+    });
+    let outside = topology.relays().into_iter().filter(|url| {
+        topology.server_of(url).is_none() && topology.fails_by_relay(Outage { node: None, relay: Some(url) })
+    });
+    let of_outside = outside.map(|url| {
+        let message =
+            format!("the voters need the relay {url} to form a majority, and no member serves another");
+        finding(Severity::Warning, "single_relay", message, action)
+    });
+    of_members.chain(of_outside).collect()
+}
+
+fn paths(topology: &Topology<'_>) -> Vec<Finding> {
+    let voters = || topology.healthy_voters();
+    let pairs = voters().flat_map(|one| voters().map(move |other| (one, other)));
+    let of_pair = |(one, other): (&Node<'_>, &Node<'_>)| {
+        let both = format!("voters {} and {}", one.id(), other.id());
+        let Some(relays) = relays_between(one, other) else {
+            let action =
+                "open the UDP port of iroh_addr on one of them, or give both a relay that they can reach";
+            return Some(finding(Severity::Warning, "no_path", format!("{both} have no connection"), action));
+        };
+        let message = format!("{both} reach each other only through the relay {}", relays.first()?);
+        let action = "for a direct path, open or forward the UDP port of iroh_addr on one of them";
+        Some(finding(Severity::Note, "relayed_path", message, action))
+    };
+    pairs.filter(|(one, other)| one.id() < other.id()).filter_map(of_pair).collect()
+}
+
+fn clock(own: NodeId, node: &Node<'_>) -> Option<Finding> {
+    let clock = node.clock?;
+    let (offset_ms, side) =
+        (clock.ahead_ms.unsigned_abs(), if clock.ahead_ms > 0 { "ahead of" } else { "behind" });
+    (offset_ms > CLOCK_OFFSET_MAX_MS + clock.error_ms).then(|| {
+        let message = format!("the clock of node {} is {offset_ms} ms {side} that of node {own}", node.id());
+        let action =
+            "synchronize the clocks with NTP. The data is safe, but tickets and certificates expire by them";
+        finding(Severity::Note, "clock_offset", message, action)
+    })
+}
+
+fn slow_disk(node: &Node<'_>) -> Option<Finding> {
+    let in_progress_us = node.report?.disk.map_or(0, |disk| disk.sync_ms.saturating_mul(1_000));
+    let is_slow = node.report?.disk.is_some_and(|disk| disk.state == DiskState::Slow);
+    let average_us = node.vitals().and_then(|vitals| vitals.fsync_us).unwrap_or(0);
+    let fsync_us = if is_slow { average_us.max(in_progress_us) } else { average_us };
+    (fsync_us > FSYNC_MAX_US).then(|| {
+        let message = format!("an fsync on node {} takes {} ms", node.id(), fsync_us / 1_000);
+        finding(Severity::Note, "slow_disk", message, "check the disk's health and what else uses it")
+    })
+}
+
+fn versions(topology: &Topology<'_>) -> Option<Finding> {
+    let mut by_version: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    for node in &topology.nodes {
+        let Some(report) = node.report else { continue };
+        // Builds that differ may have the same number.
+        let build = if report.vitals.is_some() { "" } else { " (an older build)" };
+        by_version.entry(format!("{}{build}", report.version)).or_default().push(node.id());
+    }
+    (by_version.len() > 1).then(|| {
+        let each =
+            by_version.into_iter().map(|(version, ids)| format!("{version} on {}", join(ids.into_iter())));
+        let message = format!("the members run different versions: {}", each.collect::<Vec<_>>().join("; "));
+        finding(Severity::Note, "versions_differ", message, "finish the upgrade, one member at a time")
+    })
+}
+
+fn priorities(topology: &Topology<'_>) -> Option<Finding> {
+    let is_zero = |node: &Node<'_>| node.vitals().is_some_and(|vitals| vitals.leader_priority == 0);
+    topology.voters().all(is_zero).then(|| {
+        let message =
+            "all voters have leader_priority = 0, so the elected one keeps the leadership".to_owned();
+        finding(
+            Severity::Note,
+            "no_preferred_leader",
+            message,
+            "raise leader_priority on the voters that should lead",
+        )
+    })
+}

@@ -1,0 +1,169 @@
+use aspen_model::{DiskState, NodeState, PathType, Role};
+
+use super::*;
+use crate::test_reports::{healthy, report, vitals};
+
+/// The relay on the machine of node 1.
+const RELAY: &str = "http://192.0.2.1:4602/";
+
+struct Cluster {
+    members: Vec<Member>,
+    views: Vec<NodeView>,
+    clock: Option<ClockOffset>,
+}
+
+impl Cluster {
+    fn new(voters: u8, learners: u8) -> Self {
+        let member = |id: u8| Member {
+            node_id: NodeId(id.into()),
+            role: if id <= voters { Role::Follower } else { Role::Learner },
+            public_key: None,
+            addresses: vec![([192, 0, 2, id], 4601).into()],
+            relay_url: None,
+            http_addr: None,
+            backend: None,
+            matched_index: None,
+            last_heard_ms: None,
+            supports_version: None,
+        };
+        let count = voters + learners;
+        Self { members: (1..=count).map(member).collect(), views: healthy(count.into()), clock: None }
+    }
+
+    fn view(&mut self, id: usize) -> &mut NodeView {
+        &mut self.views[id - 1]
+    }
+
+    /// Puts the path between two nodes on a relay, or cuts it.
+    fn reroute(mut self, one: usize, other: usize, relay: Option<&str>) -> Self {
+        for (from, to) in [(one, other), (other, one)] {
+            let paths = &mut report(self.view(from)).peers;
+            let path = paths.iter_mut().find(|path| path.node_id.0 == to as u64).unwrap();
+            (path.path_type, path.path) = (relay.map(|_| PathType::Relay), relay.map(str::to_owned));
+        }
+        self
+    }
+
+    fn serving(mut self, id: usize, addr: &str) -> Self {
+        vitals(self.view(id)).serve_relay = Some(addr.to_owned());
+        self
+    }
+
+    fn diagnose(&self) -> Diagnosis {
+        let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), self.clock)).collect();
+        diagnose(NodeId(1), &self.members, &answers)
+    }
+
+    /// Checks the losses that are not survived, and the codes of the findings.
+    #[track_caller]
+    fn expect(&self, fatal: &[&str], codes: &[&str]) {
+        let diagnosis = self.diagnose();
+        let losses = diagnosis.losses.iter().filter(|loss| !loss.is_survived);
+        let names: Vec<_> =
+            losses.map(|loss| loss.node_id.map_or("relay".to_owned(), |id| id.to_string())).collect();
+        assert_eq!(names, fatal, "{diagnosis:#?}");
+        assert_eq!(diagnosis.findings.iter().map(|finding| &finding.code).collect::<Vec<_>>(), codes);
+        assert_eq!(diagnosis.is_fault_tolerant, fatal.is_empty() && diagnosis.is_available);
+    }
+}
+
+#[test]
+fn it_takes_three_voters_and_a_fourth_adds_nothing() {
+    Cluster::new(0, 0).expect(&[], &["no_cluster"]);
+    assert!(!Cluster::new(0, 0).diagnose().is_available);
+    Cluster::new(1, 0).expect(&["1"], &["too_few_voters"]);
+    Cluster::new(2, 1).expect(&["1", "2"], &["too_few_voters"]);
+    assert!(Cluster::new(2, 1).diagnose().findings[0].action.contains("`aspen member promote 3`"));
+    Cluster::new(3, 1).expect(&[], &[]);
+    Cluster::new(4, 0).expect(&[], &["even_voters"]);
+}
+
+#[test]
+fn an_unhealthy_voter_does_not_count_towards_a_majority() {
+    type Break = fn(&mut NodeView);
+    let faults: [(&str, Break); 5] = [
+        ("member_down", |view| view.report = None),
+        ("member_lags", |view| report(view).lag_entries = 10_001),
+        ("member_not_serving", |view| report(view).state = NodeState::Recovering),
+        ("member_not_serving", |view| vitals(view).is_stopping = true),
+        ("disk_unhealthy", |view| report(view).disk.as_mut().unwrap().state = DiskState::Full),
+    ];
+    for (code, fault) in faults {
+        for (voters, learners, fatal) in [(3, 0, &["1", "2"][..]), (5, 0, &[]), (3, 1, &[])] {
+            let mut cluster = Cluster::new(voters, learners);
+            fault(cluster.views.last_mut().unwrap());
+            cluster.expect(fatal, &[code]);
+        }
+    }
+}
+
+#[test]
+fn a_missing_quorum_is_told_from_a_missing_leader() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.views.iter_mut().for_each(|view| report(view).state = NodeState::NoLeader);
+    cluster.expect(&[], &["no_leader"]);
+    assert!(!cluster.diagnose().is_available);
+    cluster.views.truncate(1);
+    cluster.expect(&["1", "2", "3"], &["no_quorum", "member_down", "member_down"]);
+}
+
+#[test]
+fn two_voters_without_a_connection_depend_on_the_third() {
+    Cluster::new(3, 0).reroute(2, 3, None).expect(&["1"], &["no_path"]);
+}
+
+#[test]
+fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
+    let behind_nat =
+        |learners| Cluster::new(3, learners).reroute(2, 3, Some(RELAY)).serving(1, "192.0.2.1:4602");
+    let at_risk = ["relay_on_member", "relayed_path"];
+    behind_nat(0).expect(&["1"], &at_risk);
+    assert_eq!(behind_nat(0).diagnose().summary, "the cluster does not survive the loss of node 1");
+
+    let mut two_relays = behind_nat(1).serving(4, "192.0.2.4:4602");
+    two_relays.expect(&[], &["relayed_path"]);
+    two_relays.view(4).report = None;
+    two_relays.expect(&["1"], &["relay_on_member", "member_down", "relayed_path"]);
+
+    let mut with_old_voter = behind_nat(1).serving(4, "192.0.2.4:4602");
+    report(with_old_voter.view(3)).vitals = None;
+    with_old_voter.expect(&["1"], &["relay_on_member", "relayed_path", "versions_differ"]);
+}
+
+#[test]
+fn a_relay_is_traced_to_its_member_by_address_url_or_port() {
+    let at_risk = ["relay_on_member", "relayed_path"];
+    Cluster::new(3, 0).reroute(2, 3, Some(RELAY)).expect(&["1"], &at_risk);
+    let named = |url| Cluster::new(3, 0).reroute(2, 3, Some(url)).serving(1, "0.0.0.0:4602");
+    named("http://berlin.example.com:4602/").expect(&["1"], &at_risk);
+    let mut proxied = named("https://berlin.example.com/");
+    proxied.expect(&[], &["relayed_path"]);
+    proxied.members[0].relay_url = Some("https://berlin.example.com".to_owned());
+    proxied.expect(&["1"], &at_risk);
+}
+
+#[test]
+fn an_outside_relay_matters_only_if_every_majority_needs_it() {
+    let outside = Some("https://relay.example.com/");
+    let one_path = Cluster::new(3, 0).reroute(2, 3, outside);
+    one_path.expect(&[], &["relayed_path"]);
+    let all_paths = one_path.reroute(1, 2, outside).reroute(1, 3, outside);
+    all_paths.expect(&["relay"], &["single_relay", "relayed_path", "relayed_path", "relayed_path"]);
+    all_paths.serving(2, "192.0.2.2:4602").expect(&[], &["relayed_path"; 3]);
+}
+
+#[test]
+fn clocks_disks_versions_and_priorities_are_notes() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.clock = Some(ClockOffset::measure(5_000, 600, 4_000));
+    assert_eq!(cluster.clock, Some(ClockOffset { ahead_ms: -1_300, error_ms: 300 }));
+    cluster.expect(&[], &[]);
+    cluster.clock = Some(ClockOffset::measure(5_000, 2, 3_000));
+    cluster.expect(&[], &["clock_offset"; 3]);
+    assert!(cluster.diagnose().findings[1].message.contains("node 2 is 2001 ms behind"));
+    cluster.clock = None;
+    vitals(cluster.view(2)).fsync_us = Some(200_000);
+    report(cluster.view(3)).version = "1.1.0".to_owned();
+    cluster.views.iter_mut().for_each(|view| vitals(view).leader_priority = 0);
+    cluster.expect(&[], &["slow_disk", "versions_differ", "no_preferred_leader"]);
+}

@@ -1,0 +1,220 @@
+//! The members, their paths and their relays, and whether a quorum is left when one of them fails.
+//!
+//! A quorum is left if one healthy voter reaches enough other healthy voters for a majority. A direct path is taken to
+//! stay. A relayed path stays if its relay does, or if another running member serves a relay.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use aspen_model::{DiskState, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType, Role};
+
+/// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
+/// cluster shows a lag of some thousands.
+const LAG_MAX_ENTRIES: u64 = 10_000;
+
+/// How far a member's clock is ahead of this node's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClockOffset {
+    pub ahead_ms: i64,
+    /// The most by which that can be wrong.
+    pub error_ms: u64,
+}
+
+impl ClockOffset {
+    /// From a member's reading of its clock during a call that this node began at `sent_ms`.
+    pub fn measure(sent_ms: u64, took_ms: u64, read_ms: u64) -> Self {
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        Self { ahead_ms: signed(read_ms) - signed(sent_ms + took_ms / 2), error_ms: took_ms.div_ceil(2) }
+    }
+}
+
+/// A member and its answer.
+pub(super) struct Node<'a> {
+    pub member: &'a Member,
+    pub report: Option<&'a NodeReport>,
+    /// Why there is no report.
+    pub reason: Option<&'a str>,
+    pub clock: Option<ClockOffset>,
+}
+
+/// Why a member cannot be counted on for a majority.
+pub(super) enum Fault<'a> {
+    Down,
+    Stopping,
+    Disk(DiskState),
+    /// With the member's own description of its state.
+    NotServing(&'a str),
+    Lags(u64),
+}
+
+impl<'a> Node<'a> {
+    pub fn id(&self) -> NodeId {
+        self.member.node_id
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.member.role != Role::Learner
+    }
+
+    pub fn vitals(&self) -> Option<&'a NodeVitals> {
+        self.report?.vitals.as_ref()
+    }
+
+    pub fn serve_relay(&self) -> Option<&'a str> {
+        self.vitals()?.serve_relay.as_deref()
+    }
+
+    pub fn fault(&self) -> Option<Fault<'a>> {
+        let Some(report) = self.report else { return Some(Fault::Down) };
+        if self.vitals().is_some_and(|vitals| vitals.is_stopping) {
+            return Some(Fault::Stopping);
+        }
+        if let Some(disk) = report.disk.filter(|disk| !disk.state.may_lead()) {
+            return Some(Fault::Disk(disk.state));
+        }
+        // A voter without a leader can still elect one.
+        if !matches!(report.state, NodeState::Serving | NodeState::NoLeader) {
+            return Some(Fault::NotServing(&report.detail));
+        }
+        (report.lag_entries > LAG_MAX_ENTRIES).then_some(Fault::Lags(report.lag_entries))
+    }
+}
+
+/// What fails. The default is nothing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outage<'a> {
+    pub node: Option<NodeId>,
+    pub relay: Option<&'a str>,
+}
+
+/// The members, by ID.
+pub(super) struct Topology<'a> {
+    pub nodes: Vec<Node<'a>>,
+}
+
+impl<'a> Topology<'a> {
+    pub fn new(members: &'a [Member], answers: &'a [(NodeView, Option<ClockOffset>)]) -> Self {
+        let node = |member: &'a Member| {
+            let answer = answers.iter().find(|(view, _)| view.node_id == member.node_id);
+            Node {
+                member,
+                report: answer.and_then(|(view, _)| view.report.as_ref()),
+                reason: answer.and_then(|(view, _)| view.reason.as_deref()),
+                clock: answer.and_then(|(_, clock)| *clock),
+            }
+        };
+        Self { nodes: members.iter().map(node).collect() }
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Node<'a>> {
+        self.nodes.iter().filter(|node| node.is_voter())
+    }
+
+    pub fn healthy_voters(&self) -> impl Iterator<Item = &Node<'a>> {
+        self.voters().filter(|node| node.fault().is_none())
+    }
+
+    pub fn majority(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// Whether any member serves requests, which it does only under a leader.
+    pub fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
+    }
+
+    /// Whether a quorum is left after an outage.
+    pub fn has_quorum(&self, outage: Outage<'_>) -> bool {
+        self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
+    }
+
+    /// Whether a quorum is lost in an outage only because relayed paths end with it.
+    pub fn fails_by_relay(&self, outage: Outage<'_>) -> bool {
+        !self.has_quorum(outage)
+            && self.has_quorum_without(outage.node, |a, b| relays_between(a, b).is_some())
+    }
+
+    fn has_quorum_without(
+        &self,
+        lost: Option<NodeId>,
+        reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
+    ) -> bool {
+        let left = || self.healthy_voters().filter(move |node| Some(node.id()) != lost);
+        left().any(|leader| {
+            left().filter(|node| node.id() == leader.id() || reaches(leader, node)).count() >= self.majority()
+        })
+    }
+
+    fn stays_connected(&self, one: &Node<'a>, other: &Node<'a>, outage: Outage<'_>) -> bool {
+        let Some(relays) = relays_between(one, other) else { return false };
+        let lost_server = outage.node.or_else(|| self.server_of(outage.relay?));
+        let is_lost = |url: &str| {
+            outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
+        };
+        // A version without vitals knows only its configured relay.
+        let can_fail_over = one.vitals().is_some()
+            && other.vitals().is_some()
+            && self.relay_servers().any(|server| Some(server.id()) != lost_server);
+        can_fail_over || !relays.into_iter().any(is_lost)
+    }
+
+    fn relay_servers(&self) -> impl Iterator<Item = &Node<'a>> {
+        let is_running = |node: &Node<'a>| node.vitals().is_some_and(|vitals| !vitals.is_stopping);
+        self.nodes.iter().filter(move |node| node.serve_relay().is_some() && is_running(node))
+    }
+
+    /// The URLs of the relays that members are reached through, or that carry a path.
+    pub fn relays(&self) -> BTreeSet<&'a str> {
+        let answering = || self.nodes.iter().filter(|node| node.report.is_some());
+        let homes = answering().filter_map(|node| node.member.relay_url.as_deref()).map(plain);
+        let pairs = answering().flat_map(|one| answering().map(move |other| (one, other)));
+        homes.chain(pairs.filter_map(|(one, other)| relays_between(one, other)).flatten()).collect()
+    }
+
+    /// The member that a relay fails together with. A URL need not name the address that its server listens on, so weaker
+    /// evidence counts too: a needless warning is better than a missing one.
+    pub fn server_of(&self, url: &str) -> Option<NodeId> {
+        let (host, port) = host_and_port(url);
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let servers =
+            || self.nodes.iter().filter_map(|node| Some((node, host_and_port(node.serve_relay()?))));
+        let only_member_on_host = || {
+            let is_there = |node: &&Node<'a>| node.member.addresses.iter().any(|addr| Some(addr.ip()) == ip);
+            let mut there = self.nodes.iter().filter(is_there);
+            there.next().filter(|_| there.next().is_none())
+        };
+        let by_address = servers().find(|(_, listens)| *listens == (host, port));
+        let by_home = servers().find(|(node, _)| node.member.relay_url.as_deref().map(plain) == Some(url));
+        let by_port = servers().find(|(_, (_, listens))| *listens == port);
+        by_address
+            .map(|(node, _)| node)
+            .or_else(only_member_on_host)
+            .or(by_home.or(by_port).map(|(node, _)| node))
+            .map(Node::id)
+    }
+}
+
+/// The relays that two members use for each other: none on a direct path. Returns `None` if they have no connection.
+pub(super) fn relays_between<'a>(one: &Node<'a>, other: &Node<'a>) -> Option<BTreeSet<&'a str>> {
+    let paths: Vec<_> = [(one, other), (other, one)]
+        .into_iter()
+        .filter_map(|(from, to)| from.report?.peers.iter().find(|path| path.node_id == to.id()))
+        .filter(|path| path.path_type.is_some())
+        .collect();
+    let relayed = paths.iter().copied().filter(|path| path.path_type == Some(PathType::Relay));
+    (!paths.is_empty()).then(|| relayed.filter_map(|path| path.path.as_deref()).map(plain).collect())
+}
+
+/// A URL without its final slash, which only some sources have.
+fn plain(url: &str) -> &str {
+    url.trim_end_matches('/')
+}
+
+fn host_and_port(url: &str) -> (&str, Option<&str>) {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+    match authority.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
+        _ => (authority, url.starts_with("http://").then_some("80")),
+    }
+}

@@ -1,0 +1,80 @@
+//! Moves the leadership to the voter with the highest `leader_priority`.
+//!
+//! The leader polls the members' reports, and `policy` decides. Priorities have no part in elections, so they never
+//! delay a failover.
+//!
+//! # Invariants
+//! Only a leader polls, and it polls slowly unless another voter outranks it. A single voter polls nothing.
+
+mod policy;
+
+use std::time::{Duration, Instant};
+
+use aspen_model::NodeId;
+use aspen_raft::RaftHandle;
+use aspen_raft::backend::NodeAgents;
+use aspen_raft::consensus::observe;
+use aspen_raft::service::Services;
+
+use self::policy::{Policy, Poll};
+
+/// Pause between two polls while another voter outranks the leader, and between two checks whether this node leads.
+const POLL_INTERVAL_MS: u64 = 500;
+
+/// Pause between two polls otherwise. A changed priority or a returned voter is noticed within this time.
+const IDLE_POLL_INTERVAL_MS: u64 = 5_000;
+
+/// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
+pub async fn keep(raft: &RaftHandle, services: &Services, agents: &dyn NodeAgents) {
+    let mut policy = Policy::default();
+    let mut idle: Option<(u64, Instant)> = None;
+    loop {
+        tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+        let Some((own, term, voters)) = leadership(raft, services) else {
+            policy.forget_polls();
+            continue;
+        };
+        if idle.is_some_and(|(idle_term, until)| idle_term == term && Instant::now() < until) {
+            continue;
+        }
+        let views = agents.overview().await;
+        let poll = Poll { leader: own, term, voters: &voters, views: &views };
+        let now = Instant::now();
+        idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));
+        let Some(to) = policy.successor(&poll, now) else { continue };
+        // The poll took time.
+        if leadership(raft, services) == Some((own, term, voters)) {
+            let has_failed = !transfer(services, own, to).await;
+            policy.note_transfer(to, has_failed, Instant::now());
+        }
+    }
+}
+
+/// This node's ID, its term and the voters, if it leads other voters and their set is not changing.
+fn leadership(raft: &RaftHandle, services: &Services) -> Option<(NodeId, u64, Vec<NodeId>)> {
+    if !services.replica.is_leader() {
+        return None;
+    }
+    observe::look(raft, |metrics| match &metrics.membership_config.get_joint_config()[..] {
+        [voters] if voters.len() > 1 => {
+            Some((metrics.id, metrics.current_term, voters.iter().copied().collect()))
+        }
+        _ => None,
+    })
+}
+
+/// Returns whether `to` has become the leader.
+async fn transfer(services: &Services, own: NodeId, to: NodeId) -> bool {
+    tracing::info!("node {own} transfers the leadership to node {to}, which has a higher leader_priority");
+    let reason = match services.transfer.hand_over(Some(to)).await {
+        Ok(leader) if leader == to => {
+            let detail = format!("to node {to}, by leader_priority");
+            services.audit.note("leader", "member transfer-leader", &detail);
+            return true;
+        }
+        Ok(leader) => format!("node {leader} was elected instead"),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!("the leadership transfer to node {to} failed, and is retried later: {reason}");
+    false
+}

@@ -1,0 +1,143 @@
+//! Decides from the members' reports whether a leader transfers the leadership, and to which voter.
+//!
+//! # Invariants
+//! - The leadership only moves to a strictly higher priority, so transfers alone never form a cycle.
+//! - The target was fit in every poll of this term for `STEADY_MS`, or for `STEADY_AT_ZERO_MS` if the leader has priority 0.
+//! - Repeated transfers to one voter are ever further apart, whether they fail or the voter loses the leadership again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use aspen_model::{LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView};
+
+/// Time for which a voter must be fit before it gets the leadership. A node that crashes soon after each start never does.
+const STEADY_MS: u64 = 10_000;
+
+/// The same if the leader has priority 0: three polls.
+const STEADY_AT_ZERO_MS: u64 = 1_000;
+
+/// Least time between two transfers to the same voter. It doubles with each one, because each pauses the writes.
+const BACKOFF_MIN_MS: u64 = 15_000;
+
+/// Most time between them.
+const BACKOFF_MAX_MS: u64 = 600_000;
+
+/// Time without a transfer to a voter after which its backoff starts over.
+const BACKOFF_RESET_MS: u64 = 2 * BACKOFF_MAX_MS;
+
+/// The members' reports, as a leader has just received them.
+pub(super) struct Poll<'a> {
+    pub leader: NodeId,
+    pub term: u64,
+    pub voters: &'a [NodeId],
+    pub views: &'a [NodeView],
+}
+
+impl Poll<'_> {
+    /// Whether the next poll should follow soon, because a transfer may be due.
+    pub fn is_urgent(&self) -> bool {
+        self.report_of(self.leader).is_none_or(|own| priority(own) == 0 || self.above(own).next().is_some())
+    }
+
+    fn report_of(&self, node_id: NodeId) -> Option<&NodeReport> {
+        self.views.iter().find(|view| view.node_id == node_id)?.report.as_ref()
+    }
+
+    /// The voters that have answered with a higher priority than this one.
+    fn above(&self, own: &NodeReport) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+        let own = priority(own);
+        let reports = self.voters.iter().filter_map(|voter| Some((*voter, self.report_of(*voter)?)));
+        reports.filter(move |(_, report)| priority(report) > own)
+    }
+
+    /// Whether a voter could lead now. `committed` is the leader's index at the previous poll, so that a voter that keeps
+    /// pace has caught up at any rate of writes.
+    fn is_fit(&self, report: &NodeReport, committed: Option<u64>) -> bool {
+        let paths = report.peers.iter().filter(|path| path.path_type.is_some());
+        let reached = 1 + paths.filter(|path| self.voters.contains(&path.node_id)).count();
+        report.state == NodeState::Serving
+            && (report.term, report.leader) == (self.term, Some(self.leader))
+            && report.applied_index >= committed
+            && report.disk.is_none_or(|disk| disk.state.may_lead())
+            && !is_stopping(report)
+            && reached > self.voters.len() / 2
+    }
+}
+
+fn priority(report: &NodeReport) -> u32 {
+    report.vitals.as_ref().map_or(LEADER_PRIORITY_DEFAULT, |vitals| vitals.leader_priority)
+}
+
+fn is_stopping(report: &NodeReport) -> bool {
+    report.vitals.as_ref().is_some_and(|vitals| vitals.is_stopping)
+}
+
+/// What a node remembers of its polls and transfers.
+#[derive(Default)]
+pub(super) struct Policy {
+    /// The term of the previous poll.
+    term: u64,
+    /// The leader's committed index at the previous poll.
+    committed: Option<u64>,
+    /// Since when each voter of a higher priority has been fit.
+    fit_since: BTreeMap<NodeId, Instant>,
+    /// The recent transfers to each voter. They outlast terms, because each transfer ends one.
+    transfers: BTreeMap<NodeId, Transfers>,
+}
+
+struct Transfers {
+    count: u32,
+    last_at: Instant,
+    has_failed: bool,
+}
+
+impl Policy {
+    /// Takes in a poll, and returns the voter that should get the leadership now.
+    pub fn successor(&mut self, poll: &Poll<'_>, now: Instant) -> Option<NodeId> {
+        if std::mem::replace(&mut self.term, poll.term) != poll.term {
+            self.forget_polls();
+        }
+        self.transfers.retain(|_, past| now - past.last_at < Duration::from_millis(BACKOFF_RESET_MS));
+        let before = std::mem::take(&mut self.fit_since);
+        // A leader that stops makes its own transfer.
+        let own = poll.report_of(poll.leader).filter(|own| !is_stopping(own))?;
+        let committed = std::mem::replace(&mut self.committed, own.committed_index);
+        let fit: Vec<_> = poll.above(own).filter(|(_, report)| poll.is_fit(report, committed)).collect();
+        self.fit_since = fit.iter().map(|(id, _)| (*id, before.get(id).copied().unwrap_or(now))).collect();
+
+        let steady = Duration::from_millis(if priority(own) == 0 { STEADY_AT_ZERO_MS } else { STEADY_MS });
+        let allowed = || fit.iter().filter(|(id, _)| !self.is_backing_off(*id, priority(own), now));
+        // Waiting for the best one saves a second transfer.
+        let highest = allowed().map(|(_, report)| priority(report)).max()?;
+        let successor = allowed().find(|(id, report)| {
+            // The uptime reveals a restart between two polls.
+            let fit_for = (now - self.fit_since[id]).min(Duration::from_secs(report.uptime_s));
+            priority(report) == highest && fit_for >= steady
+        });
+        successor.map(|(id, _)| *id)
+    }
+
+    /// Makes every voter prove again that it is steady.
+    pub fn forget_polls(&mut self) {
+        self.fit_since.clear();
+    }
+
+    /// Notes the end of a transfer.
+    pub fn note_transfer(&mut self, to: NodeId, has_failed: bool, now: Instant) {
+        let count = self.transfers.get(&to).map_or(0, |past| past.count).saturating_add(1);
+        self.transfers.insert(to, Transfers { count, last_at: now, has_failed });
+        self.forget_polls();
+    }
+
+    fn is_backing_off(&self, to: NodeId, own_priority: u32, now: Instant) -> bool {
+        self.transfers.get(&to).is_some_and(|past| {
+            // Priority 0 must not keep the leadership for minutes while transfers work.
+            let doublings = if own_priority == 0 && !past.has_failed { 0 } else { past.count - 1 };
+            let pause_ms = BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings));
+            now - past.last_at < Duration::from_millis(pause_ms.min(BACKOFF_MAX_MS))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

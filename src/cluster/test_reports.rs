@@ -1,0 +1,60 @@
+//! Reports of a healthy cluster, which tests then break.
+
+use aspen_model::{
+    DiskState, DiskStatus, LEADER_PRIORITY_DEFAULT, NodeId, NodeReport, NodeState, NodeView, NodeVitals,
+    PathType, PeerPath, Revision, Role,
+};
+
+/// Nodes with IDs from 1 that follow node 1, with direct paths between all of them.
+pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
+    let path = |to| PeerPath {
+        node_id: NodeId(to),
+        path_type: Some(PathType::Direct),
+        path: Some(format!("192.0.2.{to}:4601")),
+        rtt_us: Some(1_000),
+        last_error: None,
+    };
+    let report = |id| NodeReport {
+        version: "1.0.0".to_owned(),
+        uptime_s: 1_000,
+        state: NodeState::Serving,
+        detail: String::new(),
+        role: if id == 1 { Role::Leader } else { Role::Follower },
+        term: 1,
+        leader: Some(NodeId(1)),
+        revision: Revision(1),
+        last_log_index: Some(100),
+        committed_index: Some(100),
+        applied_index: Some(100),
+        snapshot_index: None,
+        lag_entries: 0,
+        disk: Some(DiskStatus { state: DiskState::Well, free_bytes: None, reserve_bytes: None, sync_ms: 0 }),
+        state_bytes: None,
+        log_filter: String::new(),
+        peers: (1..=count).filter(|to| *to != id).map(path).collect(),
+        client_urls: Vec::new(),
+        vitals: Some(NodeVitals {
+            leader_priority: LEADER_PRIORITY_DEFAULT,
+            is_stopping: false,
+            serve_relay: None,
+            clock_ms: 0,
+            fsync_us: Some(1_000),
+        }),
+    };
+    let view = |id| NodeView {
+        node_id: NodeId(id),
+        reachable: true,
+        unreachable_since_ms: None,
+        reason: None,
+        report: Some(report(id)),
+    };
+    (1..=count).map(view).collect()
+}
+
+pub(crate) fn report(view: &mut NodeView) -> &mut NodeReport {
+    view.report.as_mut().unwrap()
+}
+
+pub(crate) fn vitals(view: &mut NodeView) -> &mut NodeVitals {
+    report(view).vitals.as_mut().unwrap()
+}

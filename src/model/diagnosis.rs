@@ -1,0 +1,85 @@
+//! Which failures a cluster survives, as `GET /doctor` answers it.
+//!
+//! These types may get more fields, each with a default.
+
+use serde::{Deserialize, Serialize};
+
+use super::{NodeId, PeerPath, Role};
+
+/// The result of checking a cluster from one of its nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Diagnosis {
+    /// The node that asked the members.
+    pub node_id: NodeId,
+    /// Whether the cluster has a leader that a majority of healthy voters can reach.
+    pub is_available: bool,
+    /// Whether it survives each of the `losses`.
+    pub is_fault_tolerant: bool,
+    /// The result in a sentence.
+    pub summary: String,
+    /// The loss of each member, and then that of each relay.
+    pub losses: Vec<Loss>,
+    /// What to change, the most severe first.
+    pub findings: Vec<Finding>,
+    /// All members, by ID.
+    pub members: Vec<MemberCheck>,
+}
+
+/// What happens if one member or one relay fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The member that fails, together with any relay that it serves. Absent if only a relay fails.
+    pub node_id: Option<NodeId>,
+    /// The URL of the relay that fails. Absent if a member fails.
+    pub relay: Option<String>,
+    /// Whether a majority of the voters can still elect a leader and commit writes.
+    pub is_survived: bool,
+}
+
+/// How urgent a finding is, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The cluster cannot serve.
+    Critical,
+    /// The cluster tolerates fewer failures than it should.
+    Warning,
+    /// It does not affect which failures the cluster survives.
+    Note,
+}
+
+/// A problem and its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The stable name of its kind.
+    pub code: String,
+    /// What is wrong.
+    pub message: String,
+    /// What to do about it.
+    pub action: String,
+}
+
+/// The measurements of one member. They are absent if it did not answer, or if its version does not report them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberCheck {
+    /// The member.
+    pub node_id: NodeId,
+    /// Its role, as far as the asking node knows.
+    pub role: Role,
+    /// Whether it answered, has caught up, and has a disk that takes writes.
+    pub is_healthy: bool,
+    /// The version of Aspen that it runs.
+    pub version: Option<String>,
+    /// Its setting `leader_priority`.
+    pub leader_priority: Option<u32>,
+    /// Its setting `serve_relay`.
+    pub serve_relay: Option<String>,
+    /// How far its clock is ahead of the asking node's, in milliseconds. The error is up to half a round trip.
+    pub clock_offset_ms: Option<i64>,
+    /// The moving average of its log's fsync time, in microseconds.
+    pub fsync_us: Option<u64>,
+    /// Its paths to the other members.
+    pub paths: Vec<PeerPath>,
+}
