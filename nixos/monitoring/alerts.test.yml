@@ -10,6 +10,7 @@ tests:
       - {series: 'aspen_raft_has_leader{job="aspen", instance="a"}', values: 1x30 0 1x89}
       - {series: 'aspen_is_serving{job="aspen", instance="a"}', values: 1x30 0 1x89}
       - {series: 'aspen_raft_leader_changes_total{job="aspen", instance="a"}', values: 1x30 2 3 4 5 6x86}
+      - {series: 'aspen_cluster_is_fault_tolerant{job="aspen", instance="a"}', values: 1x30 0x5 1x84}
       - {series: 'aspen_raft_term{job="aspen", instance="a"}', values: 6x120}
       - {series: 'aspen_raft_committed_index{job="aspen", instance="a"}', values: 600000+600000x120}
       - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: 0+600000x120}
@@ -89,6 +90,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenNodeNotServing"}', value: 1}
           - {labels: '{alertname="AspenNoLeader"}', value: 1}
+
+  - name: one node sees a single point of failure, then all do, beside a job with a single node
+    interval: 1m
+    input_series:
+      - {series: 'up{job="aspen", instance="a"}', values: 1x40}
+      - {series: 'up{job="aspen", instance="b"}', values: 1x40}
+      - {series: 'aspen_cluster_is_fault_tolerant{job="aspen", instance="a"}', values: 0x40}
+      - {series: 'aspen_cluster_is_fault_tolerant{job="aspen", instance="b"}', values: 1x19 0x20}
+      - {series: 'up{job="aspen-single", instance="x"}', values: 1x40}
+      - {series: 'aspen_cluster_is_fault_tolerant{job="aspen-single", instance="x"}', values: 0x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 36m
+        exp_samples:
+          - {labels: '{alertname="AspenNotFaultTolerant"}', value: 1}
 
   - name: a leader is elected every minute
     interval: 1m

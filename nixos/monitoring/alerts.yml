@@ -38,6 +38,17 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} is running but not serving requests.
           description: Run `aspen status` against this node. It prints the reason and what to do.
+      - alert: AspenNotFaultTolerant
+        # A node that is cut off sees a worse cluster than there is, so the best view counts. A single node is taken to be
+        # alone on purpose. `for` waits out a rolling restart.
+        expr: max by (job) (aspen_cluster_is_fault_tolerant) == 0 and count by (job) (up{job=~".*aspen.*"}) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster {{ $labels.job }} does not survive the loss of some single member or relay.
+          description: >-
+            Run `aspen doctor`. It names that member or relay, and says what to change. See
+            docs/operating/troubleshooting.md#check-which-failures-the-cluster-survives.
       - alert: AspenLeaderChangesOften
         # A rolling restart changes the leader a few times within minutes, which `for` waits out.
         expr: max by (job) (increase(aspen_raft_leader_changes_total[10m])) > 3

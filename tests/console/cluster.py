@@ -40,6 +40,8 @@ def failures_are_explained(person, node, second, third):
     person.open(node.url)
     person.see("Node 3", ".member.down")
     person.see("1 member needs attention")
+    person.see("The cluster does not survive the loss of node 1 or node 2", ".doctor")
+    person.see("Voter 3 does not answer node 1", ".doctor")
     person.see("The plots do not include node 3")
     second.kill()
     person.see("Writes need a majority of the voters")

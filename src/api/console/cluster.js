@@ -2,6 +2,7 @@
 
 import { activityPlots } from "./activity.js";
 import { diagram, pathLabel } from "./diagram.js";
+import { doctorNotice } from "./doctor.js";
 import { h, update } from "./dom.js";
 import { count, dateTime, duration, plural, size, words } from "./format.js";
 import { aspenCommand, badge, card, cardTitle, code, empty, heading, muted, table } from "./widgets.js";
@@ -9,7 +10,7 @@ import { aspenCommand, badge, card, cardTitle, code, empty, heading, muted, tabl
 export function clusterPage({ signal, onCluster }) {
   const [id, health, figures] = [h("span", {}, "Loading…"), h("span"), h("dl", { class: "figures" })];
   const [picture, list] = [h("section", { class: "card topology" }, empty("Loading…")), card()];
-  const activity = activityPlots(signal);
+  const [activity, doctor] = [activityPlots(signal), doctorNotice()];
   onCluster((cluster) => {
     const members = cluster.members.map((member) => ({
       ...member,
@@ -26,8 +27,11 @@ export function clusterPage({ signal, onCluster }) {
       `This node is not in a cluster yet. To bootstrap one, run \`${aspenCommand("init")}\`.`,
     ));
     activity.refresh(members);
+    // The Hiqlite backend has no reports to diagnose.
+    if (cluster.nodes?.length) doctor.refresh();
   });
-  return [heading("Cluster", id, health), figures, h("div", { class: "overview" }, picture, activity.view), list];
+  const overview = h("div", { class: "overview" }, picture, activity.view);
+  return [heading("Cluster", id, health), doctor.view, figures, overview, list];
 }
 
 function healthBadge(cluster, members) {

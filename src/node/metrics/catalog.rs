@@ -103,6 +103,10 @@ const NODE: &[Metric] = &[
         "aspen_tls_certificate_expiry_timestamp_seconds",
         "Unix time at which the TLS certificate in use expires",
     ),
+    gauge(
+        "aspen_cluster_is_fault_tolerant",
+        "1 if `aspen doctor` on this node finds that the cluster survives the loss of any one member or relay",
+    ),
     gauge("aspen_cluster_version", "Cluster version, which determines the requests that the cluster accepts"),
     gauge("aspen_cluster_version_supported", "Newest cluster version that this node's binary supports"),
 ];

@@ -1,12 +1,29 @@
 //! The gauges that show the state of Raft and of the store.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use aspen_model::{ClusterStatus, ClusterVersion, NodeState, Role};
 use aspen_raft::RaftHandle;
+use aspen_raft::backend::NodeAgents;
 use aspen_raft::consensus::observe;
 use aspen_store::state::StateReader;
 
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.
 pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
+
+/// Pause between two diagnoses, each of which asks every member for its report.
+const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
+
+/// Keeps the result of `aspen doctor` in a gauge. Runs until it is dropped.
+pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
+    let gauge = metrics::gauge!("aspen_cluster_is_fault_tolerant");
+    loop {
+        let is_tolerant = agents.diagnose().await.is_ok_and(|diagnosis| diagnosis.is_fault_tolerant);
+        gauge.set(u8::from(is_tolerant));
+        tokio::time::sleep(Duration::from_millis(DIAGNOSIS_INTERVAL_MS)).await;
+    }
+}
 
 /// Sets the gauges.
 pub(crate) fn publish(raft: &RaftHandle, reader: &StateReader, status: &ClusterStatus) {

@@ -95,6 +95,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
         placement::keep(&raft, &services, &*agents).await;
     });
+    tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
     tasks.keep("removal", &services.replica, removal::watch);
     tasks.once("leaders", &started.raft, observe::log_leaders);
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
