@@ -287,7 +287,7 @@ async fn restore_survives_its_leader_and_one_that_is_cut_leaves_the_keys_alone()
     }
     // Many chunks, so that there is a middle.
     for number in 0..150 {
-        client.put(key(format!("more/{number}")), value(vec![b'm'; 200_000])).await.unwrap();
+        client.put(key(format!("more/{number}")), value(vec![b'm'; 100_000])).await.unwrap();
     }
     assert_ends(&run(&cluster, &["backup", path(&file)]).await, 0, &[]);
     let backed_up = content(&client).await;
@@ -298,7 +298,7 @@ async fn restore_survives_its_leader_and_one_that_is_cut_leaves_the_keys_alone()
     let mut child = begin_to_restore(&cluster, leader, &file).await;
     child.kill().unwrap();
     assert_eq!(ended(child).await.status.code(), None, "it had not ended by itself");
-    assert_eq!(content(&client).await["large/000"][0], b'b');
+    assert_eq!(client.get(key("large/000")).await.unwrap().unwrap().value[0], b'b');
     let aborted = run(&cluster, &["restore", "--abort"]).await;
     assert_ends(&aborted, 0, &["discarded its upload; the cluster's keys are unchanged"]);
     assert_ends(&run(&cluster, &["restore", "--abort"]).await, 0, &["no restore is in progress"]);
