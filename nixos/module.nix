@@ -340,7 +340,7 @@ in
             ];
             default = "lan";
             example = "wan";
-            description = "Raft timings: `lan` for one network, `wan` for several sites or relays.";
+            description = "Raft timings: `lan` for round trips of up to 300 ms, `wan` for slower links.";
           };
           iroh_mdns = mkOption {
             type = types.bool;

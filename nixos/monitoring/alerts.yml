@@ -57,8 +57,8 @@ groups:
         annotations:
           summary: The cluster {{ $labels.job }} keeps electing new leaders.
           description: >-
-            Look for packet loss, overloaded CPUs and slow disks. If the nodes are at several sites or use a relay
-            (the column PATH of `aspen status`), set network_profile = "wan" on all of them.
+            Look for packet loss, overloaded CPUs and slow disks. If round trips exceed 300 ms
+            (see `aspen doctor`), set network_profile = "wan" on all of them.
       - alert: AspenNodeLags
         # Nodes are scraped at different moments, so each is compared with the cluster as it was earlier.
         expr: aspen_raft_applied_index < on (job) group_left max by (job) (aspen_raft_committed_index offset 2m)

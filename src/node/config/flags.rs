@@ -192,7 +192,7 @@ pub struct Flags {
     #[arg(long, value_name = "raft|hiqlite")]
     pub control_backend: Option<String>,
 
-    /// Default Raft timings: lan within one site, wan across sites or through relays [default: lan]
+    /// Default Raft timings: lan for round trips of up to 300 ms, wan for slower links [default: lan]
     #[arg(long, value_name = "lan|wan")]
     pub network_profile: Option<String>,
 

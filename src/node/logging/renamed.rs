@@ -120,7 +120,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("aspen_transport::raft::forward", &["aspen::transport::forward", "aspen_node::transport::forward"]),
     ("aspen_transport::raft::snapshot", &["aspen::transport::snapshot", "aspen_node::transport::snapshot"]),
     (
-        "aspen_transport::relay::pending",
+        "aspen_transport::relay_listener",
         &["aspen::transport::relay::arrivals", "aspen_node::transport::relay::arrivals"],
     ),
     ("aspen_transport::tunnel", &["aspen::transport::client", "aspen_node::transport::tunnel"]),

@@ -60,7 +60,15 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     // This is the most entries between two snapshots. `snapshot_policy` asks for one sooner while the state is small.
     let entries_max_count =
         config.raft.snapshot_every_entries * aspen_raft::consensus::snapshot_policy::ENTRIES_FACTOR_MAX;
-    let settings = RaftSettings::new(metadata.node_id(), timings, entries_max_count);
+    // The transport closes a connection whose heartbeat takes longer, so Raft must give the heartbeat up first.
+    let transport_ms = u64::try_from(endpoint.heartbeat_timeout().as_millis() * 9 / 10).unwrap_or(u64::MAX);
+    let settings = RaftSettings {
+        heartbeat_timeout_ms: timings
+            .heartbeat_timeout_ms()
+            .min(transport_ms)
+            .max(timings.heartbeat_interval_ms),
+        ..RaftSettings::new(metadata.node_id(), timings, entries_max_count)
+    };
     let progress = Arc::new(Progress::default());
     let path = data_dir.path().join(LOG_DIR);
     let is_there = wal::is_there(&*medium.disk(), &path);

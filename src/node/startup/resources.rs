@@ -217,6 +217,9 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
                         "`peers` lists the key {key} as node {given}, but that key has joined again as node {known}: update the entry"
                     );
                 } else {
+                    tracing::warn!(
+                        "`peers` lists the key {key} as node {given}, but this node knows it as node {known}: assuming that it has joined again"
+                    );
                     book.forget(known);
                     book.declare_configured(peer)?;
                 }

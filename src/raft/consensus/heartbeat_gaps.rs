@@ -11,6 +11,8 @@ pub(super) struct HeartbeatGaps {
     window_began: Option<Instant>,
     current: Duration,
     previous: Duration,
+    /// The sum of all gaps.
+    observed: Duration,
 }
 
 impl HeartbeatGaps {
@@ -20,6 +22,11 @@ impl HeartbeatGaps {
             self.window_began = Some(now);
         }
         self.current = self.current.max(gap);
+        self.observed += gap;
+    }
+
+    pub(super) fn observed(&self) -> Duration {
+        self.observed
     }
 
     pub(super) fn longest(&self) -> Duration {

@@ -155,9 +155,10 @@ impl Freshness {
         self.lock().heard_at.map(|at| at.elapsed())
     }
 
-    /// The longest recent gap between two messages of a leader.
-    pub fn longest_gap(&self) -> Duration {
-        self.lock().gaps.longest()
+    /// The longest recent gap between two messages of a leader; absent until they have been observed for so long.
+    pub fn longest_gap(&self, observed_for: Duration) -> Option<Duration> {
+        let heard = self.lock();
+        (heard.gaps.observed() >= observed_for).then(|| heard.gaps.longest())
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Heard> {

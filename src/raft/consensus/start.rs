@@ -38,7 +38,7 @@ pub const APPEND_BATCH_MAX_ENTRIES: u64 = 1_024;
 /// The default heartbeat interval, for round trips of up to 300 ms.
 pub const HEARTBEAT_LAN_INTERVAL_MS: u64 = 200;
 
-/// The default election timeout, from and to. Three heartbeats may be lost, and on one network a dead leader is
+/// The default election timeout, from and to. A pause of 600 ms is tolerated, and on one network a dead leader is
 /// replaced within a second.
 pub const ELECTION_LAN_TIMEOUT_MS: (u64, u64) = (500, 800);
 

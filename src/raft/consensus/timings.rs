@@ -14,7 +14,7 @@ pub struct RaftTimings {
 }
 
 impl RaftTimings {
-    /// Time for a follower to answer a heartbeat. openraft wants it a fifth below the least election timeout.
+    /// Time for a follower to answer a heartbeat. openraft wants it below the least election timeout.
     pub fn heartbeat_timeout_ms(&self) -> u64 {
         (self.election_timeout_min_ms * 3 / 4).max(self.heartbeat_interval_ms)
     }

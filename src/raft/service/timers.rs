@@ -21,6 +21,9 @@ use crate::consensus::timings::RaftTimings;
 /// A leader counts as unresponsive after this many of its longest recent gaps.
 const GAPS_UNTIL_ELECTION: u32 = 3;
 
+/// Heartbeat intervals for which a node must have observed its link before it trusts the gaps.
+const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
+
 /// Pre-votes in one heartbeat interval. Another voter refuses until its own lease of the leader has ended.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
@@ -30,7 +33,8 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let Replica { raft, timings, .. } = &*replica;
         raft.runtime_config().heartbeat(false);
-        if check_quorum.allows_heartbeat(raft, timings) {
+        let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
+        if check_quorum.allows_heartbeat(raft, timings) && leads {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();
         }
@@ -45,14 +49,17 @@ pub async fn campaign(replica: Arc<Replica>) {
     let Replica { raft, timings, freshness, may_campaign, .. } = &*replica;
     let interval = Duration::from_millis(timings.heartbeat_interval_ms);
     loop {
-        let timeout = election_timeout(timings, freshness.longest_gap());
+        let timeout =
+            election_timeout(timings, freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT));
         let pause = match freshness.last_heard() {
             Some(unheard) if unheard < timeout => timeout - unheard,
             Some(unheard) if unheard < own_timer(timings) => {
                 // A vote that is not committed belongs to an election in progress, which another one would abort.
-                let follows = observe::look(raft, |metrics| {
-                    metrics.state == ServerState::Follower && metrics.vote.is_committed()
+                // Raft's metrics would not show one whose vote is still being written.
+                let follows = raft.with_raft_state(|state| {
+                    state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                 });
+                let follows = follows.await.unwrap_or(false);
                 if follows && may_campaign.load(Ordering::Acquire) {
                     let with_pre_vote = true;
                     raft.trigger().elect(with_pre_vote).await.ok();
@@ -66,7 +73,8 @@ pub async fn campaign(replica: Arc<Replica>) {
 }
 
 /// Time without a message from the leader after which this node campaigns.
-fn election_timeout(timings: &RaftTimings, longest_gap: Duration) -> Duration {
+fn election_timeout(timings: &RaftTimings, longest_gap: Option<Duration>) -> Duration {
+    let Some(longest_gap) = longest_gap else { return own_timer(timings) };
     let lease = Duration::from_millis(timings.election_timeout_max_ms);
     (longest_gap * GAPS_UNTIL_ELECTION).clamp(lease, own_timer(timings))
 }
@@ -88,7 +96,8 @@ mod tests {
             election_timeout_max_ms: 800,
             version_raised_after_ms: 0,
         };
-        let timeout_ms = |gap_ms| election_timeout(&timings, Duration::from_millis(gap_ms)).as_millis();
+        let timeout_ms = |gap_ms| election_timeout(&timings, Some(Duration::from_millis(gap_ms))).as_millis();
         assert_eq!([0, 210, 400, 5_000].map(timeout_ms), [800, 800, 1_200, 1_300]);
+        assert_eq!(election_timeout(&timings, None).as_millis(), 1_300);
     }
 }

@@ -25,6 +25,7 @@ use crate::mvcc::tables::Row;
 use crate::types::{Entry, LogId};
 use crate::wal::{DiskLog, LOG_DIR};
 use crate::{StorageError, StorageOptions};
+use aspen_model::BackupOrigin;
 
 mod large;
 mod leases;

@@ -89,7 +89,7 @@ async fn distant_sites_need_no_settings_and_replace_a_leader_whose_site_dies() {
     let term = node.status().await.term;
     let heartbeats = Traffic::Rpc(Rpc::Heartbeat).series(true);
     let before = node.figure(&heartbeats);
-    eventually("idle followers answer heartbeats", async || node.figure(&heartbeats) >= before + 20.0).await;
+    eventually("idle followers answer heartbeats", async || node.figure(&heartbeats) >= before + 100.0).await;
     assert_eq!(node.status().await.term, term, "there was no election");
 
     survivor.post("/leases", &json!({ "ttl_s": 60, "lease": 42 })).ok();
