@@ -115,7 +115,7 @@ fn health(own: NodeId, node: &Node<'_>) -> Option<Finding> {
 }
 
 fn relays(topology: &Topology<'_>) -> Vec<Finding> {
-    let action = "set serve_relay on another member that all voters can reach, or open UDP between the voters. Members of older versions use only one relay";
+    let action = "set serve_relay on another member that all voters can reach, and leave its iroh_relay unset or at its own relay; or open UDP between the voters. Members of older versions use only one relay";
     let servers = topology.nodes.iter().map(Node::id);
     let servers = servers.filter(|id| topology.fails_by_relay(Outage { node: Some(*id), relay: None }));
     let of_members = servers.map(|id| {

@@ -121,11 +121,14 @@ fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
     assert_eq!(behind_nat(0).diagnose().summary, "the cluster does not survive the loss of node 1");
 
     let mut two_relays = behind_nat(1).serving(4, "192.0.2.4:4602");
+    two_relays.expect(&["1"], &at_risk);
+    two_relays.members[3].relay_url = Some("http://192.0.2.4:4602/".to_owned());
     two_relays.expect(&[], &["relayed_path"]);
     two_relays.view(4).report = None;
     two_relays.expect(&["1"], &["relay_on_member", "member_down", "relayed_path"]);
 
     let mut with_old_voter = behind_nat(1).serving(4, "192.0.2.4:4602");
+    with_old_voter.members[3].relay_url = two_relays.members[3].relay_url.clone();
     report(with_old_voter.view(3)).vitals = None;
     with_old_voter.expect(&["1"], &["relay_on_member", "relayed_path", "versions_differ"]);
 }
@@ -149,7 +152,10 @@ fn an_outside_relay_matters_only_if_every_majority_needs_it() {
     one_path.expect(&[], &["relayed_path"]);
     let all_paths = one_path.reroute(1, 2, outside).reroute(1, 3, outside);
     all_paths.expect(&["relay"], &["single_relay", "relayed_path", "relayed_path", "relayed_path"]);
-    all_paths.serving(2, "192.0.2.2:4602").expect(&[], &["relayed_path"; 3]);
+    // Nodes whose relay has TLS do not fail over.
+    let mut with_own = all_paths.serving(2, "192.0.2.2:4602");
+    with_own.members[1].relay_url = Some("http://192.0.2.2:4602/".to_owned());
+    assert!(with_own.diagnose().findings.iter().any(|finding| finding.code == "single_relay"));
 }
 
 #[test]

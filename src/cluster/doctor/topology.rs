@@ -151,10 +151,19 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // A version without vitals knows only its configured relay.
+        // Members learn of a relay that its server is reached through itself.
+        let is_announced = |server: &Node<'a>| {
+            server
+                .member
+                .relay_url
+                .as_deref()
+                .is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
+        };
+        // A version without vitals knows only its configured relay, and so does a node whose relay has TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
-            && self.relay_servers().any(|server| Some(server.id()) != lost_server);
+            && relays.iter().all(|url| url.starts_with("http://"))
+            && self.relay_servers().any(|server| Some(server.id()) != lost_server && is_announced(server));
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 

@@ -36,7 +36,10 @@ pub(super) struct Poll<'a> {
 impl Poll<'_> {
     /// Whether the next poll should follow soon, because a transfer may be due.
     pub fn is_urgent(&self) -> bool {
-        self.report_of(self.leader).is_none_or(|own| priority(own) == 0 || self.above(own).next().is_some())
+        self.report_of(self.leader).is_none_or(|own| {
+            let is_voter_missing = || self.voters.iter().any(|voter| self.report_of(*voter).is_none());
+            self.above(own).next().is_some() || priority(own) == 0 && is_voter_missing()
+        })
     }
 
     fn report_of(&self, node_id: NodeId) -> Option<&NodeReport> {
