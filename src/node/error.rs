@@ -54,6 +54,14 @@ pub enum NodeError {
     /// A ticket that contradicts what is known.
     #[error("invalid peer in the configuration: {0}")]
     Declare(#[from] DeclareError),
+    /// A new node without an ID cannot find one in its peers.
+    #[error(
+        "this node has no ID, and its key {key} is not in `peers`: add the key there, or set node_id to a free ID"
+    )]
+    KeyNotListed {
+        /// This node's key.
+        key: aspen_model::PublicKey,
+    },
     /// The file of the HTTP token or of the join ticket.
     #[error(transparent)]
     TokenFile(#[from] SecretFileError),

@@ -23,9 +23,13 @@ pub(crate) use self::server::TunnelServer;
 pub use self::server::Tunnels;
 pub use crate::ticket::client::{ClientTicket, ParseClientTicketError};
 use crate::ticket::join::JoinSecret;
+use std::time::Duration;
 
 /// Pause between two reports.
 const REPORT_INTERVAL_MS: u64 = 500;
+
+/// Time for requests in flight on a member that is stopping.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Largest hello. Strangers may send one.
 pub(crate) const HELLO_MAX_BYTES: u64 = 256;

@@ -235,7 +235,12 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
 /// The ID that `peers` lists for a key.
 fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
     let peers: Vec<Peer> = config.peers.iter().map(peer).collect::<Result<_, _>>()?;
-    Ok(peers.into_iter().find(|peer| peer.info.public_key == key).map(|peer| peer.node_id))
+    let listed = peers.iter().find(|peer| peer.info.public_key == key);
+    // The default ID would be stored, although it is another node's.
+    if listed.is_none() && peers.iter().any(|peer| peer.node_id == NodeId(1)) {
+        return Err(NodeError::KeyNotListed { key });
+    }
+    Ok(listed.map(|peer| peer.node_id))
 }
 
 /// The node that a setting names.

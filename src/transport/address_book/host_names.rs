@@ -1,6 +1,6 @@
 //! The host names that the settings give for nodes, and the addresses that they last resolved to.
 //!
-//! Like any address, those are only places to try: the handshake proves who answers. They are not stored.
+//! Like any address, those are only places to try: the handshake proves who answers.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! NAT traversal without an outside service: this node reports to each member the address that it sees the member under.
 //!
-//! A report is sent only if the member does not announce that address, or if it replaces an earlier report. So a network
-//! without NAT carries none.
+//! A report is sent once for each address and process of the member, so that an address stays announced for as long as
+//! any member uses it. It is repeated while the member does not announce the address.
 //!
 //! # Invariants
 //! - Only an address from which datagrams keep arriving is reported. iroh keeps a path for a while after the peer has left it.
@@ -28,6 +28,9 @@ const CHECK_INTERVAL_MS: u64 = 500;
 
 /// Pause before a report is repeated that has had no effect. Release 7a7473f drops all of them.
 const REPEAT_INTERVAL_MS: u64 = 5_000;
+
+/// Pause before a member that has refused this node is dialed again.
+const REFUSED_PAUSE_MS: u64 = 30_000;
 
 /// The last report to a member.
 struct Sent {
@@ -59,7 +62,10 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         let Some(key) = dialer.book().lookup(node_id).map(|peer| peer.info.public_key) else { continue };
         if dialer.links.connections_of(key).is_empty() && !dialer.endpoint.observed.get().is_empty() {
             // The dialer logs a failure.
-            dialer.connection(node_id, ConnectionClass::Control).await.ok();
+            let dialed = dialer.connection(node_id, ConnectionClass::Control).await;
+            if dialed.is_err_and(|error| error.is_refusal()) {
+                tokio::time::sleep(Duration::from_millis(REFUSED_PAUSE_MS)).await;
+            }
         }
         let now = observe_all(&dialer, key);
         let Some(((earlier, earlier_count), (addr, count))) = std::mem::replace(&mut before, now).zip(now)
@@ -68,9 +74,9 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         };
         let boot = dialer.book().process_of(&key).map(|process| process.boot);
         let is_announced = dialer.book().heard_of(node_id).is_some_and(|info| info.addresses.contains(&addr));
-        let is_due = sent.as_ref().map_or(!is_announced, |sent| {
-            let is_old = sent.boot != boot || sent.at.elapsed() > Duration::from_millis(REPEAT_INTERVAL_MS);
-            sent.addr != addr || !is_announced && is_old
+        let is_due = sent.as_ref().is_none_or(|sent| {
+            let is_old = sent.at.elapsed() > Duration::from_millis(REPEAT_INTERVAL_MS);
+            sent.addr != addr || sent.boot != boot || !is_announced && is_old
         });
         if is_due && addr == earlier && count > earlier_count {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::DRAIN_TIMEOUT;
 use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
 use super::{ClientTicket, Hello, nat};
@@ -40,9 +41,6 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(500);
 /// Time after a change of this machine's addresses in which silence is blamed on the change. QUIC moves the connection
 /// meanwhile, and requests in flight survive.
 const MOVE_PATIENCE: Duration = Duration::from_secs(15);
-
-/// Time for requests in flight on a member that is stopping.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time that a new local connection waits for a member.
 const MEMBER_WAIT: Duration = Duration::from_secs(10);

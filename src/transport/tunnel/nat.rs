@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::endpoint::ClientEndpoint;
 use super::member::Member;
-use super::{Hello, REPORT_INTERVAL_MS};
+use super::{DRAIN_TIMEOUT, Hello, REPORT_INTERVAL_MS};
 use crate::endpoint::observed::ObservedAddresses;
 
 /// Pause between two rounds of asking the other members. Behind a symmetric NAT the connection stays relayed.
@@ -29,7 +29,8 @@ pub(super) async fn learn_addresses(
     used: &Member,
     hello: &Hello,
 ) -> Infallible {
-    let mut ask_at = Instant::now();
+    // A second connection to the member that was left would close the first one, with its requests in flight.
+    let mut ask_at = Instant::now() + DRAIN_TIMEOUT;
     loop {
         sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
         let members = used.cluster().map(|(_, members)| members).unwrap_or_default();
