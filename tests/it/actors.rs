@@ -125,7 +125,7 @@ async fn five_nodes_are_joined_reshaped_and_operated_through_followers_while_lea
     let (dead, other) = (cluster.nodes[leader].id, cluster.nodes[alive[1]].id);
     let made = post(&cluster.nodes[alive[0]], &format!("/nodes/{other}/snapshot"), &json!({}));
     assert_eq!(made["node_id"], other);
-    await_lines(&cluster, &[format!("an operator asks node {other}: Snapshot")]);
+    await_lines(&cluster, &[format!("operator request for node {other}: Snapshot")]);
     let asked = followers(&cluster).await[0];
     let ticket = start_newcomer(&mut cluster, 6, asked);
     post(&cluster.nodes[asked], "/replace-member", &json!({ "node_id": dead, "ticket": ticket }));

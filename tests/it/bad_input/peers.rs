@@ -113,7 +113,7 @@ fn peer_that_claims_a_known_id_with_another_key_is_refused() {
 
     let elsewhere = dir.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("a directory can be made");
-    for (id, reason) in [(1, "node 1, which is this node's own id"), (2, "node 2 is known with the key")] {
+    for (id, reason) in [(1, "node 1, which is this node's ID"), (2, "node 2 is known with the key")] {
         let mut impostor = Node::new(id, &elsewhere, &["--bootstrap", "manual"]);
         impostor.start();
         let answers =
