@@ -11,7 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_access::connection_limit::{Place, Source};
+use aspen_access::log_throttle::LogThrottle;
+use aspen_model::NodeId;
 use aspen_model::PublicKey;
+use iroh::endpoint::ServerConfig;
 use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, VarInt};
 use irpc::WithChannels;
 use tokio::task::JoinSet;
@@ -26,6 +30,7 @@ use crate::connection::control::ControlProtocol;
 use crate::connection::dialer::Dialer;
 use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
+use crate::discovery::announce::Announcer;
 use crate::discovery::gossip::Gossip;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
 use crate::handlers::Handlers;
@@ -35,10 +40,6 @@ use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
 use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, HelloMessage, REFUSED, Refusal, protocol_of};
-use aspen_access::connection_limit::{Place, Source};
-use aspen_access::log_throttle::LogThrottle;
-use aspen_model::NodeId;
-use iroh::endpoint::ServerConfig;
 
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +47,9 @@ pub enum ServeError {
     /// iroh closed the endpoint.
     #[error("the iroh endpoint closed by itself")]
     EndpointClosed,
+    /// iroh closed the endpoint, because the address that it is bound to is gone.
+    #[error("{0}")]
+    AddressLost(String),
 }
 
 /// Accepts connections, admits them, and passes each to the server of its protocol.
@@ -100,11 +104,18 @@ impl Server {
                     log_panic(ended);
                     continue;
                 }
-                incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or(ServeError::EndpointClosed)?,
+                incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
             };
             let source = source_of(&incoming.remote_addr());
             let Some((incoming, held)) = server.let_enter(incoming, source) else { continue };
             connections.spawn(server.clone().serve(incoming, source, held));
+        }
+    }
+
+    fn why_closed(&self) -> ServeError {
+        match Announcer::new(self.dialer.clone()).left_by_its_address() {
+            Ok(Some(reason)) => ServeError::AddressLost(reason),
+            Ok(None) | Err(_) => ServeError::EndpointClosed,
         }
     }
 

@@ -13,6 +13,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{NodeId, NodeInfo, Peer};
 use futures::StreamExt;
 use tokio::time::MissedTickBehavior;
@@ -22,7 +23,6 @@ use crate::address_book::AddressBook;
 use crate::connection::dialer::Dialer;
 use crate::endpoint::reach::Paths;
 use crate::{FOLLOWED_WITHIN_MS, WIRE_CONNECT_TIMEOUT_MS};
-use aspen_access::log_throttle::LogThrottle;
 
 /// Pause before a node that was not reached is told this node's addresses again.
 const HELLO_RETRY_INTERVAL_MS: u64 = 500;
@@ -128,7 +128,7 @@ impl Announcer {
     }
 
     /// An endpoint that was given an address stays there, also when the machine has another one.
-    fn left_by_its_address(&self) -> io::Result<Option<String>> {
+    pub(crate) fn left_by_its_address(&self) -> io::Result<Option<String>> {
         let addr = self.dialer.endpoint.reach.bind_addr;
         if self.dialer.endpoint.reach.paths == Paths::Relay || addr.ip().is_unspecified() {
             return Ok(None);
