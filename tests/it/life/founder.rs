@@ -209,7 +209,7 @@ fn the_command_line_remembers_a_cluster_and_refuses_another_one_at_its_address()
 
     lose_directory(&mut node);
     let other = cluster_id(&node).expect("it founds again");
-    let accept = format!("`aspen --addr {} --cluster-id {other} status`", address[0]);
+    let accept = format!("`aspen --addr http://{} --cluster-id {other} status`", address[0]);
     for words in [&["get", "a"][..], &["put", "a", "2"], &["ticket", "new"], &["status"]] {
         let refused = aspen_of(&home, &address, words);
         complaint(&refused, UNAVAILABLE, &[&own, &other, "lost its data directory", &accept]);
