@@ -41,8 +41,6 @@ mod tests;
 mod text_or;
 mod validate;
 
-pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
-pub use self::keys::{KEYS, Key};
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use aspen_transport::endpoint::reach::{Paths, Relay};
 pub use client::ClientSetting;
@@ -51,6 +49,9 @@ pub use flags::Flags;
 use layers::Layer;
 pub use peer::PeerSetting;
 use secret_file::{Secret, SecretFileError};
+
+pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
+pub use self::keys::{KEYS, Key};
 
 /// Largest configuration file. A thousand peers fit. A path to some other file by mistake does not fill the
 /// memory.

@@ -14,15 +14,15 @@ use aspen_store::migration::MigrationError;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
+use aspen_transport::BindError;
+use aspen_transport::address_book::DeclareError;
+use aspen_transport::ticket::node::ParseTicketError;
 
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
 use super::medium::MediumError;
 use crate::bootstrap::join::ComeInError;
 use crate::config::secret_file::SecretFileError;
-use aspen_transport::BindError;
-use aspen_transport::address_book::DeclareError;
-use aspen_transport::ticket::node::ParseTicketError;
 
 /// Why a node did not start, or ended.
 #[derive(Debug, thiserror::Error)]

@@ -7,6 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_access::AccessList;
+use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 use aspen_hiqlite::ticket::Ticket;
 use aspen_hiqlite::{
     BACKEND, CallError, Founding, HiqliteCluster, HiqliteStore, Link, Management, Membership,
@@ -35,8 +37,6 @@ use crate::os::systemd;
 use crate::os::systemd::Systemd;
 use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
-use aspen_access::AccessList;
-use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 
 /// Size of one file of Hiqlite's log. An entry must fit into one file: a request, and the statement around
 /// it.

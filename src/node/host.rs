@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_cluster::agent::Host;
+use aspen_cluster::messages::ANSWER_MAX_BYTES;
 use aspen_model::Activity;
+use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use async_trait::async_trait;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -13,9 +16,6 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Loaded;
 use crate::logging::{LogControl, TelemetryError};
 use crate::metrics::Metrics;
-use aspen_cluster::agent::Host;
-use aspen_cluster::messages::ANSWER_MAX_BYTES;
-use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 
 /// Files that a support bundle lists. A data directory has some ten.
 const FILES_MAX_COUNT: usize = 1_000;

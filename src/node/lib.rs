@@ -29,8 +29,13 @@ mod tasks;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_api::{Api, ClientPort};
+use aspen_model::limits;
 use aspen_raft::RaftHandle;
+use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::start::RaftStartError;
+use aspen_raft::service::membership::RaftCluster;
+use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -53,11 +58,6 @@ use self::tasks::Tasks;
 use self::tasks::list::Member;
 use crate::config::{Bootstrap, Loaded, Storage};
 use crate::metrics::Metrics;
-use aspen_api::{Api, ClientPort};
-use aspen_model::limits;
-use aspen_raft::backend::ClusterController;
-use aspen_raft::service::membership::RaftCluster;
-use aspen_store::disk::METADATA_FILE;
 
 /// What a node shares with the rest of its process.
 pub struct ProcessContext {

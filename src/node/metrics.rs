@@ -17,12 +17,12 @@ mod process;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+pub use aspen_api::metrics::activity::Load;
 use aspen_raft::consensus::rpc_metrics::Traffic;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use self::catalog::{Kind, Metric};
 use self::process::Process;
-pub use aspen_api::metrics::activity::Load;
 
 /// From a local read to the longest request. A write on a fast disk takes about a millisecond.
 pub const SECONDS_BUCKETS: &[f64] = &[

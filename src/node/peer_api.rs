@@ -1,15 +1,14 @@
 //! Tickets and known peers for the HTTP API, over the transport.
 
+use aspen_api::{PeerError, PeerExchange};
 use aspen_model::json::{Connection, KnownPeer};
 use aspen_model::{Peer, SecretHash};
 use aspen_store::metadata::Metadata;
-use async_trait::async_trait;
-
-use aspen_api::{PeerError, PeerExchange};
 use aspen_transport::Dialer;
 use aspen_transport::ticket::join::{JOIN_TICKET_MEMBERS_MAX_COUNT, JoinSecret, JoinTicket};
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::tunnel::ClientTicket;
+use async_trait::async_trait;
 
 /// Exchanges tickets at runtime.
 pub(super) struct Exchange {

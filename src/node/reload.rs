@@ -6,18 +6,18 @@
 
 use std::sync::{Arc, Mutex};
 
+use aspen_access::{AccessList, Configured};
+use aspen_api::Tls;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
+use aspen_transport::address_book::{AddressBook, DeclareError};
 use tokio::sync::Notify;
 
 use crate::config::Loaded;
 use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::startup::resources::configured_access;
-use aspen_access::{AccessList, Configured};
-use aspen_api::Tls;
-use aspen_transport::address_book::{AddressBook, DeclareError};
 
 /// The settings that take effect without a restart.
 const RELOADED: [&str; 5] = ["log_filter", "leader_priority", "peers", "client_keys", "http_token_file"];

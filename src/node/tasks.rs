@@ -5,6 +5,7 @@ mod peers;
 mod presence;
 mod scrub_schedule;
 
+use aspen_api::{Api, ClientPort};
 use futures::FutureExt;
 use futures::future::pending;
 use tokio::net::TcpListener;
@@ -12,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::supervisor::{Part, PartResult, Supervision};
 use crate::supervisor::{PART_RESTART_PAUSE_MAX_MS, PART_RESTARTS_WINDOW_MS};
-use aspen_api::{Api, ClientPort};
 
 /// Restarts of a part within [`PART_RESTARTS_WINDOW_MS`]. One more failure ends the node.
 const PART_RESTARTS_MAX_COUNT: usize = 5;

@@ -36,10 +36,9 @@ mod tests;
 
 pub use self::history::HistoryCursor;
 pub use self::reader::StateReader;
+use self::snapshot_builder::Need;
 pub use self::snapshot_builder::SnapshotBuilder;
 pub(super) use self::snapshot_builder::make_anew;
-
-use self::snapshot_builder::Need;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 

@@ -16,6 +16,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Place, Source};
+use aspen_access::log_throttle::LogThrottle;
+use aspen_access::open_files::RELAY_ARRIVALS_MAX_COUNT;
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::body::Incoming;
@@ -30,10 +33,6 @@ use iroh_relay::server::{Handlers, Metrics as RelayFigures, RelayService};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-use aspen_access::connection_limit::{ACCEPT_RETRY_MS, ConnectionLimit, Place, Source};
-use aspen_access::log_throttle::LogThrottle;
-use aspen_access::open_files::RELAY_ARRIVALS_MAX_COUNT;
 
 /// Connections from one address, or of IPv6 from one network, that are not admitted yet. As many are left to
 /// all others.

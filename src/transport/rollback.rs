@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, PublicKey};
@@ -19,14 +20,13 @@ use aspen_store::types::TypeConfig;
 use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
 use openraft::raft::AppendEntriesRequest;
+use tokio::sync::SetOnce;
 use tokio::time::MissedTickBehavior;
 
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{RaftRpcProtocol, TellReached};
-use std::sync::Arc;
-use tokio::sync::SetOnce;
 
 /// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost,
 /// the others do not notice that a member was rolled back by less than this time.

@@ -12,6 +12,7 @@ mod nat;
 mod server;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use aspen_model::{ClusterId, Peer};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,6 @@ pub(crate) use self::server::TunnelServer;
 pub use self::server::Tunnels;
 pub use crate::ticket::client::{ClientTicket, ParseClientTicketError};
 use crate::ticket::join::JoinSecret;
-use std::time::Duration;
 
 /// Pause between two reports.
 const REPORT_INTERVAL_MS: u64 = 500;

@@ -17,14 +17,14 @@ use aspen_raft::consensus::observe;
 use aspen_store::disk::Disk;
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_store::wal::{DiskLog, LOG_DIR, OpenLogError};
-
-use crate::config::Config;
-use crate::identity::Identity;
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::join::{self, JoinError, JoinRequest, Welcomed};
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::endpoint::relay_pass::RelayPass;
 use aspen_transport::ticket::join::{JoinTicket, ParseJoinTicketError};
+
+use crate::config::Config;
+use crate::identity::Identity;
 
 /// Time for a new node to be admitted. After it the process ends with the reason.
 const JOIN_TIMEOUT_MS: u64 = 60_000;

@@ -18,7 +18,6 @@ use aspen_raft::consensus::observe;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_store::metadata::Metadata;
-
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::wire::founding::FoundingView;

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
+use aspen_transport::ticket::join::JoinTicket;
 use figment::value::Value;
 
 use super::Loaded;
 use super::keys::KEYS;
-use aspen_transport::ticket::join::JoinTicket;
 
 impl Loaded {
     /// Every setting with the layer that set it. The outcome is a configuration file with the same

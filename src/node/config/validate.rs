@@ -11,6 +11,7 @@ use aspen_raft::consensus::start::{
 };
 use aspen_store::disk_space::{DISK_RESERVE_DEFAULT_MAX_BYTES, DISK_RESERVE_DEFAULT_MIN_BYTES};
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
+use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use figment::value::Value;
 
 use super::error::{ConfigError, Origin};
@@ -20,7 +21,6 @@ use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
 };
 use crate::logging;
-use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// Highest node id that can be set. The cluster assigns ids above the highest that it has seen, and never
 /// runs out of them.

@@ -21,14 +21,14 @@ use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateMachine, StateReader, store};
 use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
+use aspen_transport::raft::network::Network;
+use aspen_transport::{Dialer, OpenedStorage};
 use openraft::storage::{RaftLogReader, RaftStateMachine};
 
 use super::resources::Resources;
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::medium::Medium;
-use aspen_transport::raft::network::Network;
-use aspen_transport::{Dialer, OpenedStorage};
 
 fn timings(config: &Config) -> RaftTimings {
     RaftTimings {

@@ -5,12 +5,18 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aspen_access::{AccessList, Configured};
+use aspen_api::{ClientPort, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
 use aspen_store::wal::LOG_DIR;
+use aspen_transport::address_book::{AddressBook, DeclareError};
+use aspen_transport::endpoint::reach::Reach;
+use aspen_transport::ticket::node::NodeTicket;
+use aspen_transport::{EndpointSettings, LinkTimeouts, NodeEndpoint};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -21,12 +27,6 @@ use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
-use aspen_access::{AccessList, Configured};
-use aspen_api::{ClientPort, Tls, TlsPaths};
-use aspen_transport::address_book::{AddressBook, DeclareError};
-use aspen_transport::endpoint::reach::Reach;
-use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::{EndpointSettings, LinkTimeouts, NodeEndpoint};
 
 /// What a node starts from.
 pub(crate) struct Resources {

@@ -11,6 +11,7 @@ use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
 use aspen_store::mvcc::listing::Listing;
 use aspen_store::state::query::{self, Found};
 use aspen_store::state::store::View;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::deadline;
@@ -18,7 +19,6 @@ use super::millis;
 use super::replica::Replica;
 use super::reply_memory::ReplyMemory;
 use super::reply_memory::{Reserved, WORKSPACE_BYTES};
-use tokio::sync::Semaphore;
 
 /// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -5,18 +5,18 @@
 //! in trouble. The node's own log has every record.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::request::Op;
 use aspen_model::{AuditRecord, KvError, Noop, Request};
 use aspen_store::runtime;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::{deadline, unreadable};
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Time that an operation waits for one of its records.
 const RECORD_WAIT_MS: u64 = 1_000;

@@ -5,6 +5,7 @@
 //! whose receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] for a piece.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{BackupOrigin, KvError, limits};
@@ -12,14 +13,13 @@ use aspen_store::runtime;
 use aspen_store::snapshot::SNAPSHOT_MEASURE_MAX_BYTES;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use tokio::sync::Semaphore;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::deadline;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use crate::backend::BackupStream;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 const BACKUPS_MAX_COUNT: usize = 1;

@@ -2,6 +2,7 @@
 
 mod retention;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::reply::Outcome;
@@ -14,7 +15,6 @@ use self::retention::{Extent, Retention, over_count};
 use super::replicated_state::ReplicatedState;
 use super::{deadline, unreadable};
 use crate::consensus::observe::Route;
-use std::sync::Arc;
 
 /// Time that a compaction waits until the history is deleted. The leader deletes the rest in the background.
 pub const COMPACT_WAIT_MS: u64 = 20_000;

@@ -1,5 +1,7 @@
 //! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
 
+use std::sync::Arc;
+
 use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
@@ -23,7 +25,6 @@ use super::reply_memory::ReplyMemory;
 use super::{compactor, deadline, deadline_of};
 use crate::backend::{BackupStream, KeyValueStore};
 use crate::consensus::observe;
-use std::sync::Arc;
 
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;

@@ -3,6 +3,7 @@
 mod disk_admission;
 mod proposals;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Reply, limits};
@@ -18,7 +19,6 @@ use super::retry::Attempt;
 use super::{REQUEST_RETRY_INTERVAL_MS, stopping};
 use crate::consensus::observe::{self, Route};
 use crate::consensus::read_quorum::Voters;
-use std::sync::Arc;
 
 /// This node's side of requests that need the leader. A request fails harmlessly if the node does not lead.
 pub(super) struct Leader {

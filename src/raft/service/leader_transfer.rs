@@ -7,6 +7,7 @@
 //! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, KvError, MembershipChange, NodeId};
@@ -14,7 +15,6 @@ use aspen_model::{ClusterError, KvError, MembershipChange, NodeId};
 use super::replica::Replica;
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::{disk_reports, membership};
-use std::sync::Arc;
 
 /// Time for the node that is to become the leader to answer a greeting. A slower node is tried after the
 /// others, because writes wait meanwhile.

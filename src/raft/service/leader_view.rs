@@ -6,6 +6,7 @@
 //! # Invariants
 //! One question is under way at a time, and after each there is a pause of one heartbeat interval.
 
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
@@ -15,7 +16,6 @@ use super::millis;
 use super::replica::Replica;
 use crate::consensus::membership;
 use crate::consensus::observe::{self, Metrics};
-use std::sync::{Arc, Mutex};
 
 /// This node's own view while it leads, and otherwise the last one that it got from a leader.
 pub(super) struct LeaderViews {

@@ -6,13 +6,10 @@
 //! # Invariants
 //! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
 
-use super::coalesce::Rounds;
-use super::kv_error;
-use super::leader::Leader;
-use super::replica::Replica;
-use super::retry::Attempt;
-use crate::consensus::observe;
-use crate::forward::ForwardReply;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
 use aspen_model::NodeId;
 use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, reply};
 use aspen_store::apply::lease_clock::LeaseClock;
@@ -21,10 +18,15 @@ use aspen_store::types::{Applied, LogId, Vote};
 use futures::{StreamExt, stream};
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
+
+use super::coalesce::Rounds;
+use super::kv_error;
+use super::leader::Leader;
+use super::replica::Replica;
+use super::retry::Attempt;
+use crate::consensus::observe;
+use crate::forward::ForwardReply;
 
 /// Pause between two looks for leases that have expired. They end so much late at the most, and as long as a write takes.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 250;

@@ -1,7 +1,9 @@
 //! Leases as clients see them at any member: renewals, the time that is left, and the attached keys.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::ClusterVersion;
 use aspen_model::{KeyRange, KvError, ReplyShare, limits};
 use aspen_store::apply::lease_clock::LeaseTime;
 use bytes::Bytes;
@@ -15,8 +17,6 @@ use super::reply_memory::WORKSPACE_BYTES;
 use super::router::Router;
 use super::{deadline, kv_error, left, unreadable};
 use crate::forward::{ForwardReply, ForwardRequest};
-use aspen_model::ClusterVersion;
-use std::sync::Arc;
 
 /// Keys of a lease that are listed without waiting for memory.
 const FEW_KEYS_MAX_COUNT: usize = 1_024;

@@ -1,5 +1,14 @@
 //! Read access to the state, for everything but openraft.
 
+use std::io;
+use std::sync::Arc;
+
+use aspen_model::{
+    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
+    OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
+};
+use bytes::Bytes;
+
 use super::query::{Found, Query};
 use super::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
 use super::watch::{WatchStream, WatchedState};
@@ -17,14 +26,6 @@ use crate::mvcc::listing::Listing;
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 use crate::snapshot::SnapshotError;
-use aspen_model::{
-    Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
-    OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
-};
-use bytes::Bytes;
-use openraft::storage::RaftStateMachine;
-use std::io;
-use std::sync::Arc;
 
 /// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
 /// as much that is empty.

@@ -21,14 +21,27 @@ mod snapshots;
 mod views;
 
 use std::io;
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
+pub(crate) use rebuild::Rebuild;
+pub(crate) use scrub::TableScrub;
 use tracing::{error, warn};
+pub use views::View;
+use views::Views;
 
+pub(super) use self::checkpoint::UNSAVED_MAX_BYTES;
+use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
+pub(crate) use self::defrag::SHRUNK_STATE_FILE;
+pub use self::defrag::{ShrinkError, Shrunk};
+use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
+use self::read_pool::Reads;
+pub(crate) use self::read_pool::Turn;
 use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
@@ -44,20 +57,6 @@ use crate::mvcc::{admissions, head};
 use crate::snapshot::files::SnapshotDir;
 use crate::types::{Applied, LogId, StoredMembership};
 use crate::{StorageError, StorageOptions};
-use aspen_model::{KvError, RangeRequest, RangeResponse, Revision};
-
-pub(super) use self::checkpoint::UNSAVED_MAX_BYTES;
-use self::checkpoint::{SAVE_LOG_WAIT_MS, Saving, UNSAVED_WANTED_BYTES};
-pub(crate) use self::defrag::SHRUNK_STATE_FILE;
-pub use self::defrag::{ShrinkError, Shrunk};
-use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
-use self::read_pool::Reads;
-pub(crate) use self::read_pool::Turn;
-pub(crate) use rebuild::Rebuild;
-pub(crate) use scrub::TableScrub;
-use std::ops::Deref;
-pub use views::View;
-use views::Views;
 
 /// Threads that read the state at a time. More of them would not make a disk faster, and all of them hang if
 /// the disk hangs.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use aspen_model::BackupOrigin;
 use aspen_model::{ClusterVersion, KeyRange, NodeId, NodeInfo, PublicKey, RangeRequest, Request, Revision};
 use futures::{TryStreamExt, stream};
 use openraft::entry::RaftEntry;
@@ -25,7 +26,6 @@ use crate::mvcc::tables::Row;
 use crate::types::{Entry, LogId};
 use crate::wal::{DiskLog, LOG_DIR};
 use crate::{StorageError, StorageOptions};
-use aspen_model::BackupOrigin;
 
 mod large;
 mod leases;

@@ -7,6 +7,7 @@
 //! - Without a ticket that this cluster knows, nothing is written anywhere.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{
@@ -21,6 +22,7 @@ use irpc::rpc::RemoteService;
 use irpc::rpc_requests;
 use irpc_iroh::IrohRemoteConnection;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
@@ -32,8 +34,6 @@ use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::wire::messages::{self, ALPN_JOIN};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Strangers with a ticket that are served at a time. Further ones are refused and try again.
 pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use aspen_model::Founders;
 use aspen_model::{Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
@@ -19,7 +20,6 @@ use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
 use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
-use aspen_model::Founders;
 
 /// Both sides of the static bootstrap.
 #[derive(Clone)]

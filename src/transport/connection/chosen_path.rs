@@ -7,12 +7,12 @@
 //! A path is silent only if nothing came over it for longer than the pause between two signs of life.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use aspen_model::PublicKey;
 use iroh::endpoint::Connection;
 
 use super::links::Links;
-use std::time::Duration;
 
 /// Waits until nothing has come for a while over the chosen path to the owner of a key. It never ends
 /// where there is none, or where it works.

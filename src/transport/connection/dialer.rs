@@ -7,6 +7,18 @@
 //! - A dial tries all addresses of a node at once, and new ones as soon as they are known, at most
 //!   `DIAL_PLACES_MAX_COUNT` times.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::ClusterVersion;
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_raft::consensus::rpc_metrics::Traffic;
+use aspen_store::mvcc::error::StateError;
+use futures::FutureExt;
+use iroh::endpoint::{Connection, ConnectionError, VarInt};
+use irpc_iroh::IrohRemoteConnection;
+use tokio::sync::OwnedMutexGuard;
+
 use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
 use super::hello::{Hellos, OpenedStorage};
@@ -18,16 +30,6 @@ use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, HelloProtocol, Refusal};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
-use aspen_model::ClusterVersion;
-use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
-use aspen_raft::consensus::rpc_metrics::Traffic;
-use aspen_store::mvcc::error::StateError;
-use futures::FutureExt;
-use iroh::endpoint::{Connection, ConnectionError, VarInt};
-use irpc_iroh::IrohRemoteConnection;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::OwnedMutexGuard;
 
 /// Time without an answer after which the members are asked for a node's address. A dial in one network takes
 /// a few milliseconds, and a lost packet is sent again after a third of a second.

@@ -2,9 +2,15 @@
 //! to, and either may refuse.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId, Peer, PublicKey};
+use aspen_raft::RaftHandle;
+use aspen_raft::consensus::observe;
 use aspen_store::metadata::rollback::Process;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::state::StateReader;
+use aspen_store::wal::DiskLogReader;
 use iroh::TransportAddr;
 use iroh::endpoint::Connection;
 use irpc::rpc::RemoteService;
@@ -15,12 +21,6 @@ use crate::legacy::read_opening;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
-use aspen_raft::RaftHandle;
-use aspen_raft::consensus::observe;
-use aspen_store::metadata::rollback::Reached;
-use aspen_store::state::StateReader;
-use aspen_store::wal::DiskLogReader;
-use std::sync::{Arc, OnceLock};
 
 /// The node's storage, as hellos describe it and check others against it.
 pub struct OpenedStorage {

@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use aspen_model::{NodeId, NodeInfo, PublicKey};
 use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
+use iroh::{RelayUrl, TransportAddr};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::errors::Failures;
@@ -12,8 +14,6 @@ use crate::endpoint::allowlist::STRANGER;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT};
-use aspen_model::{NodeId, NodeInfo, PublicKey};
-use iroh::{RelayUrl, TransportAddr};
 
 /// The code that a connection is closed with which is to be opened again.
 pub(super) const DIAL_AGAIN: u32 = 409;

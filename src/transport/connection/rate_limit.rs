@@ -20,11 +20,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use iroh::endpoint::IncomingAddr;
-
 pub(super) use aspen_access::connection_limit::Source;
 use aspen_access::connection_limit::{ConnectionLimit, Place};
 pub(super) use aspen_access::log_throttle::LogThrottle;
+use iroh::endpoint::IncomingAddr;
 
 /// Connections of strangers in their handshake at a time.
 const WIRE_HANDSHAKES_MAX_COUNT: usize = 256;
@@ -196,8 +195,9 @@ impl RateLimit {
 mod tests {
     use std::net::IpAddr;
 
-    use super::*;
     use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
+
+    use super::*;
 
     const OF_SOURCE: u64 = STRANGERS_OF_SOURCE_MAX_COUNT;
     const ALL: u64 = STRANGERS_MAX_COUNT;

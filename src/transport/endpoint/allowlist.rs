@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_access::AccessList;
+use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
 use aspen_model::PublicKey;
 use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
@@ -12,8 +14,6 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of};
-use aspen_access::AccessList;
-use aspen_access::log_throttle::STRANGER_LOG_INTERVAL_MS;
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
 /// about more of them.

@@ -4,13 +4,13 @@
 //! encrypted from end to end, so a relay learns who speaks with whom, and no more.
 
 use std::net::SocketAddr;
+use std::str::FromStr;
 
 use iroh::endpoint::{Builder, PortmapperConfig, presets};
 use iroh::{Endpoint, RelayConfig, RelayMode, RelayUrl, SecretKey};
+use serde::{Deserialize, Deserializer};
 
 use super::relay_pass::RelayPass;
-use serde::{Deserialize, Deserializer};
-use std::str::FromStr;
 
 /// Which relays the endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Requests of this node's clients, carried to the leader: writes and rounds of read index, all on one stream.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -20,7 +21,6 @@ use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProt
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{Numbered, Payload};
-use std::sync::Arc;
 
 type ForwardLine = Line<ForwardRequest, ForwardAnswer>;
 

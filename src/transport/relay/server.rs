@@ -17,7 +17,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
 use aspen_model::clock::now_ms;
+use aspen_store::state::StateReader;
 use hyper::HeaderMap;
 use iroh::EndpointId;
 use iroh_relay::KeyCache;
@@ -30,8 +32,6 @@ use crate::endpoint::NodeEndpoint;
 use crate::endpoint::relay_pass::RelayPass;
 use crate::relay_listener::{self, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
-use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
-use aspen_store::state::StateReader;
 
 /// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
 /// check at once; only tickets expire without one.

@@ -1,5 +1,19 @@
 //! Answers the requests of admitted nodes, with one task for each stream.
 
+use std::time::Duration;
+
+use aspen_model::limits;
+use aspen_raft::consensus::observe;
+use aspen_store::types::TypeConfig;
+use futures::StreamExt;
+use iroh::endpoint::{Connection, RecvStream, SendStream};
+use irpc::WithChannels;
+use irpc::channel::mpsc;
+use irpc::rpc::RemoteService;
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+use tokio::task::JoinSet;
+
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::dialer::Dialer;
 use crate::discovery::gossip::Gossip;
@@ -13,18 +27,6 @@ use crate::wire::messages::{
     ALPN_SNAPSHOT, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcMessage, SnapshotRpcProtocol,
     protocol_of,
 };
-use aspen_model::limits;
-use aspen_raft::consensus::observe;
-use aspen_store::types::TypeConfig;
-use futures::StreamExt;
-use iroh::endpoint::{Connection, RecvStream, SendStream};
-use irpc::WithChannels;
-use irpc::channel::mpsc;
-use irpc::rpc::RemoteService;
-use openraft::EntryPayload;
-use openraft::raft::AppendEntriesRequest;
-use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
 /// stream earlier.

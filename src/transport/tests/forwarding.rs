@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, NodeId, limits};
 use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder};
+use aspen_raft::peers::Peers;
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
 use crate::connection::links::ConnectionClass;
 use crate::discovery::peers::KnownPeers;
-use aspen_raft::peers::Peers;
 
 async fn ask_read_index(from: &TestNode, to: NodeId) -> Result<ForwardReply, ForwardError> {
     let answer = from.forwarding.forward(to, ForwardRequest::ReadIndex(None), 5_000).await;

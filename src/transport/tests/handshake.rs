@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
+use aspen_raft::peers::{Acquaintance, Peers};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::types::Vote;
 
@@ -19,7 +20,6 @@ use crate::rollback::SetBack;
 use crate::wire::messages::{
     ALPN_CLIENT, ALPN_JOIN, ALPNS, Forwarded, Hello, HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
 };
-use aspen_raft::peers::{Acquaintance, Peers};
 
 fn read_index() -> Vec<u8> {
     framed(&RaftRpcProtocol::Forward(Forwarded(ForwardRequest::ReadIndex(None))))

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use aspen_access::open_files::{RELAY_ARRIVALS_MAX_COUNT, RELAY_CLIENTS_MAX_COUNT};
 use iroh::dns::DnsResolver;
 use iroh::{RelayUrl, SecretKey};
 use iroh_relay::client::{Client, ClientBuilder};
@@ -13,7 +14,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::support::{PATIENCE, TestNode, client_secret, counted, recorder};
 use crate::relay_listener::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
-use aspen_access::open_files::{RELAY_ARRIVALS_MAX_COUNT, RELAY_CLIENTS_MAX_COUNT};
 
 const LIMIT: Duration = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
 

@@ -19,6 +19,7 @@ use aspen_store::disk_space::Space;
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
+use aspen_store::metadata::rollback::Reached;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::store;
 use aspen_store::wal::{DiskLog, LOG_DIR};
@@ -36,7 +37,6 @@ use crate::raft::network::Network;
 use crate::server::Server;
 use crate::ticket::node::public_key;
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
-use aspen_store::metadata::rollback::Reached;
 
 /// A node with all that a real one has between its endpoint and its log.
 struct Member {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aspen_access::{AccessList, Configured};
 use aspen_model::{
     Client, ClusterError, ClusterId, Founders, Founding, JoinCall, JoinRefusal, KvError, NodeId, NodeInfo,
     Peer,
@@ -17,13 +18,16 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{RaftSettings, Started, start};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
+use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Process;
+use aspen_store::metadata::rollback::Reached;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::Proposal;
+use aspen_store::wal::{DiskLog, LOG_DIR};
 use async_trait::async_trait;
 use bytes::Bytes;
 use iroh::endpoint::{ConnectError, Connection, ConnectionError, PortmapperConfig, SendStream, presets};
@@ -46,10 +50,6 @@ use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
-use aspen_access::{AccessList, Configured};
-use aspen_store::disk::SimulatedDisk;
-use aspen_store::metadata::rollback::Reached;
-use aspen_store::wal::{DiskLog, LOG_DIR};
 
 /// Far more than anything here takes: a test that waits as long has failed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_access::connection_limit::ACCEPT_RETRY_MS;
 use aspen_model::NodeId;
 use futures::StreamExt;
 use futures::future::OptionFuture;
@@ -27,7 +28,6 @@ use super::{ClientTicket, Hello, nat};
 use crate::endpoint::close_endpoint;
 use crate::endpoint::observed::ObservedAddresses;
 use crate::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
-use aspen_access::connection_limit::ACCEPT_RETRY_MS;
 
 /// Pause between two looks at the member in use.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_access::tunneled::Tunneled;
 use aspen_model::auth_change::Change;
 use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
@@ -28,7 +29,6 @@ use crate::ticket::join::JoinSecret;
 use crate::ticket::node::public_key;
 use crate::wire::frame::write_message;
 use crate::wire::messages::REFUSED;
-use aspen_access::tunneled::Tunneled;
 
 /// Members that a client is told of. It may call all of them when its own member fails.
 const MEMBERS_MAX_COUNT: usize = 16;

@@ -7,6 +7,7 @@
 //! - It takes as long as the data needs, and fails once a write to the disk hangs.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::KvError;
@@ -20,7 +21,6 @@ use crate::service::millis;
 use crate::service::replica::Replica;
 use crate::service::replicated_state::ReplicatedState;
 use crate::service::{compactor, stopping, unreadable};
-use std::sync::Arc;
 
 /// Attempts at the purge. A step over large values can take longer than a request may, and is applied all the same.
 const PURGE_ATTEMPTS_MAX_COUNT: usize = 20;

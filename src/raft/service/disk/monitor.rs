@@ -8,6 +8,7 @@
 //! - One line in the log when the disk's state changes, however long it stays.
 //! - A node that is well sends nothing and asks nothing of others.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, NodeId};
@@ -21,7 +22,6 @@ use crate::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
 use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
 use crate::service::Services;
-use std::sync::atomic::Ordering;
 
 /// Looks at the disk again and again. Runs until it is dropped.
 pub async fn watch(services: Services) {

@@ -8,6 +8,7 @@
 //! - One attempt is made when room gets short, and up to two for each compaction since. An attempt is followed by a pause of
 //!   `ROOM_PAUSE_FACTOR` times as long.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::Revision;
@@ -19,7 +20,6 @@ use tokio::time::MissedTickBehavior;
 use crate::consensus::observe;
 use crate::consensus::snapshot_policy::snapshot_up_to;
 use crate::service::replica::Replica;
-use std::sync::Arc;
 
 /// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
 /// longer serves the next attempt.

@@ -3,6 +3,7 @@
 //! The leader decides, before the write is in any log: what is in the log must be applied, whatever room
 //! there is. It must never refuse a read, and never let a write wait for a disk that will not take it.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::request::Op;
@@ -22,7 +23,6 @@ use crate::consensus::observe::{self, Route};
 use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
 use crate::service::unreadable;
-use std::sync::Arc;
 
 /// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;

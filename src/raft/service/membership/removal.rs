@@ -8,6 +8,7 @@
 //! - One line in the log when it begins and one when it ends, however often the node is turned away.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use tokio::time::MissedTickBehavior;
 
 use crate::consensus::observe;
 use crate::service::replica::Replica;
-use std::sync::Arc;
 
 /// Pause between two checks whether the other members still admit this node.
 const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;

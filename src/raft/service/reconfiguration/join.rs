@@ -3,6 +3,7 @@
 //! # Invariants
 //! A secret that the state does not know costs no entry in the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
@@ -20,7 +21,6 @@ use crate::consensus::observe::{self};
 use crate::forward::ForwardReply;
 use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
-use std::sync::Arc;
 
 const JUST_ELECTED: &str = "the leader was just elected, and has not applied the earlier entries yet";
 

@@ -1,6 +1,7 @@
 //! A backup of the state on disk, written while entries are applied.
 
 use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
 
 use aspen_model::BackupOrigin;
 
@@ -9,7 +10,6 @@ use super::snapshots::Counted;
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
 use crate::backup::{self, BackupPieces};
-use std::sync::Arc;
 
 impl Store {
     /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
