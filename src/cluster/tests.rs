@@ -178,7 +178,7 @@ async fn calls_that_cannot_be_served_are_refused_and_the_session_goes_on() {
     assert!(refused.to_string().contains("not a control call"), "{refused}");
 
     let too_large = remote.operate(AgentRequest::SupportBundle, TIMEOUT).await.unwrap_err();
-    assert!(too_large.to_string().contains("more than"), "{too_large}");
+    assert!(too_large.to_string().contains("exceeds the limit"), "{too_large}");
     assert_eq!(remote.operate(AgentRequest::Elect, TIMEOUT).await, Ok(elected()));
 }
 

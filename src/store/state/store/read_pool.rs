@@ -99,7 +99,7 @@ impl OpenStore {
         .await
     }
 
-    /// [`Self::look`] for a task. `read` can ask whether the task still waits.
+    /// [`Store::look`] for a task. `read` can ask whether the task still waits.
     pub(crate) async fn look_in_task<T: Send + 'static>(
         self: &Arc<Self>,
         turn: Turn,
