@@ -21,5 +21,7 @@ lib.fileset.toSource {
     ../scripts/tools
     ../src
     ../tests
+    ./monitoring/alerts.yml
+    ./monitoring/dashboard.json
   ];
 }
