@@ -238,7 +238,7 @@ async fn transaction_that_is_nested_too_deep_for_the_log_is_refused() {
         let client = Grpc::connect(node.http()).await;
         for depth in [limits::TXN_DEPTH_MAX_COUNT + 1, limits::TXN_DEPTH_MAX_COUNT + 2] {
             let (code, message) = txn(&client, &nested(depth)).await.unwrap_err();
-            assert!(code == 3 && message.contains("nested more than 49"), "{code}: {message}");
+            assert!(code == 3 && message.contains("nested more than 49 levels deep"), "{code}: {message}");
         }
         txn(&client, &nested(limits::TXN_DEPTH_MAX_COUNT)).await.unwrap();
     }

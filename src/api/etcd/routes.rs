@@ -202,7 +202,8 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
 fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {
     M::decode(message).map_err(|error| match error.to_string() {
         reason if reason.ends_with("recursion limit reached") => {
-            let reason = format!("transactions are nested more than {} deep", limits::TXN_DEPTH_MAX_COUNT);
+            let reason =
+                format!("transactions are nested more than {} levels deep", limits::TXN_DEPTH_MAX_COUNT);
             KvError::BadRequest { reason }.into()
         }
         reason => Status::internal(reason).into(),
