@@ -63,7 +63,7 @@ impl Agents {
         let views = status.members.iter().map(|member| self.view(member.node_id));
         let mut views = futures::future::join_all(views).await;
         if status.state == NodeState::Removed {
-            // To one that was removed, members look as if they had begun anew.
+            // To one that was removed, members look as if they had lost their data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }

@@ -1,7 +1,7 @@
 //! Leases: the leader counts their time, renews them, and revokes those that have expired.
 //!
 //! A renewal counts from a moment at which a majority still followed the leader. Who is elected later starts all times
-//! anew, so no leader revokes a lease before the time is over that any other has granted.
+//! again, so no leader revokes a lease before the time that another one granted is over.
 //!
 //! # Invariants
 //! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.

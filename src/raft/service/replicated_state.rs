@@ -95,7 +95,7 @@ impl ReplicatedState {
     }
 
     /// Refuses a request that a member may not know. Once the cluster has a version, it never loses it: what passes here
-    /// may be logged by whoever leads then.
+    /// may be logged by any later leader.
     pub(crate) async fn ensure_supported(&self, request: &Request, until: Instant) -> Result<(), KvError> {
         if self.replica.ensure_supported(request).is_ok() {
             return Ok(());
