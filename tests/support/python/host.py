@@ -11,12 +11,12 @@ PATIENCE_S = 120
 POLL_S = 0.05
 
 
-def wait_for(what: str, condition, timeout_s: float = PATIENCE_S):
+def wait_for(what: str, condition, timeout_s: float = PATIENCE_S, poll_s: float = POLL_S):
     """Returns the first true result of the condition."""
     until = time.monotonic() + timeout_s
     while not (result := condition()):
         assert time.monotonic() < until, f"waited {timeout_s} s for {what}"
-        time.sleep(POLL_S)
+        time.sleep(poll_s)
     return result
 
 

@@ -1,0 +1,20 @@
+# shellcheck shell=bash
+# Sourced by the scripts beside it: prepares a scenario that uses tests/nat/testbed.py.
+
+source scripts/isolated.sh
+
+# prepare_testbed: puts site-links and site-load on the PATH, and sets ASPEN_BINARIES. It builds what no variable names.
+prepare_testbed() {
+  local said target="${CARGO_TARGET_DIR:-$PWD/target}"
+  said="$(install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux curl:curl 2>&1)" || cannot "$said"
+  said="$(isolated ip tuntap add mode tun 2>&1)" || cannot "$said"
+  mkdir -p "$target"
+  if [[ -z ${TESTBED_BINARIES:-} ]]; then
+    install_missing protoc:protobuf-compiler
+    CARGO_TARGET_DIR="$target/compare" \
+      cargo build --quiet --locked --release --manifest-path benches/compare-etcd/sites/Cargo.toml
+    TESTBED_BINARIES="$target/compare/release"
+  fi
+  PATH="$(realpath "$TESTBED_BINARIES"):$PATH"
+  find_release_binaries
+}
