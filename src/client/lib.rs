@@ -22,6 +22,7 @@ pub mod cluster_header;
 mod cluster_pin;
 mod codes;
 mod error;
+pub mod home;
 mod known_clusters;
 mod lease;
 mod nodes;
@@ -30,6 +31,7 @@ mod retry;
 mod session_pool;
 #[cfg(test)]
 mod tests;
+pub mod text;
 pub mod tls;
 pub mod token;
 mod watch;

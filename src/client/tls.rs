@@ -15,7 +15,10 @@ use rustls::{AlertDescription, ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
-use crate::Address;
+use crate::{Address, text};
+
+/// Largest PEM file: fifty times the bundle of all public CAs.
+const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Time to connect to one address. After that, the next address is more likely to answer.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
@@ -52,12 +55,21 @@ impl TlsFileError {
     }
 
     /// The parser's own message is left out, because it may quote a line of a secret.
-    fn of_pem(path: &Path, expected: &str, error: pem::Error) -> Self {
-        match error {
-            pem::Error::Io(error) => Self::new(path, error),
-            _ => Self::new(path, format!("it contains no {expected} in PEM format")),
-        }
+    fn of_pem(path: &Path, expected: &str) -> Self {
+        Self::new(path, format!("it contains no {expected} in PEM format"))
     }
+}
+
+/// Reads a PEM file. The parser silently skips a section whose first line is indented or has a byte order mark, so each
+/// line is trimmed. Text between the sections may be in any encoding.
+fn read_pem(path: &Path) -> Result<Vec<u8>, TlsFileError> {
+    let bytes = text::read_bytes(path, PEM_FILE_MAX_BYTES).map_err(|error| TlsFileError::new(path, error))?;
+    let bytes = text::to_utf8(&bytes).map_err(|error| TlsFileError::new(path, error))?;
+    // `cat` joins two lines if a file has no final line break.
+    let saved = String::from_utf8_lossy(&bytes)
+        .replace('\u{feff}', "")
+        .replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text::lines(&saved).flat_map(|line| line.bytes().chain([b'\n'])).collect())
 }
 
 /// Reads at least one certificate.
@@ -65,9 +77,9 @@ impl TlsFileError {
 /// # Errors
 /// If the file cannot be read or holds none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
-    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let all = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
     let all = all.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) });
-    all.map_err(|error| TlsFileError::of_pem(path, "certificate", error))
+    all.map_err(|_| TlsFileError::of_pem(path, "certificate"))
 }
 
 /// Reads a private key.
@@ -75,8 +87,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 /// # Errors
 /// If the file cannot be read or holds none.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
-    PrivateKeyDer::from_pem_file(path)
-        .map_err(|error| TlsFileError::of_pem(path, "unencrypted private key", error))
+    PrivateKeyDer::from_pem_slice(&read_pem(path)?)
+        .map_err(|_| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
 /// Reads the certificates of authorities.
@@ -157,5 +169,29 @@ impl Connector {
         address: &Address,
     ) -> Result<MaybeHttpsStream<TokioIo<TcpStream>>, Box<dyn Error + Send + Sync>> {
         self.0.clone().oneshot(address.uri("/")).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_certificate_of_a_file_is_read_however_it_was_saved() {
+        let one = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----";
+        let two = format!("{one}\n{one}\n");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for saved in [
+            format!("\u{feff}{one}\r\n\u{feff}{one}").into_bytes(),
+            format!("{one}{one}").into_bytes(),
+            format!("  {}", two.replace('\n', " \r\n  ")).into_bytes(),
+            format!("\u{feff}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            [b"subject=Z\xfcrich\n", two.as_bytes()].concat(),
+            format!("{two}# {}", one.replace('\n', "\n# ")).into_bytes(),
+        ] {
+            std::fs::write(&file, &saved).unwrap();
+            let expected = vec![CertificateDer::from(vec![1, 2, 3]); 2];
+            assert_eq!(read_certificates(file.path()), Ok(expected), "{}", saved.escape_ascii());
+        }
     }
 }

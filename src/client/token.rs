@@ -9,11 +9,16 @@ use std::path::{Path, PathBuf};
 
 use subtle::ConstantTimeEq;
 
+use crate::text;
+
 /// Shortest bearer token. Shorter ones can be guessed.
 pub const HTTP_TOKEN_MIN_BYTES: usize = 16;
 
 /// Longest bearer token. It leaves room for other headers in the head of a request.
 pub const HTTP_TOKEN_MAX_BYTES: usize = 1024;
+
+/// Largest token file. It leaves ample space for comments.
+const TOKEN_FILE_MAX_BYTES: u64 = 1024 * 1024;
 
 /// A secret that opens the HTTP API.
 #[derive(Clone)]
@@ -64,14 +69,27 @@ impl HttpToken {
         }
     }
 
-    /// Reads a token from the first line of a file. A node's file has a second line while its token is replaced.
+    /// Reads a token from the first line of a file that is not a comment. A node's file has a second token while its
+    /// token is replaced.
     ///
     /// # Errors
     /// The errors of reading the file, and of [`HttpToken::new`].
     pub fn read(path: &Path) -> Result<Self, HttpTokenError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| HttpTokenError::Unreadable { path: path.to_owned(), source })?;
-        Self::new(text.trim().lines().next().unwrap_or_default())
+        let unreadable = |source| HttpTokenError::Unreadable { path: path.to_owned(), source };
+        let saved = text::read(path, TOKEN_FILE_MAX_BYTES).map_err(unreadable)?;
+        let first = text::lines(&saved).next().unwrap_or_default();
+        match text::content_lines(&saved).next().map(Self::new) {
+            Some(Ok(token)) => Ok(token),
+            // A token may begin with `#`, and be followed by notes.
+            Some(Err(error)) => Self::new(first).map_err(|_| error),
+            None if first.is_empty() => Self::new(first),
+            None => Self::new(first).map_err(|_| unreadable(io::Error::other("it has only comments"))),
+        }
+    }
+
+    /// Whether the token is in quotes. They are part of it, which is rarely intended.
+    pub fn is_quoted(&self) -> bool {
+        text::is_quoted(&self.0)
     }
 
     /// Whether this is the token, in a time that tells nothing about it but its length.
@@ -108,6 +126,19 @@ mod tests {
         assert!(!token.matches(b"0123456789abcdeg"));
         assert!(!token.matches(b"0123456789abcde"));
         assert!(!format!("{token:?}").contains("0123"));
+    }
+
+    #[test]
+    fn comments_in_a_file_are_skipped_but_a_token_may_begin_with_a_hash() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |saved: &str| {
+            std::fs::write(&file, saved).unwrap();
+            HttpToken::read(file.path()).map(|token| token.0).map_err(|error| error.to_string())
+        };
+        assert_eq!(read("\u{feff}#berlin-production\r\n0123456789abcdef\r\n").unwrap(), "0123456789abcdef");
+        assert_eq!(read("#0123456789abcdef\n").unwrap(), "#0123456789abcdef");
+        assert_eq!(read("#0123456789abcdef\nask Ann for a new one").unwrap(), "#0123456789abcdef");
+        assert!(read("# the token goes here\n").unwrap_err().contains("only comments"));
     }
 
     #[test]

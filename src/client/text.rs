@@ -1,0 +1,182 @@
+//! Text as editors, mail programs and Windows save it.
+//!
+//! Every text file of an operator is read through this module, so that it gives the same result as a clean file, or an
+//! error that names the cause. Keys and values of the store are bytes, and must never pass through it.
+//!
+//! # Invariants
+//! No error quotes the text, which may be a secret.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use serde::de::{DeserializeOwned, Error as _};
+
+#[cfg(test)]
+mod tests;
+
+/// Pairs of quotes that people put around a secret, or that a word processor makes of them.
+const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
+
+/// Why bytes are not text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EncodingError {
+    /// They are in a legacy encoding, or binary.
+    #[error("line {line} is not valid UTF-8, and may be Latin-1; save it as UTF-8")]
+    NotUtf8 {
+        /// The first such line, from 1.
+        line: usize,
+    },
+    /// They begin as UTF-16, and are truncated or continue in another encoding.
+    #[error("it begins as UTF-16, but is not valid UTF-16; save it as UTF-8")]
+    NotUtf16,
+    /// They are UTF-32.
+    #[error("it is encoded as UTF-32; save it as UTF-8")]
+    Utf32,
+}
+
+/// Reads a text file, which may be a pipe, and decodes it as [`decode`] does.
+///
+/// # Errors
+/// The system's error; `FileTooLarge` above `max_bytes`; or `InvalidData` with an [`EncodingError`].
+pub fn read(path: &Path, max_bytes: u64) -> io::Result<String> {
+    let bytes = read_bytes(path, max_bytes)?;
+    decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+pub(crate) fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes)? as u64 > max_bytes {
+        let reason = format!("it is larger than {max_bytes} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
+    }
+    Ok(bytes)
+}
+
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark.
+///
+/// # Errors
+/// The bytes are in another encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
+    validate(&to_utf8(bytes)?).map(str::to_owned)
+}
+
+fn validate(bytes: &[u8]) -> Result<&str, EncodingError> {
+    str::from_utf8(bytes).map_err(|error| EncodingError::NotUtf8 {
+        line: bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count(),
+    })
+}
+
+/// Removes a byte order mark and converts UTF-16. Other bytes are neither copied nor validated.
+///
+/// # Errors
+/// The bytes are UTF-32, or invalid UTF-16.
+pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
+    // Without a mark, the zero bytes of a first ASCII character show the encoding. No text has them in UTF-8.
+    match bytes {
+        [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
+        [0xff, 0xfe, 0, 0, ..]
+        | [0, 0, 0xfe, 0xff, ..]
+        | [1..=0x7f, 0, 0, 0, ..]
+        | [0, 0, 0, 1..=0x7f, ..] => Err(EncodingError::Utf32),
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
+        [1..=0x7f, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
+        [0, 1..=0x7f, ..] => from_utf16(bytes, u16::from_be_bytes),
+        _ => Ok(bytes.into()),
+    }
+}
+
+fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'static, [u8]>, EncodingError> {
+    let (pairs, []) = bytes.as_chunks() else { return Err(EncodingError::NotUtf16) };
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    text.map(|text| text.into_bytes().into()).map_err(|_| EncodingError::NotUtf16)
+}
+
+fn is_blank(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
+/// The lines that are not empty, without the white space and invisible characters around them.
+pub fn lines(text: &str) -> impl Iterator<Item = &str> + Clone {
+    text.split(['\r', '\n']).map(|line| line.trim_matches(is_blank)).filter(|line| !line.is_empty())
+}
+
+/// The same without comments, which are lines that begin with `#`.
+pub fn content_lines(text: &str) -> impl Iterator<Item = &str> + Clone {
+    lines(text).filter(|line| !line.starts_with('#'))
+}
+
+/// The lines of a file of secrets that may have any character, such as tokens. Lines that begin with `#` are comments,
+/// unless all lines do and none has a space: a generated secret can begin with `#`.
+pub fn secret_lines(text: &str) -> Vec<&str> {
+    if lines(text).all(|line| line.starts_with('#') && !line.contains(is_blank)) {
+        return lines(text).collect();
+    }
+    content_lines(text).collect()
+}
+
+/// Whether the text is in a pair of quotes.
+pub fn is_quoted(text: &str) -> bool {
+    unquoted(text).is_some()
+}
+
+fn unquoted(text: &str) -> Option<&str> {
+    QUOTES.iter().find_map(|&(open, close)| text.strip_prefix(open)?.strip_suffix(close))
+}
+
+/// A key or a ticket in hex or base32, as it was printed: in lower case, and without comments, line breaks, spaces or
+/// quotes.
+pub fn encoded_word(text: &str) -> String {
+    let word: String = content_lines(text).flat_map(str::chars).filter(|c| !is_blank(*c)).collect();
+    unquoted(&word).unwrap_or(&word).to_ascii_lowercase()
+}
+
+/// Names the first character that looks like ASCII or like nothing, and says what to do about it.
+pub fn lookalike(text: &str) -> Option<String> {
+    text.chars().find_map(describe_lookalike)
+}
+
+fn describe_lookalike(c: char) -> Option<String> {
+    let (name, action) = match c {
+        _ if c.is_ascii() => return None,
+        '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
+        _ if c.is_whitespace() => ("a typographic space", "replace it with a plain space"),
+        '\u{feff}' => ("a byte order mark", "delete it"),
+        _ if is_blank(c) || c == '\u{ad}' => ("an invisible character", "delete it"),
+        '\u{2018}'..='\u{201f}' | '«' | '»' => ("a typographic quote", "replace it with a straight quote"),
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "replace it with a hyphen"),
+        _ => return None,
+    };
+    Some(format!("{name} (U+{:04X}); {action}", u32::from(c)))
+}
+
+/// Parses JSON in any encoding that [`to_utf8`] takes.
+///
+/// # Errors
+/// The parser's error, as [`explain_json`] returns it.
+pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    let json = to_utf8(bytes).map_err(serde_json::Error::custom)?;
+    serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
+}
+
+/// Adds the cause to a syntax error in `json`, if that is its encoding or a [`lookalike`].
+pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error {
+    if !error.is_syntax() {
+        return error;
+    }
+    let cause = match validate(json) {
+        Err(encoding) => Some(encoding.to_string()),
+        // The parser counts bytes from 1.
+        Ok(text) => (text.split('\n').nth(error.line().saturating_sub(1)))
+            .and_then(|line| line.get(error.column().checked_sub(1)?..)?.chars().next())
+            .and_then(describe_lookalike)
+            .map(|found| format!("found {found}")),
+    };
+    match cause {
+        Some(cause) => serde_json::Error::custom(format!("{error}: {cause}")),
+        None => error,
+    }
+}
