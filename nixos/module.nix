@@ -37,7 +37,7 @@ let
   );
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
-  # the 16 characters or more that Hiqlite wants.
+  # the 16 characters or more that Hiqlite wants. --check-config would need the real secrets and certificates.
   configFile =
     let
       unchecked = format.generate "aspen.toml" settings;
@@ -51,7 +51,7 @@ let
               echo stand-in-of-a-secret > credentials/$name
             done
             CREDENTIALS_DIRECTORY=$PWD/credentials \
-              ${lib.getExe' cfg.package "aspen-node"} --config ${unchecked} --check-config
+              ${lib.getExe' cfg.package "aspen-node"} --config ${unchecked} --print-config >/dev/null
             cp ${unchecked} $out
           '';
     in

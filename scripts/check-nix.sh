@@ -151,7 +151,7 @@ settings() {
   source scripts/tested-build.sh
   find_binaries
   # The daemon takes variables of that name for settings.
-  env --unset=ASPEN_BINARIES "$ASPEN_BINARIES/aspen-node" --config tests/fixtures/nixos-settings.toml --check-config
+  env --unset=ASPEN_BINARIES "$ASPEN_BINARIES/aspen-node" --config tests/fixtures/nixos-settings.toml --print-config >/dev/null
 }
 
 # The documents are those that the options make, where a nix that knows flakes and can reach nixpkgs is there.

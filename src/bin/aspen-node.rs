@@ -7,13 +7,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use aspen_access::open_files;
+use aspen_client::home;
 use aspen_model::limits;
 use aspen_node::config::flags::{Command, Flags};
 use aspen_node::config::{Config, Loaded, Sources};
 use aspen_node::data_dir::DataDirError;
 use aspen_node::os::malloc;
 use aspen_node::{
-    Banner, NodeError, ProcessContext, SettingsSource, check_secrets, identity, logging, metrics, offline,
+    Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::Builder;
@@ -33,15 +34,15 @@ const REFUSED: u8 = 2;
 fn main() -> ExitCode {
     let flags: Flags = aspen_cli::parse();
     match &flags.command {
-        Some(Command::Keygen { out }) => return keygen(out),
+        Some(Command::Keygen { out }) => return keygen(&home::expand(out.clone())),
         Some(Command::Verify { data_dir, json }) => {
-            return finish(offline::verify(data_dir, *json));
+            return finish(offline::verify(&home::expand(data_dir.clone()), *json));
         }
         Some(Command::Repair { data_dir, dry_run }) => {
-            return finish(offline::repair(data_dir, *dry_run));
+            return finish(offline::repair(&home::expand(data_dir.clone()), *dry_run));
         }
         Some(Command::Recover { data_dir, yes }) => {
-            return finish(offline::recover(data_dir, *yes));
+            return finish(offline::recover(&home::expand(data_dir.clone()), *yes));
         }
         None => {}
     }
@@ -53,10 +54,10 @@ fn main() -> ExitCode {
         }
     };
     if flags.print_config || flags.check_config {
-        if let Some(warning) = loaded.warning() {
+        for warning in loaded.warning().into_iter().chain(loaded.config.file_warnings()) {
             complain(&anyhow::Error::msg(warning));
         }
-        if let Some(error) = flags.check_config.then(|| check_secrets(&loaded.config).err()).flatten() {
+        if let Some(error) = flags.check_config.then(|| check_start(&loaded.config).err()).flatten() {
             complain(&error.into());
             return ExitCode::from(REFUSED);
         }
@@ -118,7 +119,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let config = &settings.config;
     let journal_stream = std::env::var("JOURNAL_STREAM").ok();
     let logs = logging::init(config.log_format, &config.log_filter, journal_stream.as_deref())?;
-    if let Some(warning) = settings.warning() {
+    for warning in settings.warning().into_iter().chain(config.file_warnings()) {
         tracing::warn!("{warning}");
     }
     malloc::bound();

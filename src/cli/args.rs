@@ -12,6 +12,7 @@ use std::time::Duration;
 use aspen_client::Address;
 use aspen_client::tls::TlsFiles;
 use aspen_model::ClusterId;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
@@ -36,6 +37,11 @@ pub struct Cli {
     pub command: Command,
 }
 
+/// Parses a path that may begin with `~/`.
+fn home_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(aspen_client::home::expand)
+}
+
 /// The flags that every command takes. Without a command, they start the shell.
 #[derive(Clone, Debug, Parser)]
 pub struct Globals {
@@ -48,19 +54,19 @@ pub struct Globals {
     pub cluster_id: Option<ClusterId>,
 
     /// File that contains the bearer token
-    #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, global = true, env = "ASPEN_TOKEN_FILE", value_name = "FILE", value_parser = home_path())]
     pub token_file: Option<PathBuf>,
 
     /// PEM file with the CA certificates for https:// addresses [default: the system's CAs]
-    #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert")]
+    #[arg(long, global = true, env = "ASPEN_CA_CERT", value_name = "FILE", alias = "cacert", value_parser = home_path())]
     pub ca_cert: Option<PathBuf>,
 
     /// PEM file with a client certificate, for nodes that require one
-    #[arg(long, global = true, env = "ASPEN_CERT", value_name = "FILE")]
+    #[arg(long, global = true, env = "ASPEN_CERT", value_name = "FILE", value_parser = home_path())]
     pub cert: Option<PathBuf>,
 
     /// PEM file with the private key of --cert [default: the file of --cert]
-    #[arg(long, global = true, env = "ASPEN_CERT_KEY", value_name = "FILE")]
+    #[arg(long, global = true, env = "ASPEN_CERT_KEY", value_name = "FILE", value_parser = home_path())]
     pub cert_key: Option<PathBuf>,
 
     /// Print results and errors as JSON

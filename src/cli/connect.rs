@@ -23,6 +23,9 @@ use crate::error::connect::ConnectError;
 /// Time for the first connection by default. Later ones are tried for ever.
 const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Largest ticket file. It leaves ample space for comments.
+const TICKET_FILE_MAX_BYTES: u64 = 1024 * 1024;
+
 /// The file with the last known members, as a ticket without a secret.
 const MEMBERS_FILE: &str = "members";
 
@@ -89,7 +92,7 @@ fn credentials_dir() -> Option<PathBuf> {
 
 fn read_ticket(args: &ConnectArgs) -> Result<ClientTicket, ConnectError> {
     let text = match &args.ticket_file {
-        Some(path) => fs::read_to_string(path)
+        Some(path) => aspen_client::text::read(path, TICKET_FILE_MAX_BYTES)
             .map_err(|source| ConnectError::TicketFile { path: path.clone(), source })?,
         None => args.ticket.clone().expect("clap asks for a ticket or its file"),
     };

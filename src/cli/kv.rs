@@ -209,7 +209,7 @@ pub(super) async fn txn(
     args: TxnArgs,
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
-    let form: TxnForm = serde_json::from_slice(&text).map_err(CliError::Txn)?;
+    let form: TxnForm = aspen_client::text::from_json(&text).map_err(CliError::Txn)?;
     let encoding = if args.base64 { Encoding::Base64 } else { Encoding::Utf8 };
     let txn = form.into_txn(encoding)?;
     let reply = client.txn(txn).await?;

@@ -64,7 +64,14 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
     if json {
         terminal.colours = Colours::default();
     }
-    let result = match client_of(&cli.globals, known.clone()) {
+    let client = token_of(&cli.globals).and_then(|token| {
+        // With `--json`, the standard error holds nothing but JSON.
+        if !json && token.as_ref().is_some_and(HttpToken::is_quoted) {
+            terminal.note("the token in the token file is in quotes, which are sent as part of it");
+        }
+        client_with(&cli.globals, token, known.clone())
+    });
+    let result = match client {
         Ok(client) => dispatch(cli, &client, known.as_ref(), &mut terminal).await,
         Err(error) => Err(error),
     };
@@ -79,7 +86,19 @@ async fn run_command(cli: Cli, known: Option<KnownClusters>, mut terminal: Termi
     })
 }
 
+fn token_of(globals: &Globals) -> Result<Option<HttpToken>, CliError> {
+    Ok(globals.token_file.as_deref().map(HttpToken::read).transpose()?)
+}
+
 fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient, CliError> {
+    client_with(globals, token_of(globals)?, known)
+}
+
+fn client_with(
+    globals: &Globals,
+    token: Option<HttpToken>,
+    known: Option<KnownClusters>,
+) -> Result<KvClient, CliError> {
     let mut builder = KvClient::builder().addresses(globals.addresses()).tls(globals.tls_files());
     if let Some(known) = known {
         builder = builder.known_clusters(known);
@@ -87,8 +106,8 @@ fn client_of(globals: &Globals, known: Option<KnownClusters>) -> Result<KvClient
     if let Some(cluster_id) = globals.cluster_id {
         builder = builder.cluster_id(cluster_id);
     }
-    if let Some(path) = &globals.token_file {
-        builder = builder.token(HttpToken::read(path)?);
+    if let Some(token) = token {
+        builder = builder.token(token);
     }
     // A timeout that the user gives is kept to, also where nobody listens.
     builder = match globals.timeout {
@@ -147,7 +166,7 @@ async fn dispatch(
             import::import(client, connector(std::slice::from_ref(&args.old))?, terminal, args).await
         }
         Command::Bench(args) => {
-            let token = globals.token_file.as_deref().map(HttpToken::read).transpose()?;
+            let token = token_of(&globals)?;
             let nodes = HttpNodes {
                 connector: connector(&addresses)?,
                 addresses,

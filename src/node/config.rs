@@ -30,8 +30,10 @@ pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod hiqlite;
+mod home;
 mod keys;
 mod layers;
+mod listen_addr;
 mod peer;
 mod print;
 mod schema;
@@ -70,12 +72,14 @@ pub struct Config {
     /// Where everything is kept.
     pub data_dir: PathBuf,
     /// Where the HTTP API listens.
+    #[serde(deserialize_with = "listen_addr::required")]
     pub http_addr: SocketAddr,
     /// The URLs that the member list shows for this node. Empty: one is derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
     /// Further host names that requests without a token may be addressed to.
     pub allowed_hosts: Vec<AllowedHost>,
     /// Where probes and metrics are also served, without TLS and without a token.
+    #[serde(default, deserialize_with = "listen_addr::optional")]
     pub metrics_addr: Option<SocketAddr>,
     /// The file with the bearer token that HTTP requests must carry; absent: a credential, else none.
     pub http_token_file: Option<PathBuf>,
@@ -86,12 +90,14 @@ pub struct Config {
     /// The authorities of clients; with them, every client must show a certificate.
     pub client_ca: Option<PathBuf>,
     /// The UDP address of the iroh endpoint.
+    #[serde(deserialize_with = "listen_addr::required")]
     pub iroh_addr: SocketAddr,
     /// The relays in use.
     pub iroh_relay: Relay,
     /// The ways to other nodes in use.
     pub iroh_paths: Paths,
     /// Where this node serves a relay.
+    #[serde(default, deserialize_with = "listen_addr::optional")]
     pub serve_relay: Option<SocketAddr>,
     /// Whether nodes find each other on the local network by multicast DNS.
     pub iroh_mdns: bool,
@@ -256,7 +262,7 @@ impl Config {
     pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
         let environment = layers::environment(&sources.environment)?;
         let path = sources.flags.config.as_ref().or(environment.config_file.as_ref());
-        let file = path.map(|path| layers::file(path)).transpose()?;
+        let file = path.map(|path| layers::file(&aspen_client::home::expand(path.clone()))).transpose()?;
         Self::from_layers(environment, file, sources)
     }
 
@@ -280,7 +286,8 @@ impl Config {
         config.credentials_dir = environment.credentials_dir;
         config.join = sources.flags.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
-        let loaded = Loaded { config, values, unknown_variables: environment.unknown };
+        let mut loaded = Loaded { config, values, unknown_variables: environment.unknown };
+        home::expand(&mut loaded, &sources.environment)?;
         validate::check(&loaded, sources.validate_peer)?;
         Ok(loaded)
     }
@@ -328,6 +335,13 @@ impl Config {
         self.http_token_file.clone().or_else(|| self.credential(HTTP_TOKEN_CREDENTIAL))
     }
 
+    /// Warnings about paths and secret files that may not be meant as they are read. It blocks.
+    pub fn file_warnings(&self) -> Vec<String> {
+        let secrets = self.http_token_path().into_iter().chain(self.hiqlite_secret_paths());
+        let secrets = secrets.filter_map(|path| secret_file::warning(&path, self.credentials_dir.as_deref()));
+        home::warnings(self).into_iter().chain(secrets).collect()
+    }
+
     /// A credential that systemd has for this unit.
     fn credential(&self, name: &str) -> Option<PathBuf> {
         self.credentials_dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists())
@@ -373,11 +387,12 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         return ConfigError::NotATable { table, origin };
     };
     let (value, origin) = set_value(figment, key).expect("a value that is refused was set");
+    let lookalike = value.as_str().and_then(aspen_client::text::lookalike);
     ConfigError::BadValue {
         key: key.name,
         value: print::short(&value),
         origin,
-        reason: reason(&error.kind),
+        reason: lookalike.map_or_else(|| reason(&error.kind), |found| format!("it has {found}")),
         allowed: key.allowed,
     }
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aspen_store::disk::{self, Disk, RealDisk, SPARE_ROOM_FILE};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::identity::SECRET_KEY_FILE_NAME;
@@ -181,6 +181,19 @@ impl DataDir {
         // The lock is left to the kernel: threads may have log and state open until the process ends.
         let _ = lock(&find(path)?, path)?.into_raw_fd();
         Ok(Self { path: path.to_owned() })
+    }
+
+    /// Refuses what [`DataDir::open`] would refuse, except a directory that is in use, and changes nothing.
+    pub(crate) fn check(path: &Path) -> Result<(), DataDirError> {
+        let existing = match find(path) {
+            Ok(_) => refuse_foreign(path).map(|()| path)?,
+            Err(DataDirError::Missing { .. }) => {
+                disk::parent(missing_directories(path).last().unwrap_or(&path))
+            }
+            Err(error) => return Err(error),
+        };
+        rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK)
+            .map_err(|error| DataDirError::of(path, error.into()))
     }
 
     /// Its path.

@@ -86,9 +86,8 @@ pub(super) async fn run(
     let config = settings.config;
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
-    refuse_other_backend(data_dir.path(), &home, config.hiqlite.mode)?;
+    check(&config)?;
     let (access, port_tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
-    aspen_transport::crypto_provider::choose_provider();
     let secret_api = config.read_hiqlite_secret_api()?.expose().to_owned();
     let tls = config.hiqlite.tls;
     let is_verified = tls == HiqliteTls::Verified;
@@ -180,6 +179,35 @@ pub(super) async fn run(
 }
 
 /// A directory holds the data of one backend: two would each acknowledge writes that the other one never saw.
+/// Refuses a data directory or a machine on which the node cannot run. It changes nothing.
+pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
+    let home = config.data_dir.join(HIQLITE_DIR);
+    refuse_other_backend(&config.data_dir, &home, config.hiqlite.mode)?;
+    aspen_transport::crypto_provider::choose_provider();
+    let HiqliteConfig { mode, tls, raft_addr, api_addr, .. } = config.hiqlite;
+    let node_id = config.node_id.unwrap_or(NodeId(1));
+    let joins = mode == HiqliteMode::Embedded && {
+        let membership = Membership::open(&home, Ticket { node_id, raft_addr, api_addr });
+        !membership.map_err(|error| NodeError::Hiqlite(error.to_string()))?.was_member()
+            && node_id != NodeId(1)
+    };
+    let (purpose, alternative) = match tls {
+        HiqliteTls::Verified => ("hiqlite.tls = \"verified\" needs them", ""),
+        // Hiqlite's HTTP client for joining loads them although it does not use them, and panics if there are none.
+        HiqliteTls::Off if joins => (
+            "Hiqlite needs them to join a cluster with hiqlite.tls = \"off\"",
+            ", or set hiqlite.tls = \"self-signed\" on all nodes",
+        ),
+        _ => return Ok(()),
+    };
+    // This builds the same kind of client.
+    Management::new(String::new(), true, true).map(drop).map_err(|reason| {
+        NodeError::Hiqlite(format!(
+            "cannot load this machine's CA certificates ({reason}), and {purpose}. Install the package ca-certificates, or set SSL_CERT_FILE to a PEM file with a CA certificate{alternative}"
+        ))
+    })
+}
+
 fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<(), NodeError> {
     let other = [LOG_DIR, STATE_FILE, METADATA_FILE].into_iter().find(|name| dir.join(name).exists());
     if let Some(holds) = other {

@@ -68,19 +68,30 @@ impl Identity {
         secret_key_file: Option<&Path>,
         credentials_dir: Option<&Path>,
     ) -> Result<Self, IdentityError> {
+        match Self::find(data_dir, secret_key_file, credentials_dir)? {
+            Some(identity) => Ok(identity),
+            None => Self::generate(data_dir.join(SECRET_KEY_FILE_NAME)),
+        }
+    }
+
+    /// Like [`Identity::resolve`], but returns `None` instead of making a key.
+    pub(crate) fn find(
+        data_dir: &Path,
+        secret_key_file: Option<&Path>,
+        credentials_dir: Option<&Path>,
+    ) -> Result<Option<Self>, IdentityError> {
         let credential = credentials_dir.map(|dir| dir.join(SECRET_KEY_FILE_NAME));
         let credential = credential.filter(|path| path.exists());
         if let Some(path) = secret_key_file.map(Path::to_owned).or(credential) {
-            return Self::read(path, credentials_dir);
+            return Self::read(path, credentials_dir).map(Some);
         }
-        let path = data_dir.join(SECRET_KEY_FILE_NAME);
-        match Self::read(path.clone(), None) {
+        match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), None) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
             {
-                Self::generate(path)
+                Ok(None)
             }
-            outcome => outcome,
+            outcome => outcome.map(Some),
         }
     }
 

@@ -4,6 +4,7 @@
 //! alone. A part that fails for good ends the node with the reason.
 
 pub mod bootstrap;
+mod check;
 pub mod config;
 pub mod data_dir;
 mod error;
@@ -40,6 +41,7 @@ use aspen_store::metadata::Metadata;
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 
+pub use self::check::check_start;
 use self::data_dir::Presence;
 pub use self::error::NodeError;
 use self::host::ProcessHost;
@@ -50,7 +52,6 @@ use self::os::systemd::Systemd;
 use self::reload::Reload;
 pub use self::reload::SettingsSource;
 pub use self::startup::banner::Banner;
-pub use self::startup::resources::check_secrets;
 use self::startup::resources::{Listeners, Resources};
 use self::startup::services::StartedServices;
 use self::supervisor::Supervision;

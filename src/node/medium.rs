@@ -93,6 +93,23 @@ impl Medium {
     /// Refuses an id whose votes this medium lacks, and records the start in the locked data directory. `joins` is whether
     /// the node has a join ticket, with which it gets a new id. It blocks.
     pub(super) fn claim(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
+        self.check(config, dir, joins)?;
+        let (before, is_in_memory) = (Record::read(dir)?, matches!(self, Self::Memory(_)));
+        let record = Record { is_in_memory, ..before.clone() };
+        if record != before {
+            record.write(dir)?;
+        }
+        if let Self::Memory(disk) = self {
+            tracing::warn!(
+                "storage is \"memory\": this node loses all data and its votes when it exits. It can use {} for its log, state and snapshots",
+                ByteSize(disk.room().total_bytes)
+            );
+        }
+        Ok(())
+    }
+
+    /// The refusals of [`Medium::claim`]. It changes nothing.
+    pub(super) fn check(&self, config: &Config, dir: &Path, joins: bool) -> Result<(), MediumError> {
         let before = Record::read(dir)?;
         let is_in_memory = matches!(self, Self::Memory(_));
         let needs_stored = is_in_memory || !before.former_ids.is_empty();
@@ -117,16 +134,6 @@ impl Medium {
             tracing::warn!(
                 "{} holds data that node {node_id} stored with storage = \"redb\". With storage = \"memory\" that data is neither served nor changed; switch back to serve it again",
                 dir.display()
-            );
-        }
-        let record = Record { is_in_memory, ..before.clone() };
-        if record != before {
-            record.write(dir)?;
-        }
-        if let Self::Memory(disk) = self {
-            tracing::warn!(
-                "storage is \"memory\": this node loses all data and its votes when it exits. It can use {} for its log, state and snapshots",
-                ByteSize(disk.room().total_bytes)
             );
         }
         Ok(())

@@ -56,7 +56,11 @@ impl Reload {
             systemd::reloading();
             let load = self.source.load.clone();
             self.tls.iter().for_each(Tls::reload);
-            let read = move || load().and_then(|loaded| Ok((configured_access(&loaded.config)?, loaded)));
+            let read = move || {
+                let loaded = load()?;
+                loaded.config.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+                anyhow::Ok((configured_access(&loaded.config)?, loaded))
+            };
             let loaded = tokio::task::spawn_blocking(read).await;
             match loaded.map_err(anyhow::Error::from).and_then(|loaded| self.put_in_force(loaded?)) {
                 Ok(()) => {}

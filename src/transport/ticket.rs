@@ -3,3 +3,4 @@
 pub(crate) mod client;
 pub mod join;
 pub mod node;
+mod saved;

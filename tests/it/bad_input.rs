@@ -11,6 +11,7 @@ mod disk;
 mod peers;
 mod ports;
 mod requests;
+mod saved_files;
 
 /// The exit code of a node that failed.
 const FAILED: i32 = 1;

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::sync::LazyLock;
 
+use aspen_client::text;
 use aspen_model::KeyValue;
 use aspen_model::messages::DESCRIPTORS;
 use bytes::Bytes;
@@ -23,6 +24,7 @@ fn describe(name: &str) -> MessageDescriptor {
 
 /// Reads messages that stand one behind the other, as they do in the body of a stream. No bytes are one empty message.
 pub(super) fn decode(name: &str, json: &[u8]) -> Result<Vec<Bytes>, String> {
+    let json = &*text::to_utf8(json).map_err(|error| format!("invalid JSON: {error}"))?;
     if json.trim_ascii().is_empty() {
         return Ok(vec![Bytes::new()]);
     }
@@ -30,7 +32,8 @@ pub(super) fn decode(name: &str, json: &[u8]) -> Result<Vec<Bytes>, String> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     while !rest.trim_ascii().is_empty() {
         let mut values = Deserializer::new(SliceRead::new(rest)).into_iter::<serde_json::Value>();
-        let value = values.next().expect("there is more than blanks").map_err(|error| error.to_string())?;
+        let value = values.next().expect("there is more than blanks");
+        let value = value.map_err(|error| text::explain_json(rest, error).to_string())?;
         rest = &rest[values.byte_offset()..];
         let message = DynamicMessage::deserialize_with_options(describe(name), value, &options);
         let message = message.map_err(|error| error.to_string())?;

@@ -71,7 +71,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
         let RawBody { bytes, held } = RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
         middleware::authorize_again(shared, &request.into_parts().0).await?;
-        Ok(Self { value: serde_json::from_slice(&bytes)?, held })
+        Ok(Self { value: aspen_client::text::from_json(&bytes)?, held })
     }
 }
 

@@ -59,16 +59,16 @@ pub struct ConnectArgs {
     #[arg(required_unless_present = "ticket_file")]
     pub ticket: Option<String>,
     /// Read the ticket from a file, which keeps it out of the process list
-    #[arg(long, value_name = "FILE", conflicts_with = "ticket")]
+    #[arg(long, value_name = "FILE", conflicts_with = "ticket", value_parser = super::home_path())]
     pub ticket_file: Option<PathBuf>,
     /// Loopback address to listen on; etcd clients default to 127.0.0.1:2379
     #[arg(long, value_name = "IP:PORT", default_value_t = super::DEFAULT_ADDR, value_parser = loopback)]
     pub listen: SocketAddr,
     /// File of mode 0600 with this client's secret key [default: generated in --state-dir]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
     pub key_file: Option<PathBuf>,
     /// Directory for the key and the members' addresses [default: ~/.local/state/aspen/connect]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = super::home_path())]
     pub state_dir: Option<PathBuf>,
 }
 

@@ -25,7 +25,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "TICKET,...", value_delimiter = ',', requires = "key_file")]
     pub iroh: Vec<NodeTicket>,
     /// File of mode 0600 with a secret key that the nodes admit (--client-key)
-    #[arg(long, value_name = "FILE", requires = "iroh")]
+    #[arg(long, value_name = "FILE", requires = "iroh", value_parser = super::home_path())]
     pub key_file: Option<PathBuf>,
     /// Relative shares of the operations put, get, stale-get, range and txn
     #[arg(long, value_name = "KIND=SHARE,...", default_value = "put=100")]

@@ -110,6 +110,17 @@ impl ComeIn {
         JoinRequest { cluster_id, secret, incarnation, wants_vote, supports, info: None }
     }
 
+    /// Whether the data directory has an ID in the ticket's cluster. One that has an ID elsewhere is refused.
+    pub(crate) fn is_redeemed_in(&self, metadata: &Metadata) -> Result<bool, ComeInError> {
+        let given = self.ticket.cluster_id;
+        match (metadata.is_named(), metadata.cluster_id()) {
+            (true, Some(own)) if own == given => Ok(true),
+            (_, Some(own)) => Err(ComeInError::OtherCluster { own, given }),
+            (true, None) => Err(ComeInError::HasId { node_id: metadata.node_id() }),
+            (false, None) => Ok(false),
+        }
+    }
+
     /// Makes sure that the data directory has an id in the ticket's cluster. Where it has none yet, a member
     /// is asked for one.
     pub(crate) async fn settle(
@@ -122,11 +133,8 @@ impl ComeIn {
     ) -> Result<(), ComeInError> {
         let given = self.ticket.cluster_id;
         let metadata = Metadata::open_unnamed_on(&*disk, data_dir, identity.public_key())?;
-        match (metadata.is_named(), metadata.cluster_id()) {
-            (true, Some(own)) if own == given => return Ok(()),
-            (_, Some(own)) => return Err(ComeInError::OtherCluster { own, given }),
-            (true, None) => return Err(ComeInError::HasId { node_id: metadata.node_id() }),
-            (false, None) => {}
+        if self.is_redeemed_in(&metadata)? {
+            return Ok(());
         }
         tracing::info!(cluster_id = %given, "joining cluster {given} with a ticket");
         let Welcomed { node_id, members } = self.redeem(identity, reach, metadata.incarnation()).await?;

@@ -52,6 +52,26 @@ pub enum ConfigError {
         /// Why.
         source: io::Error,
     },
+    /// The file is not text.
+    #[error("cannot read the configuration file {}: {source}", path.display())]
+    Encoding {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// The file is not TOML, and the refused line has a character that only looks like ASCII.
+    #[error("the configuration file {} is not valid TOML: line {line} has {found}.\n{source}", path.display())]
+    Lookalike {
+        /// The file.
+        path: PathBuf,
+        /// The line, from 1.
+        line: usize,
+        /// The character, and what to do about it.
+        found: String,
+        /// The parser's error.
+        source: Box<toml::de::Error>,
+    },
     /// The file is longer than any configuration.
     #[error(
         "the configuration file {} is larger than {}. Check that the path names the right file",
@@ -140,7 +160,8 @@ pub enum ConfigError {
     /// A token that no HTTP header can carry.
     #[error(
         "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. The file must \
-         have one line of visible ASCII characters without spaces, or two such lines during a rotation",
+         have one line of visible ASCII characters without spaces, or two such lines during a rotation. \
+         A comment needs a line of its own that begins with '#'",
         path.display()
     )]
     TokenNotVisible {

@@ -8,8 +8,8 @@ use super::{Config, ConfigError, Flags, Loaded, Sources, layers};
 ///
 /// It is taken or refused with a sentence. What is taken prints as a file with the same meaning.
 pub(crate) fn config_file(input: &[u8]) -> bool {
-    let Ok(text) = std::str::from_utf8(input) else { return false };
-    let loaded = match load(text) {
+    let Ok(text) = aspen_client::text::decode(input) else { return false };
+    let loaded = match load(&text) {
         Ok(loaded) => loaded,
         Err(error) => {
             assert!(!error.to_string().is_empty(), "a refusal says why");

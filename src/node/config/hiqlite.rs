@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::error::{ConfigError, HIQLITE_SECRET_MIN_BYTES};
 use super::secret_file::{self, Secret};
-use super::{Config, Loaded, Storage};
+use super::{Config, ControlBackend, Loaded, Storage};
 
 /// The names of the secrets among systemd's credentials. They must stay stable.
 const SECRET_RAFT_CREDENTIAL: &str = "hiqlite-secret-raft";
@@ -21,8 +21,10 @@ pub struct HiqliteConfig {
     /// Whether this process is a node of the cluster.
     pub mode: HiqliteMode,
     /// Where an embedded node listens for the others.
+    #[serde(deserialize_with = "super::listen_addr::required")]
     pub raft_addr: SocketAddr,
     /// Where it listens for clients and management.
+    #[serde(deserialize_with = "super::listen_addr::required")]
     pub api_addr: SocketAddr,
     /// API addresses of a cluster that this process is a client of.
     pub nodes: Vec<String>,
@@ -76,6 +78,15 @@ impl Config {
     pub fn read_hiqlite_secret_raft(&self) -> Result<Secret, ConfigError> {
         let file = &self.hiqlite.secret_raft_file;
         self.read_hiqlite_secret("hiqlite.secret_raft_file", file, SECRET_RAFT_CREDENTIAL)
+    }
+
+    /// The files of both secrets, if this backend is in use.
+    pub(super) fn hiqlite_secret_paths(&self) -> impl Iterator<Item = PathBuf> {
+        let HiqliteConfig { secret_api_file, secret_raft_file, .. } = &self.hiqlite;
+        [(secret_api_file, SECRET_API_CREDENTIAL), (secret_raft_file, SECRET_RAFT_CREDENTIAL)]
+            .into_iter()
+            .filter(|_| self.control_backend == ControlBackend::Hiqlite)
+            .filter_map(|(file, credential)| file.clone().or_else(|| self.credential(credential)))
     }
 
     fn read_hiqlite_secret(

@@ -89,7 +89,7 @@ pub const KEYS: &[Key] = &[
         name: "http_addr",
         kind: Kind::Text,
         default: Default::Text("127.0.0.1:4600"),
-        allowed: "an IP address and a port, such as 127.0.0.1:4600 or [::1]:4600",
+        allowed: "an IP address or localhost, and a port, such as 127.0.0.1:4600 or [::1]:4600",
         description: "The address of the client port, which serves the HTTP API, etcd's API and the web \
             console. An address other than loopback requires `http_token_file` or `client_ca`.",
     },

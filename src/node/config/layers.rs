@@ -1,10 +1,10 @@
 //! The layers of settings, each read into the same shape and checked for unknown keys on its own.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use aspen_client::text;
 use aspen_raft::consensus::start::{
     ELECTION_LAN_TIMEOUT_MS, ELECTION_WAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS, HEARTBEAT_WAN_INTERVAL_MS,
 };
@@ -175,22 +175,33 @@ pub(super) fn file(path: &Path) -> Result<Layer, ConfigError> {
 
 /// Reads what is in the file.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
-    let values: Dict =
-        toml::from_str(text).map_err(|source| ConfigError::SyntaxFile { path: path.to_owned(), source })?;
+    let values: Dict = toml::from_str(text).map_err(|source| syntax_error(path, text, source))?;
     refuse_unknown(path, &values)?;
     Ok(Layer { name: FILE, path: Some(path.to_owned()), values })
 }
 
-fn read_file(path: &Path) -> Result<String, ConfigError> {
-    let failed = |source: io::Error| ConfigError::ReadFile { path: path.to_owned(), source };
-    let max_bytes = CONFIG_FILE_MAX_BYTES;
-    let mut text = String::new();
-    let file = File::open(path).map_err(failed)?;
-    let length = file.take(max_bytes + 1).read_to_string(&mut text).map_err(failed)?;
-    if length as u64 > max_bytes {
-        return Err(ConfigError::FileTooLong { path: path.to_owned(), max_bytes });
+/// The parser's error. If the refused line has a character that only looks like ASCII, the error names it too.
+fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
+    let path = path.to_owned();
+    let lookalike = source.span().and_then(|span| {
+        let line = text.get(..span.start)?.split('\n').count();
+        // A comment may have any character.
+        let content = text.split('\n').nth(line - 1)?.split('#').next()?;
+        Some((line, text::lookalike(content)?))
+    });
+    match lookalike {
+        Some((line, found)) => ConfigError::Lookalike { path, line, found, source: Box::new(source) },
+        None => ConfigError::SyntaxFile { path, source },
     }
-    Ok(text)
+}
+
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    let max_bytes = CONFIG_FILE_MAX_BYTES;
+    text::read(path, max_bytes).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => ConfigError::FileTooLong { path: path.to_owned(), max_bytes },
+        io::ErrorKind::InvalidData => ConfigError::Encoding { path: path.to_owned(), source },
+        _ => ConfigError::ReadFile { path: path.to_owned(), source },
+    })
 }
 
 fn refuse_unknown(path: &Path, values: &Dict) -> Result<(), ConfigError> {

@@ -15,11 +15,13 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use aspen_client::text::{self, EncodingError};
+use aspen_client::token::HttpToken;
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 
-/// Largest file that holds a key or a token. A token has at most a quarter of that.
-const SECRET_FILE_MAX_BYTES: u64 = 4 * 1024;
+/// Largest file that holds a key or a token. Two of the longest tokens in UTF-16 take a quarter of that.
+const SECRET_FILE_MAX_BYTES: u64 = 16 * 1024;
 
 /// A secret without the white space around it. It is never empty.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,9 +38,9 @@ impl Secret {
         &self.0
     }
 
-    /// The secret as a key, if it is 64 hex digits.
+    /// The secret as a key, if it is 64 hex digits in either case.
     pub fn to_key(&self) -> Option<SecretKey> {
-        let bytes = HEXLOWER.decode(self.0.as_bytes()).ok()?;
+        let bytes = HEXLOWER.decode(text::encoded_word(&self.0).as_bytes()).ok()?;
         Some(SecretKey::from_bytes(&bytes.try_into().ok()?))
     }
 }
@@ -85,6 +87,20 @@ pub enum SecretFileError {
         /// The file.
         path: PathBuf,
     },
+    /// It is not text.
+    #[error("cannot read the secret file {}: {source}", path.display())]
+    Encoding {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: EncodingError,
+    },
+    /// All of its lines begin with `#`.
+    #[error("the secret file {} has only comments. Write the secret on a line that does not begin with '#'", path.display())]
+    OnlyComments {
+        /// The file.
+        path: PathBuf,
+    },
     /// There is nothing in it.
     #[error("the secret file {} is empty. Write the secret into it", path.display())]
     Empty {
@@ -102,11 +118,35 @@ fn shell_word(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Reads a secret. Files under `credentials_dir` are held to the rule for credentials.
+/// Reads a secret, without comments and empty lines. Files under `credentials_dir` are held to the rule for credentials.
 ///
 /// # Errors
 /// [`SecretFileError`]: one for each thing that may be wrong with the file.
 pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, SecretFileError> {
+    let (saved, path) = (read_text(path, credentials_dir)?, path.to_owned());
+    Secret::new(&text::secret_lines(&saved).join("\n")).ok_or_else(|| match text::lines(&saved).next() {
+        Some(_) => SecretFileError::OnlyComments { path },
+        None => SecretFileError::Empty { path },
+    })
+}
+
+/// What may not be meant as it is read, in a file with a token or a shared secret.
+pub(super) fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
+    let saved = read_text(path, credentials_dir).ok()?;
+    let secrets = text::secret_lines(&saved);
+    let doubt = if secrets.iter().any(|secret| text::is_quoted(secret)) {
+        "has a secret in quotes. The quotes are part of the secret; if that is not intended, remove them"
+    } else if secrets.first()?.starts_with('#') {
+        "has only lines that begin with '#', so they are secrets and not comments. If that is not intended, add a line with a real secret"
+    } else if text::lines(&saved).any(|line| line.starts_with('#') && HttpToken::new(line).is_ok()) {
+        "has a line that begins with '#' and looks like a secret. It is a comment, and grants no access; put a space after the '#' to make that clear"
+    } else {
+        return None;
+    };
+    Some(format!("the secret file {} {doubt}", path.display()))
+}
+
+fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
     let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
     // Asked before the file is opened: opening a pipe would wait for its other end.
     if !fs::metadata(path).map_err(failed)?.is_file() {
@@ -119,12 +159,12 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
     if mode & forbidden != 0 {
         return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
     }
-    let mut text = String::new();
-    let length = file.take(SECRET_FILE_MAX_BYTES + 1).read_to_string(&mut text).map_err(failed)?;
+    let mut bytes = Vec::new();
+    let length = file.take(SECRET_FILE_MAX_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
     if length as u64 > SECRET_FILE_MAX_BYTES {
         return Err(SecretFileError::TooLong { path: path.to_owned() });
     }
-    Secret::new(&text).ok_or_else(|| SecretFileError::Empty { path: path.to_owned() })
+    text::decode(&bytes).map_err(|source| SecretFileError::Encoding { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

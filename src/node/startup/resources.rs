@@ -1,7 +1,6 @@
 //! What stands before anything of a node runs: its configuration is resolved, its data directory is its own,
 //! and its ports are open.
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -21,7 +20,6 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::join::{ComeIn, ComeInError};
-use crate::config::secret_file::SecretFileError;
 use crate::config::{Bootstrap, Config, NetworkProfile, PeerSetting};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
@@ -131,25 +129,6 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
     Ok(metadata.is_named() && metadata.cluster_id().is_some())
 }
 
-/// Refuses secrets that no node could use. A file that cannot be read is let through: a configuration is also checked on
-/// machines that do not have its secrets.
-///
-/// # Errors
-/// [`NodeError`], which names the secret.
-pub fn check_secrets(config: &Config) -> Result<(), NodeError> {
-    if let Some(ticket) = &config.join {
-        ComeIn::new(ticket.expose(), config)?;
-    }
-    let tls_files = [&config.tls_cert, &config.tls_key, &config.client_ca];
-    if tls_files.into_iter().flatten().all(|path| File::open(path).is_ok()) {
-        load_tls(config)?;
-    }
-    match configured_access(config) {
-        Err(NodeError::TokenFile(SecretFileError::Read { .. })) => Ok(()),
-        read => read.map(drop),
-    }
-}
-
 /// Reads the tokens and clients that the settings name. It blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
     let file = config.read_http_token()?;
@@ -169,7 +148,7 @@ pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, NodeError> {
     Ok(Some(Tls::load(TlsPaths { certificate, key, client_authorities: config.client_ca.clone() })?))
 }
 
-fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
+pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeError> {
     let ticket = config.read_join_ticket()?;
     Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
 }
@@ -197,7 +176,7 @@ fn metadata(
 }
 
 /// The peers that the configuration names, and those that were known at the last stop.
-fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> {
+pub(crate) fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> {
     let book = AddressBook::new(metadata.node_id(), metadata.public_key());
     for peer in metadata.peers() {
         if let Err(error) = book.declare(peer) {
@@ -233,7 +212,7 @@ fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> 
 }
 
 /// The ID that `peers` lists for a key.
-fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
+pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId>, NodeError> {
     let peers: Vec<Peer> = config.peers.iter().map(peer).collect::<Result<_, _>>()?;
     let listed = peers.iter().find(|peer| peer.info.public_key == key);
     // The default ID would be stored, although it is another node's.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::join::{CLIENT_TICKET_KIND, JoinSecret, JoinTicket};
 use super::node::NodeTicket;
+use super::saved;
 
 /// Where a cluster is, and perhaps a secret that admits one key to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,13 +56,13 @@ impl FromStr for ClientTicket {
 
     /// Also takes the ticket of a node, which is all that an admitted key needs.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text.trim().starts_with(JoinTicket::KIND) {
+        if saved::is_kind::<JoinTicket>(text) {
             return Err(ParseClientTicketError::JoinTicket);
         }
         if let Ok(NodeTicket(member)) = text.parse() {
             return Ok(Self { cluster_id: None, members: vec![member], secret: None });
         }
-        let ticket = Self::decode_string(text.trim()).ok();
+        let ticket = saved::decode::<Self>(text).ok();
         ticket.filter(|ticket| !ticket.members.is_empty()).ok_or(ParseClientTicketError::Malformed)
     }
 }

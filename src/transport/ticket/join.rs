@@ -8,6 +8,7 @@ use iroh_tickets::{ParseError, Ticket};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// Members whose addresses a join ticket holds. One of them must be up when the ticket is used. A longer
@@ -74,10 +75,16 @@ impl JoinTicket {
     /// A message without the secret tickets that it repeats, such as one about a mistyped command line.
     pub fn hide_in(message: &str) -> String {
         [Self::KIND, CLIENT_TICKET_KIND].into_iter().fold(message.to_owned(), |message, kind| {
-            let mut parts = message.split(kind);
-            let start = parts.next().unwrap_or_default().to_owned();
-            let is_of_ticket = |c: char| c.is_ascii_alphanumeric();
-            parts.fold(start, |text, part| text + kind + "…" + part.trim_start_matches(is_of_ticket))
+            // A ticket may be wrapped, or in upper case.
+            let is_of_ticket = |c: char| c.is_ascii_alphanumeric() || matches!(c, '\r' | '\n');
+            let (lower, mut shown, mut from) = (message.to_ascii_lowercase(), String::new(), 0);
+            while let Some(at) = lower[from..].find(kind) {
+                let end = from + at + kind.len();
+                shown.push_str(&message[from..end]);
+                shown.push('…');
+                from = message.len() - message[end..].trim_start_matches(is_of_ticket).len();
+            }
+            shown + &message[from..]
         })
     }
 }
@@ -93,7 +100,7 @@ impl FromStr for JoinTicket {
 
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         let refuse = |reason: &str| ParseJoinTicketError { reason: reason.to_owned() };
-        let ticket = Self::decode_string(s.trim()).map_err(|error| refuse(&error.to_string()))?;
+        let ticket = saved::decode::<Self>(s).map_err(|reason| refuse(&reason))?;
         let members = &ticket.members;
         if members.is_empty() || members.len() > JOIN_TICKET_MEMBERS_MAX_COUNT {
             return Err(refuse("it names no members, or too many"));
@@ -124,6 +131,7 @@ mod tests {
     fn tickets_are_hidden_in_what_repeats_them() {
         let hidden = JoinTicket::hide_in("invalid value 'aspenjoinabc2' for aspenjoinxyz, not aspennodeabc");
         assert_eq!(hidden, "invalid value 'aspenjoin…' for aspenjoin…, not aspennodeabc");
+        assert_eq!(JoinTicket::hide_in("'ASPENJOINABC\r\nDEF' is"), "'ASPENJOIN…' is");
         assert_eq!(JoinTicket::hide_in("nothing here"), "nothing here");
     }
 

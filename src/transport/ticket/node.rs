@@ -8,6 +8,7 @@ use iroh::{EndpointAddr, EndpointId, RelayUrl};
 use iroh_tickets::{ParseError, Ticket};
 
 use super::join::JoinTicket;
+use super::saved;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// A node's id, key and addresses in one word that can be copied.
@@ -55,14 +56,14 @@ impl FromStr for NodeTicket {
     type Err = ParseTicketError;
 
     fn from_str(s: &str) -> Result<Self, Self::Err> {
-        if s.trim().starts_with(JoinTicket::KIND) {
+        if saved::is_kind::<JoinTicket>(s) {
             return Err(ParseTicketError::JoinTicket);
         }
         let refuse = |reason: &str| ParseTicketError::Malformed {
             start: s.chars().take(16).collect(),
             reason: reason.to_owned(),
         };
-        let ticket = Self::decode_string(s.trim()).map_err(|error| refuse(&error.to_string()))?;
+        let ticket = saved::decode::<Self>(s).map_err(|reason| refuse(&reason))?;
         let peer = &ticket.0;
         if peer.node_id.0 == 0 {
             return Err(refuse("it names node 0"));
@@ -123,7 +124,19 @@ mod tests {
             http_addr: Some("127.0.0.1:4600".parse().unwrap()),
         };
         let ticket = NodeTicket(Peer { node_id: NodeId(7), info });
-        assert_eq!(format!(" {ticket}\n").parse(), Ok(ticket));
+        let text = ticket.to_string();
+        let (start, end) = text.split_at(76);
+        for saved in [
+            format!(" {text}\n"),
+            format!("# berlin\n{start}\r\n{end}"),
+            text.to_uppercase(),
+            format!("\"{text}\""),
+        ] {
+            assert_eq!(saved.parse(), Ok(ticket.clone()), "{saved}");
+        }
+        for extra in 1..=8 {
+            assert!(format!("{text} {}", "a".repeat(extra)).parse::<NodeTicket>().is_err());
+        }
     }
 
     #[test]

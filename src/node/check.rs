@@ -1,0 +1,95 @@
+//! `--check-config`: the checks of a start, with the same errors and without its effects.
+//!
+//! It must never create, lock or change a file, or open a port, because the node may be running. Corruption of the stored
+//! data is left to `aspen-node verify`.
+
+use std::path::Path;
+
+use aspen_model::{NodeId, PublicKey};
+use aspen_store::metadata::{Metadata, MetadataError};
+use aspen_transport::address_book::{AddressBook, DeclareError};
+use iroh::SecretKey;
+
+use crate::config::{Config, Storage};
+use crate::data_dir::{DataDir, HIQLITE_DIR};
+use crate::error::NodeError;
+use crate::identity::Identity;
+use crate::medium::Medium;
+use crate::startup::resources::{book, configured_access, listed_id, load_tls, peer, read_join_ticket};
+
+/// Refuses settings, and files that they name, with which the node would not start. It blocks.
+///
+/// # Errors
+/// The [`NodeError`] with which the start would fail.
+pub fn check_start(config: &Config) -> Result<(), NodeError> {
+    let dir = config.data_dir.as_path();
+    DataDir::check(dir)?;
+    configured_access(config)?;
+    load_tls(config)?;
+    #[cfg(feature = "hiqlite")]
+    if config.control_backend == crate::config::ControlBackend::Hiqlite {
+        return crate::hiqlite::check(config);
+    }
+    if dir.join(HIQLITE_DIR).exists() {
+        return Err(NodeError::OtherBackend { dir: dir.to_owned(), holds: HIQLITE_DIR, backend: "hiqlite" });
+    }
+    let identity = Identity::find(dir, config.secret_key_file.as_deref(), config.credentials_dir.as_deref())?;
+    // The start would generate a key too.
+    let key = identity
+        .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());
+    match Metadata::read_only(dir) {
+        Ok(stored) => check_member(config, dir, key, stored.filter(|_| config.storage == Storage::Redb)),
+        // A running node may be writing it.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Checks the join ticket, the node ID, the key and the peers against each other, and against the stored metadata.
+fn check_member(
+    config: &Config,
+    dir: &Path,
+    key: PublicKey,
+    stored: Option<Metadata>,
+) -> Result<(), NodeError> {
+    if let Some(stored) = stored.as_ref().map(Metadata::public_key).filter(|stored| *stored != key) {
+        return Err(MetadataError::OtherKey { stored, given: key }.into());
+    }
+    let has_joined = stored.as_ref().is_some_and(|stored| stored.is_named() && stored.cluster_id().is_some());
+    let come_in = match read_join_ticket(config) {
+        Err(_) if has_joined => None,
+        read => read?,
+    };
+    let node_id = match config.node_id {
+        None if come_in.is_none() && stored.is_none() => listed_id(config, key)?,
+        given => given,
+    };
+    Medium::new(config.storage).check(&Config { node_id, ..config.clone() }, dir, come_in.is_some())?;
+    if let (Some(come_in), Some(stored)) = (&come_in, &stored) {
+        come_in.is_redeemed_in(stored)?;
+    }
+    match stored {
+        Some(stored) if stored.is_named() => {
+            if let Some(given) = node_id.filter(|given| *given != stored.node_id()) {
+                return Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into());
+            }
+            if stored.recovery().is_some() {
+                return Err(NodeError::RecoveryUnfinished { dir: dir.to_owned() });
+            }
+            book(config, &stored).map(drop)
+        }
+        // The cluster assigns the ID.
+        _ if come_in.is_some() => Ok(()),
+        Some(_) => Err(MetadataError::Unnamed.into()),
+        None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),
+    }
+}
+
+fn check_peers(config: &Config, book: AddressBook) -> Result<(), NodeError> {
+    for setting in &config.peers {
+        match book.declare_configured(peer(setting)?) {
+            Ok(()) | Err(DeclareError::Own(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}

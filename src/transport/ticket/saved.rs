@@ -1,0 +1,20 @@
+//! Tickets as people save them: wrapped, quoted, in upper case, or below a comment.
+
+use aspen_client::text::encoded_word;
+use iroh_tickets::Ticket;
+
+/// Whether the text begins as a ticket of this kind does.
+pub(super) fn is_kind<T: Ticket>(text: &str) -> bool {
+    encoded_word(text).starts_with(T::KIND)
+}
+
+/// Decodes a ticket. The error never quotes it.
+pub(super) fn decode<T: Ticket>(text: &str) -> Result<T, String> {
+    let word = encoded_word(text);
+    let ticket = T::decode_string(&word).map_err(|error| error.to_string())?;
+    // The decoder ignores trailing bytes, so it would take the first of two joined tickets and drop the second.
+    if text.trim().contains(char::is_whitespace) && ticket.encode_string() != word {
+        return Err("other text follows it".to_owned());
+    }
+    Ok(ticket)
+}
