@@ -350,3 +350,38 @@ fn a_secret_that_is_missing_or_short_is_refused_before_anything_opens() {
     assert_eq!(bare.wait_for_end().code(), Some(2));
     assert!(bare.last_log().contains("hiqlite.secret_api_file is not set"), "{}", bare.last_log());
 }
+
+#[test]
+fn without_ca_certificates_a_node_starts_or_says_what_is_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let empty = secret(dir.path(), "no-certificates.pem", "").display().to_string();
+    let embedded =
+        |id, tls| Embedded::new(id, dir.path()).with_env("SSL_CERT_FILE", &empty).with_env(TLS, tls);
+    let assert_refused = |mut node: Node| {
+        node.spawn();
+        let (status, log) = (node.wait_for_end(), node.last_log());
+        assert_eq!(status.code(), Some(1), "{log}");
+        assert!(log.contains("Install the package ca-certificates") && !log.contains("panicked"), "{log}");
+    };
+
+    let mut first = embedded(1, "off").found();
+    first.node.wait_until_ready();
+    let client = |id, tls| {
+        remote(id, dir.path(), &[first.api_addr]).with_env("SSL_CERT_FILE", &empty).with_env(TLS, tls)
+    };
+    let mut plain = client(3, "off");
+    plain.start_serving();
+    plain.put("key", "value");
+
+    assert_refused(client(4, "verified"));
+    assert_refused(embedded(2, "off").node);
+
+    println!("the alternative that the error names works");
+    let other = tempfile::tempdir().unwrap();
+    let with_tls =
+        |id| Embedded::new(id, other.path()).with_env("SSL_CERT_FILE", &empty).with_env(TLS, "self-signed");
+    let (leader, mut learner) = (with_tls(1).found(), with_tls(2));
+    learner.node.start();
+    leader.add(&learner.node);
+    learner.node.wait_until_ready();
+}
