@@ -158,7 +158,8 @@ fn describe_lookalike(c: char) -> Option<String> {
 /// # Errors
 /// The parser's error, as [`explain_json`] returns it.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    let json = to_utf8(bytes).map_err(serde_json::Error::custom)?;
+    // The parser refuses what cannot be converted, and its error has a position.
+    let json = to_utf8(bytes).unwrap_or(Cow::Borrowed(bytes));
     serde_json::from_slice(&json).map_err(|error| explain_json(&json, error))
 }
 
@@ -167,7 +168,7 @@ pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error 
     if !error.is_syntax() {
         return error;
     }
-    let cause = match validate(json) {
+    let cause = match to_utf8(json).and_then(|_| validate(json)) {
         Err(encoding) => Some(encoding.to_string()),
         // The parser counts bytes from 1.
         Ok(text) => (text.split('\n').nth(error.line().saturating_sub(1)))
@@ -176,7 +177,8 @@ pub fn explain_json(json: &[u8], error: serde_json::Error) -> serde_json::Error 
             .map(|found| format!("found {found}")),
     };
     match cause {
-        Some(cause) => serde_json::Error::custom(format!("{error}: {cause}")),
+        // The new error takes its line and column from the end of the message.
+        Some(cause) => serde_json::Error::custom(format!("{cause}. The parser reports: {error}")),
         None => error,
     }
 }

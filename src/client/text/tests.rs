@@ -60,10 +60,13 @@ fn json_is_read_in_each_encoding_and_its_strings_are_unchanged() {
 #[test]
 fn a_json_error_names_its_invisible_cause_and_no_other() {
     let error = |bytes: &[u8]| from_json::<Value>(bytes).unwrap_err().to_string();
-    assert!(
-        error("{\n\"ä\":\u{a0}1}".as_bytes()).contains("line 2 column 6: found a no-break space (U+00A0)")
-    );
+    assert!(error("{\n\"ä\":\u{a0}1}".as_bytes()).contains("found a no-break space (U+00A0)"));
     assert!(error("{“a”: 1}".as_bytes()).contains("a typographic quote"));
     assert!(error(b"{\"a\": \"Z\xfcrich\"}").contains("save it as UTF-8"));
     assert!(!error("{\"a\": \"“b”\",}".as_bytes()).contains("typographic"));
+    for (json, position) in [("{\n\"ä\":\u{a0}1}".as_bytes(), (2, 6)), (b"\xff\xfe{", (1, 1))] {
+        let error = from_json::<Value>(json).unwrap_err();
+        assert_eq!((error.line(), error.column()), position, "{error}");
+    }
+    assert!(error(b"\xff\xfe{").contains("not valid UTF-16"));
 }
