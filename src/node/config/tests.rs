@@ -252,7 +252,7 @@ fn a_wrong_type_names_key_layer_and_what_is_allowed() {
         Given::flags(&["--node-id", id]).refused(&["node_id = ", "flag --node-id", "1 to 4294967295"]);
     }
     Given::file("http_addr = 4600").refused(&["http_addr = 4600", "file", "127.0.0.1:4600 or [::1]:4600"]);
-    Given::file("http_addr = 'localhost:4600'").refused(&["http_addr = \"localhost:4600\"", "an IP address"]);
+    Given::file("http_addr = 'berlin:4600'").refused(&["http_addr = \"berlin:4600\"", "an IP address"]);
     Given::file("peers = 'ticket1'").refused(&["peers = \"ticket1\"", "tickets of other nodes"]);
     Given::file("peers = [1]").refused(&["peers = [1]", "tickets of other nodes"]);
     Given::flags(&["--bootstrap", "yes"]).refused(&["bootstrap = \"yes\"", "auto, manual or static"]);
