@@ -16,7 +16,7 @@ const LEASE_TTL_S: i64 = 600;
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client whose requests fail at once must not take a processor.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
-const FILL_CLIENTS: usize = 16;
+const FILL_CLIENTS: usize = 64;
 
 #[derive(Parser)]
 struct Arguments {
