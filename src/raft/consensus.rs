@@ -1,5 +1,6 @@
 //! Starts openraft, observes it, and adds what it lacks.
 
+mod catching_up;
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;
 pub mod disk_reports;

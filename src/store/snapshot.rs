@@ -1,7 +1,8 @@
 //! Complete states as files: made here, sent to a peer, received from one.
 //!
 //! A snapshot is read from the file while it is sent, never held in memory as a whole. A received one
-//! is a temporary file until every byte of it was verified and the state machine has taken it.
+//! is a temporary file until every byte of it was verified and the state machine has taken it. If its transfer is cut,
+//! the file stays, and the next transfer of the same snapshot continues it.
 //!
 //! # Invariants
 //! A piece has `SNAPSHOT_PIECE_BYTES`, the last one at least one byte and at most that.
@@ -20,12 +21,14 @@ use crate::types::SnapshotMeta;
 
 pub(crate) mod files;
 pub(crate) mod format;
+mod partial;
 #[cfg(test)]
 mod tests;
 
 pub use crate::format::blocks::Part;
 use files::{SnapshotDir, TemporaryFile};
 pub use format::SnapshotError;
+pub use partial::{Receiving, SnapshotId};
 
 /// Bytes of a state that are read only to learn whether a snapshot of them fits onto the disk. Applying waits
 /// for that, a second or two.
@@ -71,7 +74,12 @@ impl SnapshotData {
 
     /// Its bytes, in order. Each piece is read when it is asked for, off the async threads.
     pub fn pieces(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        futures::stream::try_unfold((self, 0), |(data, offset)| async move {
+        self.pieces_from(0)
+    }
+
+    /// The same from an offset, which must not be past its end.
+    pub fn pieces_from(self, offset: u64) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        futures::stream::try_unfold((self, offset), |(data, offset)| async move {
             let piece = data.piece(offset).await?;
             let next = offset + piece.len() as u64;
             Ok((!piece.is_empty()).then_some((piece, (data, next))))
@@ -102,6 +110,22 @@ impl SnapshotData {
             format::ensure_same(found, &announced)
         });
         verified.await.map_err(BlockError::Io)?
+    }
+
+    /// The checksum of all of its chunks, as its trailer has it.
+    ///
+    /// # Errors
+    /// If the trailer is corrupt or cannot be read.
+    pub async fn checksum(&self) -> Result<u32, SnapshotError> {
+        let data = self.clone();
+        runtime::blocking(move || data.read_checksum()).await.map_err(BlockError::Io)?
+    }
+
+    fn read_checksum(&self) -> Result<u32, SnapshotError> {
+        let trailer_at = self.len().checked_sub(format::TRAILER_BYTES as u64).ok_or(BlockError::Truncated)?;
+        let mut trailer = [0; format::TRAILER_BYTES];
+        self.0.file.read_exact_at(trailer_at, &mut trailer).map_err(BlockError::Io)?;
+        format::checksum_in(&trailer)
     }
 
     /// Reads it from the start, leaving other readers alone.
@@ -156,9 +180,41 @@ impl SnapshotInbox {
         let file = runtime::blocking(move || dir.create_temporary()).await??;
         Ok(IncomingSnapshot { file, len: 0 })
     }
+
+    /// Begins to receive a snapshot, or continues after the intact chunks that an earlier transfer of it has left. What is
+    /// left of other snapshots is removed. It waits until the last transfer has ended and its snapshot is installed, so the
+    /// caller limits the time.
+    ///
+    /// # Errors
+    /// If no file can be made for it.
+    pub async fn resume(&self, id: SnapshotId) -> io::Result<Resumed> {
+        let (dir, turn) = (self.0.clone(), self.0.turn().await);
+        runtime::blocking(move || {
+            let is_same = |(meta, data): &(SnapshotMeta, SnapshotData)| {
+                data.read_checksum().is_ok_and(|checksum| SnapshotId::new(meta, data.len(), checksum) == id)
+            };
+            if let Some((_, data)) = dir.current().filter(is_same) {
+                return Ok(Resumed::Complete(data));
+            }
+            let file = dir.open_partial(id, turn)?;
+            let len = format::intact_bytes(SnapshotBytes { file: file.reader(), offset: 0 }).min(id.len);
+            file.report_received(len);
+            Ok(Resumed::Partial(IncomingSnapshot { file, len }))
+        })
+        .await?
+    }
 }
 
-/// A snapshot that is being received. Dropping it before the end removes it.
+/// What a node has of a snapshot that it is offered.
+#[derive(Debug)]
+pub enum Resumed {
+    /// Its start, which may be empty.
+    Partial(IncomingSnapshot),
+    /// All of it: it is the node's current snapshot.
+    Complete(SnapshotData),
+}
+
+/// A snapshot that is being received. Dropping it before the end removes it, unless it can be resumed.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     file: TemporaryFile,
@@ -166,6 +222,16 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
+    /// The bytes that it has, and so the offset of the next piece.
+    pub fn received_bytes(&self) -> u64 {
+        self.len
+    }
+
+    /// Removes what was received, so that no transfer continues it.
+    pub fn discard(mut self) {
+        self.file.outlives_drop = false;
+    }
+
     /// Appends a piece.
     ///
     /// # Errors
@@ -173,7 +239,10 @@ impl IncomingSnapshot {
     pub async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let (file, offset) = (self.file.file.clone(), self.len);
         self.len += piece.len() as u64;
-        runtime::blocking(move || file.write_all_at(offset, &piece)).await?
+        let written = runtime::blocking(move || file.write_all_at(offset, &piece)).await?;
+        self.file.outlives_drop &= written.is_ok();
+        self.file.report_received(self.len);
+        written
     }
 
     /// Makes what was received durable. Whether it is whole is for [`SnapshotData::verify`] to find out.

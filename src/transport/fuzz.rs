@@ -41,7 +41,7 @@ use crate::wire::frame::{
 use crate::wire::members::Members;
 use crate::wire::messages::{
     AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol, InstallSnapshot,
-    RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached, VouchTo, Welcome,
+    OfferAnswer, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached, VouchTo, Welcome,
 };
 use crate::wire::mux::Numbered;
 
@@ -199,7 +199,11 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
     let Some((&kind, mut recv)) = input.split_first() else { return false };
     match kind {
         0 => {
-            let Some(SnapshotRpcProtocol::Install(header)) = first(&mut recv) else { return false };
+            let header = match first(&mut recv) {
+                Some(SnapshotRpcProtocol::Install(header)) => header,
+                Some(SnapshotRpcProtocol::Offer(offer)) => offer.header,
+                None => return false,
+            };
             let mut pieces: Vec<Result<Bytes, String>> = Vec::new();
             if !further(&mut recv, WIRE_MESSAGE_MAX_BYTES, |piece| pieces.push(Ok(piece))) {
                 pieces.push(Err("it broke off".to_owned()));
@@ -215,6 +219,7 @@ pub fn wire_snapshot(input: &[u8]) -> bool {
             arrived.is_some_and(|snapshot| fuzz::snapshot_file(&snapshot))
         }
         1 => decoded::<Result<SnapshotResponse<TypeConfig>, String>>(recv).is_some(),
+        2 => decoded::<OfferAnswer>(recv).is_some(),
         _ => false,
     }
 }

@@ -3,6 +3,7 @@
 mod distance;
 mod moving;
 mod relay;
+mod slow_link;
 mod tunnel;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

@@ -57,9 +57,8 @@ pub(crate) struct StartedRaft {
 pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeError> {
     let Resources { config, medium, data_dir, metadata, endpoint, .. } = resources;
     let timings = timings(config);
-    // This is the most entries between two snapshots. `snapshot_policy` asks for one sooner while the state is small.
-    let entries_max_count =
-        config.raft.snapshot_every_entries * aspen_raft::consensus::snapshot_policy::ENTRIES_FACTOR_MAX;
+    // Only `snapshot_policy` asks for snapshots, because openraft would not defer one for a member that catches up.
+    let entries_max_count = u64::MAX;
     // The transport closes a connection whose heartbeat takes longer, so Raft must give the heartbeat up first.
     let transport_ms = u64::try_from(endpoint.heartbeat_timeout().as_millis() * 9 / 10).unwrap_or(u64::MAX);
     let settings = RaftSettings {

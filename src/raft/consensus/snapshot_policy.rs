@@ -4,6 +4,9 @@
 //! entries, because each snapshot copies all of it. One is also made after the state's file has shrunk, so that the old
 //! snapshot and the log give their space back too.
 //!
+//! A leader defers snapshots while a member catches up. The snapshot in transfer then stays the current one, and the log after
+//! it is still there when it has arrived.
+//!
 //! # Invariants
 //! Looks every `SNAPSHOT_CHECK_INTERVAL_MS`. What was applied before the node started is not
 //! counted, so the log may be longer by as much once after a start.
@@ -15,6 +18,7 @@ use aspen_store::types::TypeConfig;
 use openraft::errors::Fatal;
 use tokio::time::MissedTickBehavior;
 
+use super::catching_up::CatchingUp;
 use super::observe::{self, Metrics};
 use super::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use crate::RaftHandle;
@@ -31,7 +35,14 @@ const LOG_KEPT_BEHIND_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
 const STATE_STEP_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Limit of that factor. A start reads all of the log.
-pub const ENTRIES_FACTOR_MAX: u64 = 10;
+const ENTRIES_FACTOR_MAX: u64 = 10;
+
+/// Further log that is kept for a member that catches up, as a multiple of the state's file. It is enough if writes take up to
+/// two thirds of the member's link.
+const CATCH_UP_LOG_FACTOR: u64 = 2;
+
+/// Entries after the last snapshot that are kept for such a member. The log's index of them is in memory.
+const CATCH_UP_LOG_MAX_ENTRIES: u64 = 5_000_000;
 
 /// Pause between two checks of how many bytes were applied since the last snapshot.
 const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -49,19 +60,29 @@ pub async fn keep_bounded(
     let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut bounds = LogBounds::new(every_bytes);
-    let mut state_bytes = 0;
+    let (mut state_bytes, mut catching_up) = (0, CatchingUp::default());
     loop {
         ticks.tick().await;
-        let snapshot = observe::metrics(&raft).snapshot.map(|last| last.index());
+        let metrics = observe::metrics(&raft);
+        let (snapshot, behind) = (metrics.snapshot.map(|last| last.index()), catching_up.check(&metrics));
         let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
         let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
         if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
             bounds.shrunk_at = now.index;
         }
         bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
+        bounds.deferred_by_bytes =
+            behind.and_then(|_| catch_up_bytes(state_bytes, reader.spare_disk_bytes()));
         match bounds.look(snapshot, now) {
             None => {}
-            Some(Need::Snapshot) => raft.trigger().snapshot().await?,
+            Some(Need::Snapshot) => {
+                if let Some(id) = behind {
+                    tracing::warn!(
+                        "the log cannot be kept any longer for node {id}, which may need another snapshot: it receives data more slowly than clients write, or this node is short of disk space"
+                    );
+                }
+                raft.trigger().snapshot().await?;
+            }
             Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
         }
     }
@@ -90,6 +111,11 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
+/// The further log that may be kept for a member. There is none unless the deferred snapshot will have room.
+fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
+    (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
+}
+
 /// How far the state has got.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
@@ -108,6 +134,8 @@ enum Need {
 struct LogBounds {
     every_entries: u64,
     every_bytes: u64,
+    /// Present while snapshots are deferred for a member.
+    deferred_by_bytes: Option<u64>,
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
@@ -126,6 +154,7 @@ impl LogBounds {
             asked_at: None,
             shrunk_at: None,
             every_bytes,
+            deferred_by_bytes: None,
             snapshot: None,
             since: Applied::default(),
             since_before: Applied::default(),
@@ -144,10 +173,15 @@ impl LogBounds {
         }
         let covered = snapshot.max(self.asked_at);
         let entries = now.index.unwrap_or(0).saturating_sub(covered.unwrap_or(0));
-        if covered < self.shrunk_at
-            || entries >= self.every_entries
-            || now.bytes - self.since.bytes >= self.every_bytes
-        {
+        let bytes = now.bytes - self.since.bytes;
+        let is_due = match self.deferred_by_bytes {
+            None => covered < self.shrunk_at || entries >= self.every_entries || bytes >= self.every_bytes,
+            Some(more) => {
+                entries >= self.every_entries.max(CATCH_UP_LOG_MAX_ENTRIES)
+                    || bytes >= self.every_bytes.saturating_add(more)
+            }
+        };
+        if is_due {
             // Asked for once: one that fails is asked for again after as much.
             (self.since, self.asked_at) = (now, now.index);
             return Some(Need::Snapshot);
@@ -189,6 +223,19 @@ mod tests {
         let mut bounds = LogBounds { shrunk_at: Some(9), ..LogBounds::new(MIB) };
         let needs = [None, None, Some(5), Some(5), Some(9), Some(9)].map(|last| bounds.look(last, at(9, 0)));
         assert_eq!(needs, [Some(Need::Snapshot), None, None, Some(Need::Snapshot), None, None]);
+    }
+
+    #[test]
+    fn snapshot_is_deferred_for_a_member_within_the_limits_of_the_log_and_the_disk() {
+        let deferring = |spare| LogBounds {
+            every_entries: 100,
+            deferred_by_bytes: catch_up_bytes(50 * MIB, spare),
+            ..LogBounds::new(10 * MIB)
+        };
+        assert_eq!(deferring(100 * MIB).look(None, at(1_000, 110 * MIB - 1)), None);
+        assert_eq!(deferring(100 * MIB).look(None, at(1_000, 110 * MIB)), Some(Need::Snapshot));
+        assert_eq!(deferring(100 * MIB).look(None, at(CATCH_UP_LOG_MAX_ENTRIES, 0)), Some(Need::Snapshot));
+        assert_eq!(deferring(99 * MIB).look(None, at(100, 0)), Some(Need::Snapshot));
     }
 
     #[test]

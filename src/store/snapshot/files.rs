@@ -2,7 +2,8 @@
 //!
 //! A snapshot is written under a temporary name, made durable, and renamed. It must never be seen
 //! under its own name before it is whole. Older ones are deleted when a newer one stands; whoever
-//! still sends one of them holds it open.
+//! still sends one of them holds it open. At most one partial file is kept, until another transfer begins or a snapshot
+//! covers it.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use tracing::warn;
 
 use super::SnapshotData;
 use super::format::{self, SnapshotError};
+use super::partial::{self, PARTIAL, Receiving, SnapshotId, Turn, Turns};
 use crate::StorageError;
 use crate::disk::{Appender, Disk, DiskFile};
 use crate::format::blocks::BlockError;
@@ -30,6 +32,7 @@ pub(crate) struct SnapshotDir {
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
     /// Held by whoever makes a snapshot the current one.
     keeping: Mutex<()>,
+    transfers: Turns,
 }
 
 impl SnapshotDir {
@@ -63,7 +66,13 @@ impl SnapshotDir {
                 Err(error) => warn!(file = %file.display(), %error, "ignoring a corrupt snapshot"),
             }
         }
-        Ok(Self { disk, path, current: Mutex::new(current), keeping: Mutex::default() })
+        Ok(Self {
+            disk,
+            path,
+            current: Mutex::new(current),
+            keeping: Mutex::default(),
+            transfers: Turns::default(),
+        })
     }
 
     /// The newest snapshot.
@@ -83,13 +92,38 @@ impl SnapshotDir {
 
     /// An empty file for a snapshot. It is removed when it is dropped before it was kept.
     pub(crate) fn create_temporary(&self) -> io::Result<TemporaryFile> {
-        // Unique in the process, which has the data directory to itself.
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         // Sorted by age, whatever the number.
-        let path = self.path.join(format!("{number:020}.{TEMPORARY}"));
+        let path = self.path.join(format!("{:020}.{TEMPORARY}", unique_number()));
         let file = self.disk.create(&path)?;
-        Ok(TemporaryFile { disk: self.disk.clone(), file, path })
+        Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: false, turn: None })
+    }
+
+    /// Waits until no other transfer uses a partial file.
+    pub(super) async fn turn(&self) -> Turn {
+        self.transfers.take().await
+    }
+
+    /// The transfer to this node that is in progress.
+    pub(crate) fn receiving(&self) -> Option<Receiving> {
+        self.transfers.receiving()
+    }
+
+    /// The partial file of a snapshot, which is empty if it is new. Those of other snapshots are removed.
+    pub(super) fn open_partial(&self, id: SnapshotId, turn: Turn) -> io::Result<TemporaryFile> {
+        let (path, mut is_there) = (self.path.join(id.file_name(unique_number())), false);
+        let mut found = self.disk.list(&self.path)?;
+        found.retain(|file| has_extension(file, PARTIAL));
+        for file in found {
+            // The file gets a new name, because the removal of its old one may still be queued.
+            if id.names(&file) && (file == path || self.disk.rename(&file, &path).is_ok()) {
+                is_there = true;
+            } else {
+                self.disk.discard(&file);
+            }
+        }
+        let file = if is_there { self.disk.open_to_write(&path)? } else { self.disk.create(&path)? };
+        turn.begin(id.len);
+        Ok(TemporaryFile { disk: self.disk.clone(), file, path, outlives_drop: true, turn: Some(turn) })
     }
 
     /// Makes a snapshot the current one, unless there is a newer one, and returns the current one. The
@@ -122,16 +156,19 @@ impl SnapshotDir {
         let kept = SnapshotData::open(&*self.disk, &path)?;
         let older = self.lock().replace((meta.clone(), kept.clone()));
         drop(older);
-        self.remove_all_but(&path);
+        self.remove_all_but(&path, &meta);
         Ok((meta, kept))
     }
 
-    fn remove_all_but(&self, kept: &Path) {
+    fn remove_all_but(&self, kept: &Path, meta: &SnapshotMeta) {
+        let turn = self.transfers.try_take();
         let Ok(files) = self.disk.list(&self.path) else {
             return;
         };
         for file in files {
-            if file.extension().is_some_and(|extension| extension == FINISHED)
+            let is_abandoned =
+                turn.is_some() && has_extension(&file, PARTIAL) && partial::is_covered(&file, meta);
+            if (is_abandoned || has_extension(&file, FINISHED))
                 && file != kept
                 && let Err(error) = self.disk.remove(&file)
             {
@@ -152,6 +189,10 @@ pub(crate) struct TemporaryFile {
     disk: Arc<dyn Disk>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
+    /// Whether it stays for a later transfer to continue.
+    pub(super) outlives_drop: bool,
+    /// Present if it is a partial file.
+    turn: Option<Turn>,
 }
 
 impl TemporaryFile {
@@ -170,8 +211,15 @@ impl TemporaryFile {
         self.file.sync()
     }
 
+    pub(super) fn report_received(&self, bytes: u64) {
+        if let Some(turn) = &self.turn {
+            turn.report_received(bytes);
+        }
+    }
+
     /// Makes what was written durable.
-    pub(crate) fn finish(self) -> io::Result<SnapshotData> {
+    pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
+        self.outlives_drop = false;
         self.file.sync()?;
         SnapshotData::temporary(self)
     }
@@ -179,14 +227,24 @@ impl TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        self.disk.discard(&self.path);
+        if !self.outlives_drop {
+            self.disk.discard(&self.path);
+        }
     }
 }
 
+/// A number that is unique in the process, which has the data directory to itself.
+fn unique_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+fn has_extension(file: &Path, extension: &str) -> bool {
+    file.extension().is_some_and(|found| found == extension)
+}
+
 fn file_name(meta: &SnapshotMeta) -> String {
-    // Entries rather than an index, so that the empty state has a name, too.
-    let entries = meta.last_log_id.map_or(0, |last| last.index + 1);
-    format!("{entries:020}.{FINISHED}")
+    format!("{:020}.{FINISHED}", partial::entries_of(meta))
 }
 
 /// Opens a snapshot and checks both its ends; the middle is checked by whoever uses it.
@@ -195,10 +253,7 @@ pub(crate) fn open_finished(
     path: &Path,
 ) -> Result<(SnapshotMeta, SnapshotData), SnapshotError> {
     let data = SnapshotData::open(disk, path).map_err(BlockError::Io)?;
-    let trailer_at = data.len().checked_sub(format::TRAILER_BYTES as u64).ok_or(BlockError::Truncated)?;
-    let mut trailer = [0; format::TRAILER_BYTES];
-    data.0.file.read_exact_at(trailer_at, &mut trailer).map_err(BlockError::Io)?;
-    format::has_trailer(&trailer)?;
+    data.read_checksum()?;
     let meta = format::read_meta(&mut BufReader::new(data.reader()))?;
     Ok((meta, data))
 }

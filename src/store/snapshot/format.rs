@@ -179,10 +179,19 @@ pub(crate) fn ensure_same(found: SnapshotMeta, announced: &SnapshotMeta) -> Resu
     Err(SnapshotError::OtherState { found: Box::new(found), announced: Box::new(announced.clone()) })
 }
 
-/// Checks that the last bytes of a snapshot are a trailer.
-pub(crate) fn has_trailer(last: &[u8; TRAILER_BYTES]) -> Result<(), SnapshotError> {
-    blocks::check_trailer(last)?;
-    Ok(())
+/// Checks that the last bytes of a snapshot are a trailer, and returns its checksum of all chunks.
+pub(crate) fn checksum_in(last: &[u8; TRAILER_BYTES]) -> Result<u32, SnapshotError> {
+    Ok(blocks::check_trailer(last)?.checksum)
+}
+
+/// The length of the start of a snapshot, up to the end of the last chunk before one that is missing or corrupt.
+pub(crate) fn intact_bytes(input: impl Read) -> u64 {
+    let Ok(mut check) = SnapshotCheck::begin(input.take(u64::MAX)) else { return 0 };
+    let mut intact = 0;
+    while let Ok(Some(_)) = check.next_chunk(|_, _, _| Ok(())) {
+        intact = u64::MAX - check.input.limit();
+    }
+    intact
 }
 
 pub(crate) type Row<'c> = (Table, &'c [u8], &'c [u8]);

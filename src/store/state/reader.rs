@@ -25,7 +25,7 @@ use crate::mvcc::head::AuthMark;
 use crate::mvcc::listing::Listing;
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
-use crate::snapshot::SnapshotError;
+use crate::snapshot::{Receiving, SnapshotData, SnapshotError};
 
 /// Space that a copy of the state's file must free to be made because the disk is full. A new file has about
 /// as much that is empty.
@@ -286,6 +286,21 @@ impl StateReader {
         })
         .await
         .map_err(BlockError::Io)?
+    }
+
+    /// Whether no newer snapshot has replaced this one.
+    pub fn is_current_snapshot(&self, snapshot: &SnapshotData) -> bool {
+        self.state.snapshots().is_current(snapshot)
+    }
+
+    /// The snapshot that this node is receiving or installing.
+    pub fn receiving_snapshot(&self) -> Option<Receiving> {
+        self.state.snapshots().receiving()
+    }
+
+    /// Free disk space beyond the reserve, as it was a moment ago.
+    pub fn spare_disk_bytes(&self) -> u64 {
+        self.space.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
 
     /// Looks whether a snapshot fits onto the disk.

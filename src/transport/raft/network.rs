@@ -295,10 +295,9 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         vote: Vote,
         snapshot: SnapshotOf<TypeConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let install = option.soft_ttl().max(Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS));
-        let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel, install).await;
+        let sent = super::snapshot::send(&self.dialer, self.target, vote, snapshot, cancel).await;
         // One that is called off was not for the peer to answer.
         if !matches!(sent, Err(StreamingError::Closed(_))) {
             Traffic::Rpc(Rpc::Snapshot).count(sent.is_ok());

@@ -1,14 +1,21 @@
 //! Snapshots on the wire: from a file, in pieces, on a connection of their own.
+//!
+//! The leader offers a snapshot, and the receiver names the offset from which it needs it. A transfer that was cut therefore
+//! continues where it was.
+//!
+//! # Invariants
+//! Each piece has a timeout, and so has the installation. A transfer as a whole has none, because links can be slow.
 
 use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::consensus::install_snapshot;
-use aspen_store::snapshot::{IncomingSnapshot, SnapshotData};
+use aspen_store::snapshot::{IncomingSnapshot, Resumed, SnapshotData, SnapshotId};
 use aspen_store::types::{TypeConfig, Vote};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::{Stream, StreamExt};
+use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
@@ -17,16 +24,30 @@ use openraft::raft::SnapshotResponse;
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::handlers::Handlers;
-use crate::wire::messages::{InstallSnapshot, SnapshotRpcProtocol};
+use crate::wire::messages::{
+    InstallSnapshot, OfferAnswer, OfferSnapshot, SnapshotRpcMessage, SnapshotRpcProtocol,
+};
 
 /// Time for the next piece of a snapshot to arrive. The leader waits as long for a piece to be taken.
 const WIRE_SNAPSHOT_PIECE_TIMEOUT_MS: u64 = 15_000;
+
+/// Time for the receiver to verify and install a small snapshot.
+const INSTALL_TIMEOUT_MS: u64 = 30_000;
+
+/// Bytes of a snapshot for which that time grows by a second. An SD card is faster, and QUIC notices a dead peer sooner.
+const INSTALL_BYTES_PER_S: u64 = 1024 * 1024;
 
 /// Disk space that each byte of a snapshot takes until it is installed: the snapshot, and a database made of
 /// it.
 const DISK_BYTES_PER_SNAPSHOT_BYTE: u64 = 3;
 
+/// Pieces that may wait for the stream.
+const PIECES_QUEUED_MAX_COUNT: usize = 8;
+
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+
+/// The answer for Raft, or why there is none.
+type Installed = Result<SnapshotResponse<TypeConfig>, String>;
 
 /// Sends a snapshot and waits until it is installed. Damage on this disk is found before it is on the way.
 pub(crate) async fn send(
@@ -35,9 +56,7 @@ pub(crate) async fn send(
     vote: Vote,
     snapshot: Snapshot,
     cancel: impl Future<Output = ReplicationClosed>,
-    install_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    let stall = dialer.endpoint.timeouts.stall;
     let transfer = async {
         let connection =
             dialer.connection(target, ConnectionClass::Snapshot).await.map_err(|error| error.to_string())?;
@@ -45,23 +64,12 @@ pub(crate) async fn send(
         // could rot while that is waited for.
         let checked = dialer.hellos.storage.reader.check_snapshot(&snapshot).await;
         checked.map_err(|damage| format!("it is corrupt: {damage}"))?;
-        let remote = irpc_iroh::IrohRemoteConnection::new(connection.clone());
-        let client = irpc::Client::<SnapshotRpcProtocol>::boxed(remote);
-        let header = InstallSnapshot { vote, meta: snapshot.meta, len: snapshot.snapshot.len() };
-        let (pieces, installed) =
-            client.client_streaming::<_, Bytes, _>(header, 8).await.map_err(|error| error.to_string())?;
-        let mut file = std::pin::pin!(snapshot.snapshot.pieces());
-        while let Some(piece) = file.next().await {
-            let piece = piece.map_err(|error| format!("the snapshot cannot be read: {error}"))?;
-            let sent = tokio::time::timeout(stall, pieces.send(piece)).await;
-            sent.map_err(|_| format!("no progress for {} ms", stall.as_millis()))?
-                .map_err(|error| error.to_string())?;
+        let client = irpc::Client::boxed(irpc_iroh::IrohRemoteConnection::new(connection));
+        let transfer = Transfer { dialer, client, target, vote, snapshot };
+        match transfer.offer().await? {
+            Some(installed) => Ok(installed),
+            None => transfer.send_all().await,
         }
-        drop(pieces);
-        let answer = tokio::time::timeout(install_timeout, installed).await;
-        answer
-            .map_err(|_| format!("not installed within {} ms", install_timeout.as_millis()))?
-            .map_err(|error| error.to_string())?
     };
     tokio::select! {
         closed = cancel => Err(StreamingError::Closed(closed)),
@@ -72,14 +80,153 @@ pub(crate) async fn send(
     }
 }
 
-/// Receives a snapshot and has Raft install it.
-pub(crate) async fn receive(
+/// One attempt to send a snapshot.
+struct Transfer<'d> {
+    dialer: &'d Dialer,
+    client: irpc::Client<SnapshotRpcProtocol>,
+    target: NodeId,
+    vote: Vote,
+    snapshot: Snapshot,
+}
+
+impl Transfer<'_> {
+    fn header(&self) -> InstallSnapshot {
+        InstallSnapshot {
+            vote: self.vote,
+            meta: self.snapshot.meta.clone(),
+            len: self.snapshot.snapshot.len(),
+        }
+    }
+
+    /// Sends what the receiver lacks. There is no answer if the receiver does not know offers.
+    async fn offer(&self) -> Result<Option<SnapshotResponse<TypeConfig>>, String> {
+        let (data, len) = (&self.snapshot.snapshot, self.snapshot.snapshot.len());
+        let checksum = data.checksum().await.map_err(|error| error.to_string())?;
+        let offer = OfferSnapshot { header: self.header(), checksum };
+        let opened = self.client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1);
+        let (pieces, mut answers) = in_install_time(len, opened).await?;
+        // The receiver may still be installing what the last attempt has sent.
+        let offset = match in_install_time(len, answers.recv()).await? {
+            None => return Ok(None),
+            Some(OfferAnswer::Ended(installed)) => return installed.map(Some),
+            Some(OfferAnswer::SendFrom(offset)) if offset <= len => offset,
+            Some(OfferAnswer::SendFrom(offset)) => return Err(format!("it asks for byte {offset} of {len}")),
+        };
+        self.send_from(offset, pieces).await?;
+        match in_install_time(len, answers.recv()).await? {
+            Some(OfferAnswer::Ended(installed)) => installed.map(Some),
+            Some(OfferAnswer::SendFrom(_)) | None => {
+                Err("it did not say whether it has installed it".to_owned())
+            }
+        }
+    }
+
+    /// Sends the snapshot from its start, as release 7a7473f expects it.
+    async fn send_all(&self) -> Installed {
+        let len = self.snapshot.snapshot.len();
+        let opened = self.client.client_streaming::<_, Bytes, _>(self.header(), PIECES_QUEUED_MAX_COUNT);
+        let (pieces, installed) = in_install_time(len, opened).await?;
+        self.send_from(0, pieces).await?;
+        in_install_time(len, installed).await?
+    }
+
+    async fn send_from(&self, mut offset: u64, pieces: mpsc::Sender<Bytes>) -> Result<(), String> {
+        let (Self { dialer, target, .. }, data) = (self, &self.snapshot.snapshot);
+        let (stall, reader) = (dialer.endpoint.timeouts.stall, &dialer.hellos.storage.reader);
+        let bytes = data.len();
+        tracing::info!(peer = %target, offset, bytes, "sending a snapshot of {} to node {target}", ByteSize(bytes));
+        let mut file = std::pin::pin!(data.clone().pieces_from(offset));
+        while let Some(piece) = file.next().await {
+            // The log after a replaced snapshot is purged, so the receiver would need the newer one too.
+            if offset < bytes / 2 && !reader.is_current_snapshot(data) {
+                return Err("a newer snapshot has replaced it, and is sent instead".to_owned());
+            }
+            let piece = piece.map_err(|error| format!("the snapshot cannot be read: {error}"))?;
+            offset += piece.len() as u64;
+            let sent = tokio::time::timeout(stall, pieces.send(piece)).await;
+            sent.map_err(|_| format!("no progress for {} ms", stall.as_millis()))?
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// Waits for as long as the installation of a snapshot of `len` bytes may take.
+async fn in_install_time<T, E: ToString>(
+    len: u64,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, String> {
+    let timeout = Duration::from_millis(INSTALL_TIMEOUT_MS) + Duration::from_secs(len / INSTALL_BYTES_PER_S);
+    let done = tokio::time::timeout(timeout, work).await;
+    done.map_err(|_| format!("not installed within {} ms", timeout.as_millis()))?
+        .map_err(|error| error.to_string())
+}
+
+/// Receives a snapshot, has Raft install it, and answers the leader.
+pub(crate) async fn serve(handlers: Handlers, request: SnapshotRpcMessage) {
+    let warn = |reason: &String| tracing::warn!("a snapshot from the leader was not installed: {reason}");
+    let answered = match request {
+        SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) => {
+            tx.send(receive_all(&handlers, inner, &mut rx).await.inspect_err(warn)).await
+        }
+        SnapshotRpcMessage::Offer(WithChannels { inner, tx, mut rx, .. }) => {
+            let installed = receive_rest(&handlers, inner, &tx, &mut rx).await.inspect_err(warn);
+            tx.send(OfferAnswer::Ended(installed)).await
+        }
+    };
+    if let Err(error) = answered {
+        tracing::debug!("the answer to a snapshot was not sent: {error}");
+    }
+}
+
+async fn receive_all(
     handlers: &Handlers,
     header: InstallSnapshot,
     pieces: &mut mpsc::Receiver<Bytes>,
-) -> Result<SnapshotResponse<TypeConfig>, String> {
-    let stall = Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS);
-    let needed = header.len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE);
+) -> Installed {
+    ensure_room(handlers, header.len, 0)?;
+    let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
+    let snapshot = take_in(header.len, arriving(pieces), incoming).await?;
+    install(handlers, header, snapshot).await
+}
+
+async fn receive_rest(
+    handlers: &Handlers,
+    OfferSnapshot { header, checksum }: OfferSnapshot,
+    answers: &mpsc::Sender<OfferAnswer>,
+    pieces: &mut mpsc::Receiver<Bytes>,
+) -> Installed {
+    let bytes = header.len;
+    let resumed = handlers.inbox.resume(SnapshotId::new(&header.meta, bytes, checksum));
+    let incoming = match in_install_time(bytes, resumed).await? {
+        Resumed::Partial(incoming) => incoming,
+        // Only the answer to the last attempt was lost.
+        Resumed::Complete(snapshot) => {
+            let snapshot = Snapshot { meta: header.meta, snapshot };
+            let intact = handlers.reader.check_snapshot(&snapshot).await;
+            intact.map_err(|damage| format!("this node's copy of it is corrupt: {damage}"))?;
+            return install_snapshot::install(&handlers.raft, &handlers.reader, header.vote, snapshot).await;
+        }
+    };
+    let offset = incoming.received_bytes();
+    if let Err(reason) = ensure_room(handlers, bytes, offset) {
+        incoming.discard();
+        return Err(reason);
+    }
+    if offset == 0 {
+        tracing::info!(bytes, "receiving a snapshot of {} from the leader", ByteSize(bytes));
+    } else {
+        metrics::counter!("aspen_snapshot_resumed_total").increment(1);
+        tracing::info!(offset, bytes, "resuming a snapshot at {} of {}", ByteSize(offset), ByteSize(bytes));
+    }
+    answers.send(OfferAnswer::SendFrom(offset)).await.map_err(|error| error.to_string())?;
+    let snapshot = take_in(bytes, arriving(pieces), incoming).await?;
+    install(handlers, header, snapshot).await
+}
+
+/// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
+fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
+    let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
     handlers.disk.space().fits_now(needed).map_err(|no_room| {
         format!(
             "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
@@ -87,17 +234,22 @@ pub(crate) async fn receive(
             ByteSize(no_room.free_bytes),
             ByteSize(no_room.kept_bytes)
         )
-    })?;
-    let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
-    let pieces = futures::stream::unfold(pieces, |pieces| async move {
+    })
+}
+
+fn arriving(pieces: &mut mpsc::Receiver<Bytes>) -> impl Stream<Item = Result<Bytes, String>> {
+    let stall = Duration::from_millis(WIRE_SNAPSHOT_PIECE_TIMEOUT_MS);
+    futures::stream::unfold(pieces, move |pieces| async move {
         let piece = tokio::time::timeout(stall, pieces.recv()).await;
         let piece = match piece {
             Ok(piece) => piece.map_err(|error| error.to_string()).transpose()?,
             Err(_) => Err("the leader stopped sending".to_owned()),
         };
         Some((piece, pieces))
-    });
-    let snapshot = take_in(header.len, pieces, incoming).await?;
+    })
+}
+
+async fn install(handlers: &Handlers, header: InstallSnapshot, snapshot: SnapshotData) -> Installed {
     let bytes = header.len;
     // Raft takes a snapshot that cannot be installed for a failed disk of this node, and ends.
     snapshot
@@ -109,20 +261,21 @@ pub(crate) async fn receive(
     install_snapshot::install(&handlers.raft, &handlers.reader, header.vote, snapshot).await
 }
 
-/// Takes in the pieces of a snapshot of so many bytes.
+/// Takes in the missing pieces of a snapshot of so many bytes.
 pub(crate) async fn take_in(
     len: u64,
     pieces: impl Stream<Item = Result<Bytes, String>>,
     mut incoming: IncomingSnapshot,
 ) -> Result<SnapshotData, String> {
     let mut pieces = std::pin::pin!(pieces);
-    let mut received = 0_u64;
+    let mut received = incoming.received_bytes();
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
         received += piece.len() as u64;
         if received > len {
             return Err(format!("more bytes than the {len} that were announced"));
         }
+        metrics::counter!("aspen_snapshot_received_bytes_total").increment(piece.len() as u64);
         incoming.write(piece).await.map_err(|error| error.to_string())?;
     }
     if received != len {

@@ -24,8 +24,7 @@ use crate::rollback::RollbackWatch;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first, read_request};
 use crate::wire::messages::{
-    ALPN_SNAPSHOT, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcMessage, SnapshotRpcProtocol,
-    protocol_of,
+    ALPN_SNAPSHOT, AppendStream, RaftRpcMessage, RaftRpcProtocol, SnapshotRpcProtocol, protocol_of,
 };
 
 /// Time after which a follower ends a stream on which the leader sends nothing. The leader ends an idle
@@ -203,11 +202,8 @@ async fn serve_snapshot_stream(
     recv: RecvStream,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
-    let SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) =
-        read_request::<SnapshotRpcProtocol>(send, recv).await?;
-    let installed = crate::raft::snapshot::receive(&handlers, inner, &mut rx).await;
-    if let Err(reason) = &installed {
-        tracing::warn!("a snapshot from the leader was not installed: {reason}");
-    }
-    tx.send(installed).await.map_err(|error| StreamError::Send(error.to_string()))
+    let request = read_request::<SnapshotRpcProtocol>(send, recv).await?;
+    // In its own task, so that a snapshot which has arrived is installed even if its connection is lost.
+    log_panic(tokio::spawn(crate::raft::snapshot::serve(handlers, request)).await);
+    Ok(())
 }

@@ -281,6 +281,27 @@ pub(crate) enum SnapshotRpcProtocol {
     /// A whole snapshot, in pieces.
     #[rpc(tx = oneshot::Sender<Result<SnapshotResponse<TypeConfig>, String>>, rx = mpsc::Receiver<Bytes>)]
     Install(InstallSnapshot),
+    /// A snapshot, from the offset that the receiver names. Release 7a7473f drops this stream.
+    #[rpc(tx = mpsc::Sender<OfferAnswer>, rx = mpsc::Receiver<Bytes>)]
+    Offer(OfferSnapshot),
+}
+
+/// A snapshot of which the receiver may have a part already.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OfferSnapshot {
+    /// What it holds, and its whole length.
+    pub header: InstallSnapshot,
+    /// The checksum of its chunks.
+    pub checksum: u32,
+}
+
+/// What the receiver of an offer says.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum OfferAnswer {
+    /// It has the bytes before this offset, and waits for the rest.
+    SendFrom(u64),
+    /// Its last word: the snapshot is installed, or why it is not.
+    Ended(Result<SnapshotResponse<TypeConfig>, String>),
 }
 
 /// What comes before the pieces of a snapshot.

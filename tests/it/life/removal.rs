@@ -263,7 +263,7 @@ async fn a_removed_members_key_gets_nothing_from_a_node_that_joined_later_and_st
     let value = || "forgotten";
     let mut entries = 0;
     while three.nodes[leader].status().await.purged_index <= Some(removed_at) {
-        assert!(entries < 3 * LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, "the log is purged");
+        assert!(entries < 20 * LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES, "the log is purged");
         let puts = (0..SNAPSHOT_EVERY_ENTRIES).map(|_| client.put("log", value()));
         let written: Vec<_> = futures::stream::iter(puts).buffer_unordered(64).collect().await;
         written.into_iter().for_each(|put| drop(put.expect("two of two serve")));

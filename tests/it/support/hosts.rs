@@ -217,6 +217,14 @@ impl Host {
         self.add_address(0)
     }
 
+    /// Limits what it sends into the first network to a rate such as `8mbit`.
+    pub fn limit_rate(&self, rate: &str) {
+        let mut tc = std::process::Command::new("tc");
+        tc.args(["-n", self.namespace.name(), "qdisc", "replace", "dev", &self.links[0].name, "root", "tbf"]);
+        let status = tc.args(["rate", rate, "burst", "64kb", "latency", "50ms"]).status();
+        assert!(status.expect("iproute2 has tc").success(), "the kernel limits rates");
+    }
+
     /// Cuts it off from all others.
     pub fn cut(&self) {
         for network in 0..self.links.len() {

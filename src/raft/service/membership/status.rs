@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId, NodeInfo, NodeState, Role};
 use aspen_store::metadata::Metadata;
+use aspen_store::snapshot::Receiving;
 use bytesize::ByteSize;
 
 use super::bootstrap_status::BootstrapStatus;
@@ -35,6 +36,14 @@ pub(super) fn status(
             None => {
                 format!("{detail}: {}", how_to_get_into_a_cluster(metrics.id, !metadata.peers().is_empty()))
             }
+        };
+    }
+    if let Some(Receiving { received_bytes, total_bytes }) = replica.reader.receiving_snapshot() {
+        let (received, total) = (ByteSize(received_bytes), ByteSize(total_bytes));
+        let transfer = format!("has received {received} of the leader's snapshot of {total}");
+        detail = match state {
+            NodeState::WaitingForInit => format!("node {} is joining, and {transfer}", metrics.id),
+            _ => format!("{detail}; it {transfer}"),
         };
     }
     if let Some(time) = replica.disk.hanging(now)

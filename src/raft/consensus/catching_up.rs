@@ -1,0 +1,48 @@
+//! Finds the members that are catching up on the leader, for which it keeps its log.
+//!
+//! A member is catching up from the moment at which it answers and lacks entries that the leader's snapshot covers, until it
+//! is less than one check behind. It stays so through an outage, because its transfer continues afterwards.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+
+use super::membership::matched_index;
+use super::observe::{self, Metrics};
+
+/// Age of a member's last answer up to which it begins to count. It is shorter than the pause between two checks, so the
+/// member was running when the snapshot was made.
+const ANSWERED_WITHIN_MS: u64 = 900;
+
+/// Time without an answer after which a member stops counting. A reboot or a redialed line takes less.
+const OUTAGE_MAX_MS: u64 = 300_000;
+
+/// The members that were catching up at the last check.
+#[derive(Default)]
+pub(super) struct CatchingUp {
+    members: BTreeSet<NodeId>,
+    snapshot_index: Option<u64>,
+    applied_index: Option<u64>,
+}
+
+impl CatchingUp {
+    /// Checks all members, and returns one that is catching up.
+    pub(super) fn check(&mut self, metrics: &Metrics) -> Option<NodeId> {
+        let answers = |id, within_ms| observe::answers(metrics, id, Duration::from_millis(within_ms));
+        let is_catching_up = |id: &NodeId| match self.members.contains(id) {
+            true => matched_index(metrics, *id) < self.applied_index && answers(*id, OUTAGE_MAX_MS),
+            false => matched_index(metrics, *id) < self.snapshot_index && answers(*id, ANSWERED_WITHIN_MS),
+        };
+        let followers =
+            metrics.replication.iter().flatten().map(|(id, _)| *id).filter(|id| *id != metrics.id);
+        let members: BTreeSet<NodeId> = followers.filter(is_catching_up).collect();
+        for id in members.difference(&self.members) {
+            tracing::info!("node {id} is catching up: this node keeps its log and defers snapshots");
+        }
+        self.members = members;
+        self.snapshot_index = metrics.snapshot.map(|last| last.index);
+        self.applied_index = metrics.last_applied.map(|last| last.index);
+        self.members.first().copied()
+    }
+}

@@ -1,0 +1,125 @@
+//! The file of a snapshot whose transfer can be cut and continued: its name, and who may write to it.
+//!
+//! The name says which snapshot the file is the start of: `00000000000000020001-1048576-9f3a01c4-7.partial` covers 20,001
+//! entries, will have 1,048,576 bytes, and has the checksum `9f3a01c4`. The last number makes the name unique.
+//!
+//! # Invariants
+//! One transfer at a time has a [`Turn`], from its start until its snapshot is installed or given up.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::types::SnapshotMeta;
+
+pub(super) const PARTIAL: &str = "partial";
+
+/// Tells the bytes of one snapshot from those of any other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotId {
+    entries: u64,
+    pub(super) len: u64,
+    checksum: u32,
+}
+
+/// How far the transfer of a snapshot to this node has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receiving {
+    pub received_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// Lets transfers take turns.
+#[derive(Debug)]
+pub(super) struct Turns {
+    free: Arc<Semaphore>,
+    receiving: Arc<Mutex<Option<Receiving>>>,
+}
+
+/// The right to change partial files.
+#[derive(Debug)]
+pub(super) struct Turn {
+    receiving: Arc<Mutex<Option<Receiving>>>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl SnapshotId {
+    /// The ID of a snapshot of `len` bytes, with the checksum from its trailer.
+    pub fn new(meta: &SnapshotMeta, len: u64, checksum: u32) -> Self {
+        Self { entries: entries_of(meta), len, checksum }
+    }
+
+    pub(super) fn file_name(&self, number: u64) -> String {
+        format!("{}{number}.{PARTIAL}", self.prefix())
+    }
+
+    /// Whether a partial file is the start of this snapshot.
+    pub(super) fn names(&self, file: &Path) -> bool {
+        name_of(file).starts_with(&self.prefix())
+    }
+
+    fn prefix(&self) -> String {
+        format!("{:020}-{}-{:08x}-", self.entries, self.len, self.checksum)
+    }
+}
+
+/// The entries that a snapshot covers. Unlike a last index, the empty state has this number too.
+pub(super) fn entries_of(meta: &SnapshotMeta) -> u64 {
+    meta.last_log_id.map_or(0, |last| last.index.saturating_add(1))
+}
+
+/// Whether a partial file is of no use to a node that has this snapshot.
+pub(super) fn is_covered(file: &Path, by: &SnapshotMeta) -> bool {
+    let entries = name_of(file).split('-').next().and_then(|entries| entries.parse::<u64>().ok());
+    entries <= Some(entries_of(by))
+}
+
+fn name_of(file: &Path) -> &str {
+    file.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { free: Arc::new(Semaphore::new(1)), receiving: Arc::default() }
+    }
+}
+
+impl Turns {
+    pub(super) async fn take(&self) -> Turn {
+        let permit = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
+        Turn { receiving: self.receiving.clone(), _permit: permit }
+    }
+
+    pub(super) fn try_take(&self) -> Option<Turn> {
+        let permit = self.free.clone().try_acquire_owned().ok()?;
+        Some(Turn { receiving: self.receiving.clone(), _permit: permit })
+    }
+
+    pub(super) fn receiving(&self) -> Option<Receiving> {
+        *lock(&self.receiving)
+    }
+}
+
+impl Turn {
+    pub(super) fn begin(&self, total_bytes: u64) {
+        *lock(&self.receiving) = Some(Receiving { received_bytes: 0, total_bytes });
+    }
+
+    pub(super) fn report_received(&self, bytes: u64) {
+        if let Some(receiving) = &mut *lock(&self.receiving) {
+            receiving.received_bytes = bytes;
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *lock(&self.receiving) = None;
+    }
+}
+
+/// No code panics under this lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
