@@ -98,6 +98,11 @@ impl Etcd {
         Ok(self.service()?.state.catch_up().await?)
     }
 
+    /// Waits until this node has the users and roles that the others have, even if it lags.
+    async fn refresh_auth(&self) -> Result<(), Refusal> {
+        Ok(self.service()?.leader_reads.refresh().await.map(drop)?)
+    }
+
     /// The head of a response at a revision.
     fn header(&self, revision: impl Into<i64>) -> Result<Option<ResponseHeader>, Refusal> {
         let (member_id, raft_term) = self.service()?.replica.member_and_term();
@@ -105,8 +110,16 @@ impl Etcd {
         Ok(Some(ResponseHeader { cluster_id, member_id, revision: revision.into(), raft_term }))
     }
 
-    /// The same at the newest revision that this node has applied.
+    /// The same at the newest revision that this node has applied or returned from the leader.
     fn header_now(&self) -> Result<Option<ResponseHeader>, Refusal> {
+        self.service()?
+            .leader_reads
+            .shown_ahead()
+            .map_or_else(|| self.header_applied(), |shown| self.header(shown))
+    }
+
+    /// The same at the newest revision that this node has applied, for responses that describe its own state.
+    fn header_applied(&self) -> Result<Option<ResponseHeader>, Refusal> {
         let revision: Revision = self.service()?.replica.reader().revision();
         self.header(revision)
     }

@@ -271,7 +271,7 @@ async fn authorize_operation(
         head.method == Method::GET || head.uri.path() == "/peers" || head.uri.path().starts_with("/nodes/");
     if is_replicated && !needs_no_quorum && caller.ensure_root().is_ok() {
         // A node that lags behind a revocation must not pass a change on to the leader.
-        shared.service()?.state.catch_up().await?;
+        shared.service()?.leader_reads.refresh().await?;
         caller = shared.caller(credentials)?;
     }
     let is_client =
@@ -291,9 +291,12 @@ pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
         && shared.api.access.client_with_token(token).is_none()
         && let Ok(_place) = shared.logins.try_acquire()
     {
-        tokio::time::timeout(Duration::from_millis(NEW_CLIENT_WAIT_MS), service.state.catch_up().boxed())
-            .await
-            .ok();
+        tokio::time::timeout(
+            Duration::from_millis(NEW_CLIENT_WAIT_MS),
+            service.leader_reads.refresh().boxed(),
+        )
+        .await
+        .ok();
     }
 }
 

@@ -293,6 +293,7 @@ fn describe(request: &ForwardRequest) -> Option<String> {
         | ForwardRequest::RenewLeasesWithVote(..)
         | ForwardRequest::LeaseTime(_)
         | ForwardRequest::ReportDisk { .. }
+        | ForwardRequest::Read(_)
         | ForwardRequest::LeaderView => return None,
     })
 }

@@ -54,5 +54,7 @@ carried_by_serde!(
     aspen::Reply,
     etcdserverpb::RangeRequest,
     etcdserverpb::RangeResponse,
+    etcdserverpb::RequestOp,
+    etcdserverpb::ResponseOp,
     mvccpb::Event
 );

@@ -12,6 +12,8 @@ use aspen_store::types::{Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use crate::leader_read::{LeaderRead, LeaderReadReply};
+
 /// A request that only the leader can serve.
 ///
 /// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.
@@ -59,6 +61,8 @@ pub enum ForwardRequest {
     LeaderView,
     /// Like `RenewLeases`, from a follower that counts towards the majority as in `ReadIndex`. It needs cluster version 2.
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
+    /// Read for a member that lags. Release 7a7473f drops the stream that carries it, so it needs its own.
+    Read(LeaderRead),
 }
 
 impl ForwardRequest {
@@ -77,6 +81,7 @@ impl ForwardRequest {
             | Self::RenewLeases(_)
             | Self::RenewLeasesWithVote(..)
             | Self::LeaseTime(_)
+            | Self::Read(_)
             | Self::ReportDisk { .. }
             | Self::LeaderView => false,
         }
@@ -122,6 +127,8 @@ pub enum ForwardReply {
     TicketRevoked,
     /// What only a leader knows.
     LeaderView(LeaderView),
+    /// What the leader has read.
+    Read(Box<LeaderReadReply>),
 }
 
 impl ForwardReply {
@@ -143,6 +150,7 @@ impl ForwardReply {
             ForwardRequest::TransferLeader(_) => matches!(self, Self::Leads { .. }),
             ForwardRequest::RevokeTicket { .. } => matches!(self, Self::TicketRevoked),
             ForwardRequest::LeaderView => matches!(self, Self::LeaderView(_)),
+            ForwardRequest::Read(_) => matches!(self, Self::Read(_)),
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod consensus;
 pub mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+pub mod leader_read;
 pub mod peers;
 pub mod service;
 

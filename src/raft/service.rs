@@ -19,7 +19,9 @@ pub mod compactor;
 pub mod disk;
 pub mod forwarded;
 pub mod keys;
+mod lag;
 mod leader;
+pub mod leader_reads;
 pub mod leader_transfer;
 mod leader_view;
 pub mod lease_keeper;
@@ -31,6 +33,7 @@ pub mod replicated_state;
 pub mod reply_memory;
 mod retry;
 mod router;
+mod served_reads;
 pub mod timers;
 
 use std::sync::Arc;
@@ -47,6 +50,7 @@ use self::disk::defragment::Defragmenter;
 use self::forwarded::ForwardedRequests;
 use self::keys::KvService;
 use self::leader::Leader;
+use self::leader_reads::LeaderReads;
 use self::leader_transfer::LeaderTransfer;
 use self::leader_view::LeaderViews;
 use self::lease_keeper::LeaseKeeper;
@@ -56,6 +60,7 @@ use self::replica::Replica;
 use self::replicated_state::ReplicatedState;
 use self::reply_memory::ReplyMemory;
 use self::router::Router;
+use self::served_reads::ServedReads;
 use crate::RaftHandle;
 use crate::consensus::disk_reports::DiskReports;
 use crate::consensus::operations::Operations;
@@ -107,6 +112,8 @@ pub struct Services {
     pub reconfiguration: Arc<Reconfiguration>,
     /// Runs requests, and makes reads linearizable.
     pub state: Arc<ReplicatedState>,
+    /// Reads through the leader while this member lags.
+    pub leader_reads: Arc<LeaderReads>,
     /// Keys, for clients.
     pub kv: Arc<KvService>,
     /// Leases, for clients.
@@ -166,10 +173,14 @@ impl Services {
         tokio::spawn(router::follow_leader(Arc::downgrade(&router)));
         let state = Arc::new(ReplicatedState::start(router));
         let (replies, audit) = (Arc::new(ReplyMemory::default()), AuditLog::new(state.clone()));
+        let leader_reads = LeaderReads::start(state.clone());
+        let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
+        let reads = ServedReads::start(state.clone(), kv.clone());
         let forwarded =
-            ForwardedRequests { replica: replica.clone(), state: state.clone(), audit: audit.clone() };
+            ForwardedRequests { replica: replica.clone(), state: state.clone(), audit: audit.clone(), reads };
         Self {
-            kv: Arc::new(KvService::new(state.clone(), replies.clone())),
+            leader_reads,
+            kv,
             leases: Arc::new(Leases::start(state.clone(), replies)),
             defragmenter: Defragmenter { replica: replica.clone(), state: state.clone() },
             forwarded: Arc::new(forwarded),

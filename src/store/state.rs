@@ -25,6 +25,7 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 pub mod disk_health;
 mod history;
+mod newer_auth;
 pub mod query;
 mod reader;
 mod snapshot_builder;
@@ -35,6 +36,8 @@ pub mod watch;
 mod tests;
 
 pub use self::history::HistoryCursor;
+pub use self::newer_auth::AuthCopy;
+use self::newer_auth::NewerAuth;
 pub use self::reader::StateReader;
 use self::snapshot_builder::Need;
 pub use self::snapshot_builder::SnapshotBuilder;
@@ -47,6 +50,7 @@ pub struct StateMachine {
     state: Arc<OpenStore>,
     watched: Arc<WatchedState>,
     space: Arc<Space>,
+    newer_auth: Arc<NewerAuth>,
     /// The newest cluster version whose requests may be applied here.
     supports: ClusterVersion,
 }
@@ -55,7 +59,13 @@ impl StateMachine {
     pub(crate) fn new(state: OpenStore) -> Self {
         let state = Arc::new(state);
         let watched = Arc::new(WatchedState::new(state.clone()));
-        Self { state, watched, space: Arc::new(Space::endless()), supports: ClusterVersion::NEWEST }
+        Self {
+            state,
+            watched,
+            space: Arc::new(Space::endless()),
+            newer_auth: Arc::default(),
+            supports: ClusterVersion::NEWEST,
+        }
     }
 
     /// The same state, of which no snapshot is made that has no room.
@@ -81,7 +91,12 @@ impl StateMachine {
 
     /// A reader of this state.
     pub fn reader(&self) -> StateReader {
-        StateReader { state: self.state.clone(), watched: self.watched.clone(), space: self.space.clone() }
+        StateReader {
+            state: self.state.clone(),
+            watched: self.watched.clone(),
+            space: self.space.clone(),
+            newer_auth: self.newer_auth.clone(),
+        }
     }
 
     /// The last log index in the current snapshot.

@@ -13,6 +13,7 @@ use aspen_model::{
 };
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_raft::fuzz as requests;
+use aspen_raft::leader_read::LeaderRead;
 use aspen_store::fuzz::{self, Seeds, a_cluster, comes_back, decoded, log_id, put};
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::mvcc::encoding::encode_request;
@@ -155,6 +156,9 @@ fn forwarded(request: &ForwardRequest) {
         // Where it says that it is, is where it will be looked for.
         ForwardRequest::AddLearner(peer) => {
             endpoint_addr(&peer.info);
+        }
+        ForwardRequest::Read(LeaderRead::Begin { query, .. }) => {
+            query.clone().checked(aspen_model::Revision(1)).ok();
         }
         _ => {}
     }

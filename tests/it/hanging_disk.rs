@@ -110,7 +110,7 @@ async fn leader_whose_disk_hangs_is_replaced_and_goes_on_answering() {
         wait_until("another node leads", || probe(&nodes[1], "/cluster").json()["leader"] != 1);
         // Through the node whose disk hangs, to the new leader.
         nodes[0].wait_until_writable();
-        assert_stalled(&nodes[0].post("/read", &json!({ "get": { "key": "is-writable" } })));
+        assert_eq!(nodes[0].value("is-writable").as_deref(), Some(""));
         drop(frozen);
     });
     let newest = nodes[1].status().await.revision;

@@ -33,6 +33,7 @@ mod history;
 mod hosts;
 mod http_docs;
 mod import;
+mod lagging;
 mod large;
 mod legacy_library;
 mod legacy_protocols;

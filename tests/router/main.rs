@@ -53,6 +53,7 @@ mod append_entries;
 mod client_api;
 mod cluster_version;
 mod elect;
+mod lagging_reads;
 mod life_cycle;
 mod membership;
 mod metrics;

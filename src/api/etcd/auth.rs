@@ -89,7 +89,7 @@ pub(super) async fn authenticate(
     }
     let reader = etcd.service()?.replica.reader();
     if !reader.auth_mark().is_enabled {
-        etcd.catch_up().await?;
+        etcd.refresh_auth().await?;
     }
     if !reader.auth_mark().is_enabled {
         return Err(AuthError::NotEnabled.into());
@@ -101,7 +101,7 @@ pub(super) async fn authenticate(
     let mut view = reader.auth();
     if known(&view)?.is_none() {
         // It may have been added on another member a moment ago.
-        etcd.catch_up().await?;
+        etcd.refresh_auth().await?;
         view = reader.auth();
     }
     let user = known(&view)?;
@@ -145,7 +145,7 @@ pub(super) async fn status(
     _: AuthStatusRequest,
 ) -> Result<AuthStatusResponse, Refusal> {
     caller.ensure_root()?;
-    etcd.catch_up().await?;
+    etcd.refresh_auth().await?;
     let mark = etcd.service()?.replica.reader().auth_mark();
     // etcd counts from 1.
     let auth_revision = mark.revision + 1;
@@ -221,7 +221,7 @@ pub(super) async fn get_user(
     if caller.user().is_none_or(|user| *user.name != *name.as_bytes()) {
         caller.ensure_root()?;
     }
-    etcd.catch_up().await?;
+    etcd.refresh_auth().await?;
     let user = etcd.service()?.replica.reader().auth().user(&name)?;
     let missing = || AuthError::NotFound { what: AuthNoun::User, name: name.clone() };
     Ok(AuthUserGetResponse { header: etcd.header_now()?, roles: user.ok_or_else(missing)?.roles })
@@ -235,7 +235,7 @@ pub(super) async fn get_role(
     if caller.user().is_none_or(|user| !user.roles.contains(&name)) {
         caller.ensure_root()?;
     }
-    etcd.catch_up().await?;
+    etcd.refresh_auth().await?;
     let role = etcd.service()?.replica.reader().auth().role(&name)?;
     let missing = || AuthError::NotFound { what: AuthNoun::Role, name: name.clone() };
     Ok(AuthRoleGetResponse { header: etcd.header_now()?, perm: role.ok_or_else(missing)?.key_permission })
@@ -247,7 +247,7 @@ pub(super) async fn list_users(
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse, Refusal> {
     caller.ensure_root()?;
-    etcd.catch_up().await?;
+    etcd.refresh_auth().await?;
     let users = etcd.service()?.replica.reader().auth().users()?;
     Ok(AuthUserListResponse { header: etcd.header_now()?, users })
 }
@@ -258,7 +258,7 @@ pub(super) async fn list_roles(
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse, Refusal> {
     caller.ensure_root()?;
-    etcd.catch_up().await?;
+    etcd.refresh_auth().await?;
     let roles = etcd.service()?.replica.reader().auth().roles()?;
     Ok(AuthRoleListResponse { header: etcd.header_now()?, roles })
 }

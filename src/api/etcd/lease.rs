@@ -62,9 +62,8 @@ impl Etcd {
             reply = match self.write(caller, request).await {
                 // The first request has revoked the lease, and the leader has deleted the rest of its keys since.
                 Err(Refusal::Kv(KvError::LeaseNotFound)) => {
-                    self.catch_up().await?;
                     return Ok(Reply {
-                        revision: self.service()?.replica.reader().revision().into(),
+                        revision: self.service()?.leader_reads.refresh().await?.into(),
                         ..reply
                     });
                 }

@@ -53,7 +53,7 @@ pub(super) async fn alarm(
     request: AlarmRequest,
 ) -> Result<AlarmResponse, Refusal> {
     caller.ensure_user()?;
-    let header = etcd.header_now()?;
+    let header = etcd.header_applied()?;
     if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
         return Ok(AlarmResponse { header, alarms: Vec::new() });
     }
@@ -129,7 +129,7 @@ pub(super) async fn hash_kv(
         let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
         range.key = next_key(&last.key);
     }
-    let header = etcd.header_now()?;
+    let header = etcd.header_applied()?;
     Ok(HashKvResponse { header, hash, compact_revision: compacted.into(), hash_revision: at.into() })
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn snapshot(
     let origin =
         BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
     let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.kv.backup(origin)).await?;
-    let header = etcd.header_now()?;
+    let header = etcd.header_applied()?;
     let version = ETCD_VERSION.to_owned();
     let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
         header,

@@ -92,7 +92,7 @@ where
             Err(refusal) if refusal.is_outdated() && attempts < OUTDATED_MAX_COUNT => attempts += 1,
             answer => return answer,
         }
-        etcd.catch_up().boxed().await?;
+        etcd.refresh_auth().boxed().await?;
     }
 }
 

@@ -171,6 +171,8 @@ impl Session {
         };
         let watch_id = if create.watch_id == 0 { self.unused_id() } else { create.watch_id };
         let from = (create.start_revision > 0).then(|| Revision::from(create.start_revision));
+        // A watch without a start must not report what this node has already returned from the leader.
+        let from = from.or(self.etcd.service()?.leader_reads.shown_ahead().map(Revision::next));
         let reached = self.revision_reached_by_client(from).await?;
         let filters = |kind: FilterType| create.filters.contains(&kind.into());
         let watched = Watched {
@@ -241,14 +243,14 @@ impl Session {
         let service = self.etcd.service()?;
         let before = Revision(from.map_or(0, |from| from.0 - 1));
         let retry = Duration::from_millis(CATCH_UP_RETRY_MS);
-        if before <= service.replica.reader().revision()
+        if before <= service.leader_reads.shown_ahead().unwrap_or_else(|| service.replica.reader().revision())
             || self.catch_up_failed_at.is_some_and(|at| at.elapsed() < retry)
         {
             return Ok(before);
         }
         let wait = Duration::from_millis(CATCH_UP_WAIT_MS);
-        if let Ok(Ok(())) = tokio::time::timeout(wait, Box::pin(service.state.catch_up())).await {
-            return Ok(service.replica.reader().revision());
+        if let Ok(Ok(current)) = tokio::time::timeout(wait, Box::pin(service.leader_reads.refresh())).await {
+            return Ok(current.min(before));
         }
         self.catch_up_failed_at = Some(Instant::now());
         Ok(before)

@@ -57,8 +57,7 @@ pub(crate) async fn write(
 /// The reply to a compaction that has nothing left to do. etcd's API refuses one; on this path it is safe to repeat.
 async fn already_compacted(shared: &Shared) -> Result<WriteReply, Refusal> {
     let service = shared.service()?;
-    service.state.catch_up().await?;
-    let reply = Reply { revision: service.replica.reader().revision().into(), ..Reply::default() };
+    let reply = Reply { revision: service.leader_reads.refresh().await?.into(), ..Reply::default() };
     Ok(WriteReply { reply, share: ReplyShare::default() })
 }
 

@@ -67,15 +67,17 @@ pub(crate) async fn watch(
         Some(next) => Some(next),
         None => first_revision(form.from)?,
     };
-    let reader = shared.service()?.replica.reader();
+    let (reader, leader_reads) = (shared.service()?.replica.reader(), &shared.service()?.leader_reads);
+    // A watch without a start must not report what this node has already returned from the leader.
+    let shown = leader_reads.shown_ahead();
+    let from = from.or(shown.map(Revision::next));
     let compacted = reader.compacted_revision();
     if let Some(requested) = from.filter(|from| *from < compacted) {
         return Err(KvError::Compacted { requested, compacted }.into());
     }
-    if let Some(requested) = from.filter(|from| *from > reader.revision().next()) {
+    if let Some(requested) = from.filter(|from| *from > shown.unwrap_or_else(|| reader.revision()).next()) {
         // Another member may have told the client more than this one knows yet.
-        shared.service()?.state.catch_up().await?;
-        let current = reader.revision();
+        let current = leader_reads.refresh().await?;
         if requested > current.next() {
             return Err(KvError::FutureRevision { requested, current }.into());
         }

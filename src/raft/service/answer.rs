@@ -9,16 +9,19 @@ use std::sync::Arc;
 use aspen_model::response_op::Response;
 use aspen_model::{KeyValue, KvError, ReplyShare, Revision, limits};
 use aspen_store::mvcc::listing::Listing;
+use aspen_store::runtime;
 use aspen_store::state::query::{self, Found};
 use aspen_store::state::store::View;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::deadline;
-use super::millis;
+use super::leader_reads::{self, Cursor};
 use super::replica::Replica;
 use super::reply_memory::ReplyMemory;
 use super::reply_memory::{Reserved, WORKSPACE_BYTES};
+use super::{millis, unreadable};
+use crate::leader_read::{LeaderRead, Position};
 
 /// Keys and values in a chunk, unless one key alone has more. Reading it takes a fraction of a millisecond.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -75,19 +78,45 @@ impl Effect {
 #[derive(Clone)]
 pub struct Keys {
     steps: Arc<Steps>,
-    view: View,
+    origin: Origin,
     /// Absent during a step, and after one has failed.
     listing: Option<Box<Listing>>,
     workspace: Option<Arc<Reserved>>,
 }
 
+/// Where keys are read.
+#[derive(Clone)]
+enum Origin {
+    Here(View),
+    Leader(Arc<Cursor>, Position),
+}
+
 impl Answer {
+    /// The answer that the leader has begun. There is none if its listings do not fit its response.
+    pub(super) fn of_leader(
+        steps: &Arc<Steps>,
+        found: leader_reads::Found,
+        share: ReplyShare,
+    ) -> Option<Self> {
+        let leader_reads::Found { revision, begun, cursor } = found;
+        let mut response = begun.response.response?;
+        let (count, mut missing) = (query::operations(&mut response).len(), Vec::new());
+        for (operation, progress) in begun.missing.into_iter().flat_map(|(_, listings)| listings) {
+            let cursor = cursor.clone().filter(|_| (operation as usize) < count)?;
+            let at = Position { cursor: cursor.id, operation, steps: 0 };
+            let (origin, listing) = (Origin::Leader(cursor, at), Some(Box::new(Listing::mirror(progress))));
+            missing
+                .push((operation as usize, Keys { steps: steps.clone(), origin, listing, workspace: None }));
+        }
+        Some(Self { revision, response, share, missing, effect: Effect::None })
+    }
+
     pub(super) fn new(steps: &Arc<Steps>, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
         let keys = |(operation, listing)| {
-            let view = view.clone().expect("missing keys come with a view");
+            let origin = Origin::Here(view.clone().expect("missing keys come with a view"));
             (
                 operation,
-                Keys { steps: steps.clone(), view, listing: Some(Box::new(listing)), workspace: None },
+                Keys { steps: steps.clone(), origin, listing: Some(Box::new(listing)), workspace: None },
             )
         };
         let missing = found.missing.into_iter().map(keys).collect();
@@ -176,6 +205,18 @@ impl Keys {
         self.next_in(reserved, map).await
     }
 
+    /// The next keys up to `max_bytes`, for a member that reads through this node.
+    pub(super) async fn next_within(
+        &mut self,
+        max_bytes: usize,
+    ) -> Result<(Vec<KeyValue>, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.steps.replies.large.reserve(max_bytes).await?;
+        let kvs = self.step(max_bytes, |kvs| kvs).await?;
+        let share = reserved.keep(held_bytes(&kvs));
+        Ok((kvs, share))
+    }
+
     /// The same for a chunk that is kept while others are read. There is none if that would have to wait for memory.
     ///
     /// # Errors
@@ -198,6 +239,10 @@ impl Keys {
     /// Those of [`Self::next`].
     pub async fn measure(mut self, max_bytes: usize) -> Result<Listing, KvError> {
         self.listing_mut().begin_measuring();
+        if let (Origin::Leader(cursor, at), false) = (&self.origin, self.listing().is_done()) {
+            let step = cursor.step(LeaderRead::Measure { at: *at, max_bytes: max_bytes as u64 }).await?;
+            return Ok(Listing::mirror(step.progress));
+        }
         while !self.listing().is_done() && self.listing().measured_bytes() <= max_bytes {
             self.reserve_workspace().await?;
             self.step(CHUNK_BYTES, drop).await?;
@@ -231,11 +276,25 @@ impl Keys {
         max_bytes: usize,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
     ) -> Result<T, KvError> {
+        let view = match &mut self.origin {
+            Origin::Here(view) => view.clone(),
+            Origin::Leader(cursor, at) => {
+                self.listing = None;
+                let step =
+                    Box::pin(cursor.step(LeaderRead::Next { at: *at, max_bytes: max_bytes as u64 })).await?;
+                if held_bytes(&step.keys.kvs) > max_bytes {
+                    return Err(unreadable("the leader sent more keys than were asked for"));
+                }
+                at.steps += 1;
+                self.listing = Some(Box::new(Listing::mirror(step.progress)));
+                return runtime::blocking(move || map(step.keys.kvs)).await.map_err(unreadable);
+            }
+        };
         let Steps { replica, turns, .. } = &*self.steps;
         // The steps before this one each end within their own time limit.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
-        let step = replica.reader.step(self.view.clone(), listing, max_bytes, map);
+        let step = replica.reader.step(view, listing, max_bytes, map);
         let (listing, mapped) = replica.read_in_time(deadline(), step).await??;
         if listing.is_done() {
             self.workspace = None;

@@ -13,15 +13,18 @@ use super::audit::AuditLog;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::retry::Attempt;
+use super::served_reads::ServedReads;
 use super::{deadline_of, left, millis};
 use crate::consensus::observe::{self, Route};
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
+use crate::leader_read::LeaderRead;
 
 /// Checks a forwarded request, and serves it if this node leads.
 pub struct ForwardedRequests {
     pub(super) replica: Arc<Replica>,
     pub(super) state: Arc<ReplicatedState>,
     pub(super) audit: AuditLog,
+    pub(super) reads: Arc<ServedReads>,
 }
 
 impl ForwardedRequests {
@@ -43,6 +46,17 @@ impl ForwardedRequests {
 #[async_trait]
 impl ForwardHandler for ForwardedRequests {
     async fn handle(&self, request: ForwardRequest) -> Result<ForwardReply, ClusterError> {
+        let route = self.replica.route();
+        let request = match request {
+            // A cursor stays valid when the leadership moves.
+            ForwardRequest::Read(read)
+                if route == Route::Local
+                    || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
+            {
+                return Ok(ForwardReply::Read(Box::new(Box::pin(self.reads.serve(read)).await?)));
+            }
+            request => request,
+        };
         let bound_ms = match &request {
             ForwardRequest::Propose(_)
             | ForwardRequest::ReadIndex(_)
@@ -50,6 +64,7 @@ impl ForwardHandler for ForwardedRequests {
             | ForwardRequest::RenewLeasesWithVote(..)
             | ForwardRequest::LeaseTime(_)
             | ForwardRequest::LeaderView
+            | ForwardRequest::Read(_)
             | ForwardRequest::ReportDisk { .. }
             | ForwardRequest::IssueTicket { .. }
             | ForwardRequest::RevokeTicket { .. } => limits::REQUEST_TIMEOUT_MS,
@@ -59,7 +74,7 @@ impl ForwardHandler for ForwardedRequests {
             | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
         };
         let mut until = Instant::now() + Duration::from_millis(bound_ms);
-        match self.replica.route() {
+        match route {
             Route::Local => {
                 if let ForwardRequest::Propose(proposal) = &request {
                     until = self.check_request(proposal, until).await?;

@@ -1,6 +1,7 @@
 //! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
@@ -17,14 +18,16 @@ use tokio::time::Instant;
 use super::answer::Steps;
 use super::answer::{Answer, Effect};
 use super::backup::Backups;
+use super::leader_reads::{Asked, LeaderReads, first_of};
 use super::membership::status;
 use super::millis;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
-use super::reply_memory::ReplyMemory;
+use super::reply_memory::{ReplyMemory, Reserved};
 use super::{compactor, deadline, deadline_of};
 use crate::backend::{BackupStream, KeyValueStore};
 use crate::consensus::observe;
+use crate::leader_read::SentQuery;
 
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
@@ -32,20 +35,28 @@ const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 /// Memory that an operation of a transaction takes while it is answered: its request, its listing and its response.
 const OPERATION_BYTES: usize = 1_024;
 
+/// Time that a stale read waits for the leader, if this node's state is older than what its clients have seen.
+const STALE_READ_LEADER_WAIT_MS: u64 = 1_000;
+
 /// Serves the reads and writes of this node's clients.
 pub struct KvService {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
+    leader_reads: Arc<LeaderReads>,
     replies: Arc<ReplyMemory>,
     steps: Arc<Steps>,
     backups: Backups,
 }
 
 impl KvService {
-    pub(super) fn new(state: Arc<ReplicatedState>, replies: Arc<ReplyMemory>) -> Self {
+    pub(super) fn new(
+        state: Arc<ReplicatedState>,
+        leader_reads: Arc<LeaderReads>,
+        replies: Arc<ReplyMemory>,
+    ) -> Self {
         let replica = state.replica.clone();
         let steps = Arc::new(Steps::new(replica.clone(), replies.clone()));
-        Self { backups: Backups::new(state.clone()), replica, state, replies, steps }
+        Self { backups: Backups::new(state.clone()), replica, state, leader_reads, replies, steps }
     }
 
     /// The limits of the requests that this node accepts.
@@ -64,9 +75,11 @@ impl KvService {
     /// Those of [`KeyValueStore::read`].
     pub async fn range(&self, request: RangeRequest) -> Result<Answer, KvError> {
         request.validate()?;
-        let until = deadline();
-        self.await_readable(request.serializable, until).await?;
-        self.answer(Query::Range(request), until).await
+        let (is_serializable, query, until) = (request.serializable, Query::Range(request), deadline());
+        match self.await_readable(is_serializable, &query, until).await? {
+            Some(of_leader) => Ok(of_leader),
+            None => self.answer(query, until).await,
+        }
     }
 
     /// Runs a put, a delete or a transaction as etcd does. A transaction that only reads does not enter the log.
@@ -107,8 +120,12 @@ impl KvService {
         }
         drop(share);
         let answer = Box::pin(async {
-            self.replica.read_in_time(until.max(deadline()), self.replica.reader().applied(index)).await?;
-            self.answer_txn(Query::Deferred(op, response)).await
+            let (query, until) = (Query::Deferred(op, response), until.max(deadline()));
+            let applied = self.replica.read_in_time(until, self.replica.reader().applied(index));
+            match first_of(applied, self.keep_asking_leader(&query, until)).await? {
+                Some(of_leader) => Ok(of_leader),
+                None => self.answer_txn(query).await,
+            }
         });
         Ok(Answer { revision, effect, ..answer.await.map_err(|error| effect.blame(error))? })
     }
@@ -138,8 +155,11 @@ impl KvService {
     async fn answer_if_read(&self, request: &Request) -> Result<Option<Answer>, KvError> {
         match request.op() {
             Op::Txn(txn) if request.session.is_none() && txn.only_reads() => {
-                self.await_readable(txn.is_serializable(), deadline()).await?;
-                Box::pin(self.answer_txn(Query::Txn(txn.clone()))).await.map(Some)
+                let query = Query::Txn(txn.clone());
+                match self.await_readable(txn.is_serializable(), &query, deadline()).await? {
+                    Some(of_leader) => Ok(Some(of_leader)),
+                    None => Box::pin(self.answer_txn(query)).await.map(Some),
+                }
             }
             _ => Ok(None),
         }
@@ -162,9 +182,49 @@ impl KvService {
         Ok((index, WriteReply { reply, share }))
     }
 
-    /// Waits until this node's state may answer a read.
-    async fn await_readable(&self, is_serializable: bool, until: Instant) -> Result<(), KvError> {
-        if is_serializable { self.ensure_readable() } else { self.state.await_linearizable(until).await }
+    /// Waits until this node's state may answer a query. If this node lags, it returns the leader's answer instead.
+    async fn await_readable(
+        &self,
+        is_serializable: bool,
+        query: &Query,
+        until: Instant,
+    ) -> Result<Option<Answer>, KvError> {
+        if is_serializable {
+            self.ensure_readable()?;
+            // Revisions must not go back for a client, but a stale read must also work without a leader.
+            if self.state.lag.shown_ahead().is_none() || !self.replica.has_leader() {
+                return Ok(None);
+            }
+            let wait = Duration::from_millis(STALE_READ_LEADER_WAIT_MS);
+            let asked = Box::pin(tokio::time::timeout(wait, self.ask_leader(query, until))).await;
+            return asked.ok().flatten().transpose();
+        }
+        if self.state.await_unless_lagging(until).await? {
+            return Ok(None);
+        }
+        Box::pin(first_of(self.state.await_linearizable(until), self.keep_asking_leader(query, until))).await
+    }
+
+    async fn keep_asking_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
+        self.leader_reads.keep_asking(until, || self.ask_leader(query, until)).await
+    }
+
+    /// Has the leader do the first step of a query. There is no result if it cannot.
+    async fn ask_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
+        let operations = self.reserve_for_operations(query).await.ok()?;
+        // It is held until the response has its memory, and so limits the responses that have none.
+        let _turn = self.leader_reads.begins.acquire().await.ok()?;
+        let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
+            Ok(found) => found,
+            Err(refused) => return Some(Err(refused)),
+        };
+        let bytes = prost::Message::encoded_len(&found.begun.response);
+        let keys = match bytes <= UNCOUNTED_MAX_BYTES {
+            true => None,
+            false => Some(self.replies.small.reserve(bytes).await.ok()?),
+        };
+        let answer = Answer::of_leader(&self.steps, found, ReplyShare::new((operations, keys)))?;
+        query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
     /// Refuses a read of this node's own state where that is of no cluster, of the past, or not there yet.
@@ -180,14 +240,20 @@ impl KvService {
     }
 
     /// [`Self::answer`] for a query that may have very many operations, each of which takes memory beside its keys.
-    async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
-        let bytes = query.operations() * OPERATION_BYTES;
-        if bytes <= FIRST_STEP_MAX_BYTES {
+    pub(super) async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
+        let Some(reserved) = self.reserve_for_operations(&query).await? else {
             return self.answer(query, deadline()).await;
-        }
-        let reserved = self.replies.operations.reserve(bytes).await?;
+        };
         let answer = self.answer(query, deadline()).await?;
         Ok(Answer { share: ReplyShare::new((answer.share, reserved)), ..answer })
+    }
+
+    async fn reserve_for_operations(&self, query: &Query) -> Result<Option<Reserved>, KvError> {
+        let bytes = query.operations() * OPERATION_BYTES;
+        if bytes <= FIRST_STEP_MAX_BYTES {
+            return Ok(None);
+        }
+        self.replies.operations.reserve(bytes).await.map(Some)
     }
 
     /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.
@@ -238,11 +304,16 @@ impl KeyValueStore for KvService {
 
     async fn read(&self, request: RangeRequest) -> Result<ReadReply, KvError> {
         request.validate()?;
-        let until = deadline();
-        self.await_readable(request.serializable, until).await?;
-        // What is applied after this moment can only make the answer fresher.
-        let fresh_at = request.serializable.then(|| self.state.router.views.fresh_at());
-        let mut answer = self.answer(Query::Page(request), until).await?;
+        let (is_serializable, query, until) = (request.serializable, Query::Page(request), deadline());
+        let began = is_serializable.then(std::time::Instant::now);
+        let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
+            Some(of_leader) => (began.map(Some), of_leader),
+            // What is applied after this moment can only make the answer fresher.
+            None => (
+                is_serializable.then(|| self.state.router.views.fresh_at()),
+                self.answer(query, until).await?,
+            ),
+        };
         if !answer.missing.is_empty() {
             answer = Box::pin(answer.into_page()).await?;
         }

@@ -10,6 +10,7 @@ use aspen_store::mvcc::encoding::encode_request;
 use tokio::time::Instant;
 
 use super::coalesce::Rounds;
+use super::lag::Lag;
 use super::replica::Replica;
 use super::router::Router;
 use super::{deadline, kv_error, left, millis};
@@ -22,6 +23,7 @@ const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 pub struct ReplicatedState {
     pub(super) replica: Arc<Replica>,
     pub(super) router: Arc<Router>,
+    pub(super) lag: Lag,
     /// The log index that a read which begins now must wait for.
     read_index: Rounds<(), u64>,
 }
@@ -30,7 +32,12 @@ impl ReplicatedState {
     pub(super) fn start(router: Arc<Router>) -> Self {
         let confirming = router.clone();
         let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
-        Self { replica: router.replica.clone(), router, read_index }
+        Self {
+            replica: router.replica.clone(),
+            lag: Lag::new(router.replica.reader.clone()),
+            router,
+            read_index,
+        }
     }
 
     /// Waits until this node has applied all that was committed when the call began.
@@ -42,7 +49,7 @@ impl ReplicatedState {
     }
 
     /// Sends a validated request to the leader, here or on another node, and returns the reply once it is applied: there,
-    /// and on this node as well, so that its own reads and watches show what its clients have written.
+    /// and on this node as well unless it lags, so that its own reads and watches show what its clients have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
@@ -62,7 +69,9 @@ impl ReplicatedState {
             Ok(ForwardReply::Proposed { index, reply }) => {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
                 // The write stands also where this node lags behind.
-                tokio::time::timeout(bound, self.replica.reader.applied(index)).await.ok();
+                if !self.lag.applies_within(index, bound).await {
+                    self.lag.show(reply.revision.into());
+                }
                 Ok((index, reply))
             }
             Ok(other) => panic!("a proposal was answered with {other:?}"),
@@ -72,17 +81,33 @@ impl ReplicatedState {
 
     /// Waits until this node has applied all that was committed when the call began.
     pub(crate) async fn await_linearizable(&self, until: Instant) -> Result<(), KvError> {
-        #[cfg(madsim)]
-        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
+        if skips_confirmation() {
             return Ok(());
         }
         let index = self.confirmed_index(until).await?;
         self.replica.read_in_time(until, self.replica.reader.applied(index)).await?;
+        self.note_caught_up();
+        Ok(())
+    }
+
+    /// The same, but it gives up soon if this node lags. Returns whether this node has caught up.
+    pub(super) async fn await_unless_lagging(&self, until: Instant) -> Result<bool, KvError> {
+        if skips_confirmation() {
+            return Ok(true);
+        }
+        let has_caught_up =
+            !self.lag.is_behind() && self.lag.applies_soon(self.confirmed_index(until).await?).await;
+        if has_caught_up {
+            self.note_caught_up();
+        }
+        Ok(has_caught_up)
+    }
+
+    fn note_caught_up(&self) {
         // All that this node had applied before its last stop was committed.
         if !self.replica.is_recovered() {
             self.replica.recovered.store(true, Ordering::Release);
         }
-        Ok(())
     }
 
     /// The commit index when the call began, from a leader that a quorum has confirmed since.
@@ -104,6 +129,15 @@ impl ReplicatedState {
         self.await_linearizable(until).await?;
         self.replica.ensure_supported(request)
     }
+}
+
+/// Whether a linearizable read is answered like a stale one. It must not be.
+fn skips_confirmation() -> bool {
+    #[cfg(madsim)]
+    if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::StaleReadAsLinearizable) {
+        return true;
+    }
+    false
 }
 
 /// One round of read index for all reads that wait for it.

@@ -13,6 +13,7 @@ use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, Revision, limi
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::encoded_len_varint;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::count::Censuses;
 use self::count::Count;
@@ -83,7 +84,19 @@ enum Phase {
     Keys(Scan),
     Sorted(Box<Sort>),
     Counting(Count),
+    /// Another node does the steps.
+    Mirrored,
     Done,
+}
+
+/// How far a listing has come, for the node on whose behalf it is read. It is sent, so it must stay stable.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ListingProgress {
+    is_done: bool,
+    more: bool,
+    count: u64,
+    needs_bytes: Option<u32>,
+    measured_bytes: Option<u64>,
 }
 
 impl Listing {
@@ -122,6 +135,30 @@ impl Listing {
         let request = RangeRequest { key, range_end, ..self.request };
         let restarted = if self.counts_all { Self::new } else { Self::page };
         Self { needs_bytes: self.needs_bytes, ..restarted(request, self.before) }
+    }
+
+    /// A listing that only shows the progress of one on another node. It has no steps of its own.
+    pub fn mirror(progress: ListingProgress) -> Self {
+        let ListingProgress { is_done, more, count, needs_bytes, measured_bytes } = progress;
+        Self {
+            phase: if is_done { Phase::Done } else { Phase::Mirrored },
+            more,
+            count,
+            needs_bytes: needs_bytes.map(|bytes| bytes as usize),
+            measured_bytes: measured_bytes.map(|bytes| bytes.min(u32::MAX.into()) as usize),
+            ..Self::new(RangeRequest::default(), Change::after(Revision(0)))
+        }
+    }
+
+    /// What [`Self::mirror`] needs.
+    pub fn progress(&self) -> ListingProgress {
+        ListingProgress {
+            is_done: self.is_done(),
+            more: self.more,
+            count: self.count,
+            needs_bytes: self.needs_bytes.map(|bytes| u32::try_from(bytes).expect("a key fits a log entry")),
+            measured_bytes: self.measured_bytes.map(|bytes| bytes as u64),
+        }
     }
 
     /// The oldest revision that must not be compacted while the listing continues.
@@ -192,6 +229,7 @@ impl Listing {
                     let is_done = count.run(source, &mut allowance.rows, &mut self.count)?;
                     (if is_done { Phase::Done } else { Phase::Counting(count) }, false)
                 }
+                Phase::Mirrored => panic!("a mirror of a listing has no steps"),
                 Phase::Done => (Phase::Done, false),
             };
             self.phase = phase;

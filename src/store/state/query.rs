@@ -46,6 +46,15 @@ impl Query {
         matches!(self, Self::Range(range) | Self::Page(range) if range.range_end.is_empty())
     }
 
+    /// Whether a response is of the kind that it has.
+    pub fn is_answered_by(&self, response: &Response) -> bool {
+        match self {
+            Self::Range(_) | Self::Page(_) => matches!(response, Response::ResponseRange(_)),
+            Self::Txn(_) => matches!(response, Response::ResponseTxn(_)),
+            Self::Deferred(_, own) => std::mem::discriminant(own) == std::mem::discriminant(response),
+        }
+    }
+
     /// The operations in both branches of its transaction, at any depth.
     pub fn operations(&self) -> usize {
         fn of(txn: &TxnRequest) -> usize {

@@ -9,6 +9,7 @@ use aspen_model::{
 };
 use bytes::Bytes;
 
+use super::newer_auth::{AuthCopy, NewerAuth};
 use super::query::{Found, Query};
 use super::store::{OpenStore, ShrinkError, Shrunk, Turn, View};
 use super::watch::{WatchStream, WatchedState};
@@ -37,6 +38,7 @@ pub struct StateReader {
     pub(super) state: Arc<OpenStore>,
     pub(super) watched: Arc<WatchedState>,
     pub(super) space: Arc<Space>,
+    pub(super) newer_auth: Arc<NewerAuth>,
 }
 
 impl StateReader {
@@ -125,14 +127,33 @@ impl StateReader {
         admissions::open_secrets(&self.state.admissions(), now_ms)
     }
 
-    /// Users and roles, as of the newest applied state.
+    /// Users and roles, as of the newest applied state, or of a newer one that was adopted.
     pub fn auth(&self) -> AuthView {
-        AuthView::of(self.state.admissions())
+        let newer = self.newer_auth.after(self.marks().auth());
+        AuthView::of(newer.map_or_else(|| self.state.admissions(), |(_, tables)| tables))
     }
 
-    /// Whether authentication is on, and how often users and roles were changed, as of the newest applied state.
+    /// Whether authentication is on, and how often users and roles were changed, as of the same state.
     pub fn auth_mark(&self) -> AuthMark {
-        self.marks().auth()
+        let own = self.marks().auth();
+        self.newer_auth.after(own).map_or(own, |(mark, _)| mark)
+    }
+
+    /// The applied users, roles and clients for a node that has those of `revision`, if they have changed since.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn auth_after(&self, revision: u64) -> Result<Option<AuthCopy>, StateError> {
+        let mark = self.marks().auth();
+        (mark.revision > revision).then(|| AuthCopy::of(mark, &self.state.admissions())).transpose()
+    }
+
+    /// Uses another node's users, roles and clients until this node has applied them itself.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn adopt_auth(&self, copy: AuthCopy) -> Result<(), StateError> {
+        self.newer_auth.adopt(copy)
     }
 
     /// The time that leases have left, if this node leads.

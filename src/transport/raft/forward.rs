@@ -40,7 +40,9 @@ impl Forwarder for Forwarding {
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
         let until = Instant::now() + Duration::from_millis(timeout_ms);
-        if request.is_control_call() || matches!(request, ForwardRequest::ReportDisk { .. }) {
+        if request.is_control_call()
+            || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
+        {
             return self.forward_alone(leader, request, until).await;
         }
         self.forward_line(leader, until).await?.ask(request, until).await

@@ -91,7 +91,7 @@ impl ForwardHandler for Service {
         self.asked.fetch_add(1, Ordering::SeqCst);
         match request {
             ForwardRequest::ReadIndex(_) => Ok(ForwardReply::ReadIndex(READ_INDEX)),
-            ForwardRequest::LeaderView => Err(KvError::NotInitialized.into()),
+            ForwardRequest::LeaderView | ForwardRequest::Read(_) => Err(KvError::NotInitialized.into()),
             ForwardRequest::IssueTicket { .. } => Ok(ForwardReply::TicketIssued { expires_at_ms: 1 }),
             ForwardRequest::RevokeTicket { .. } => Ok(ForwardReply::TicketRevoked),
             ForwardRequest::TransferLeader(_) => Ok(ForwardReply::Leads { node_id: NodeId(9) }),

@@ -138,7 +138,7 @@ impl TunnelServer {
         service: &Services,
     ) -> Result<Arc<Client>, KvError> {
         let access = &self.dialer.endpoint.access;
-        service.state.catch_up().await?;
+        service.leader_reads.refresh().await?;
         let invited = secret.and_then(|secret| access.client_with_ticket(&secret.hash()));
         if let Some(invited) = invited.filter(|invited| *invited.public_key != key.0) {
             invited.ensure_open_ticket(now_ms())?;
@@ -151,7 +151,7 @@ impl TunnelServer {
                 .write(Request::new(Op::Auth(AuthChange::new(Change::RedeemClientTicket(redemption)))));
             let (user, detail) = (format!("client {}", invited.name), format!("key {}", key.short()));
             service.audit.audited(&user, "client use-ticket", &detail, redeemed).await?;
-            service.state.catch_up().await?;
+            service.leader_reads.refresh().await?;
         }
         Ok(access.client_with_key(&key).ok_or(AuthError::NotAdmitted)?)
     }

@@ -28,6 +28,8 @@ pub enum RpcKind {
     Forward,
     /// A member asks what only the leader knows.
     LeaderView,
+    /// A lagging member reads through the leader.
+    LeaderRead,
 }
 
 /// An RPC on its way.
@@ -70,6 +72,8 @@ pub enum Message {
     Forward,
     /// A question what only the leader knows.
     LeaderView,
+    /// A lagging member reads through the leader.
+    LeaderRead,
 }
 
 impl Rpc {
@@ -84,6 +88,7 @@ impl Rpc {
             Message::TransferLeader(_) => RpcKind::TransferLeader,
             Message::Forward => RpcKind::Forward,
             Message::LeaderView => RpcKind::LeaderView,
+            Message::LeaderRead => RpcKind::LeaderRead,
         }
     }
 
@@ -93,7 +98,7 @@ impl Rpc {
             Message::Append { vote, .. } | Message::Snapshot { vote } => Some(*vote),
             Message::Vote(request) | Message::PreVote(request) => Some(request.vote),
             Message::TransferLeader(request) => Some(*request.from_leader()),
-            Message::Forward | Message::LeaderView => None,
+            Message::Forward | Message::LeaderView | Message::LeaderRead => None,
         }
     }
 

@@ -116,6 +116,7 @@ impl Forwarder for FabricForwarder {
 
         let message = match request {
             ForwardRequest::LeaderView => Message::LeaderView,
+            ForwardRequest::Read(_) => Message::LeaderRead,
             _ => Message::Forward,
         };
         let rpc = Rpc { from: self.own, to: leader, message };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Peer};
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
+use aspen_raft::leader_read::LeaderReadReply;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -57,6 +58,11 @@ impl Forwarder for SimulatedForwarder {
         let limit = Duration::from_millis(timeout_ms).max(CONNECT_TIMEOUT);
         let way = (self.own, leader, Lane::Forward);
         let answer = self.network.call(way, "forward", &request, limit, serve).await;
+        if let Ok(Ok(ForwardReply::Read(reply))) = &answer
+            && matches!(**reply, LeaderReadReply::Begun(..))
+        {
+            self.network.0.world.count("reads through the leader");
+        }
         answer.map_err(|error| {
             let (node_id, reason) = (leader, error.to_string());
             match error {

@@ -1,0 +1,80 @@
+//! Users, roles and clients that a lagging node has from the leader, ahead of its own log.
+//!
+//! They are in memory only, and decide about requests until the node's own state is as new. Applying never reads them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::AuthMark;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::{TableWriter, Tables};
+
+/// All users, roles and clients of a committed state. It is sent, so it must stay stable.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AuthCopy {
+    /// The rows are at least as new as this.
+    mark: AuthMark,
+    rows: Vec<(Bytes, Bytes)>,
+}
+
+impl AuthCopy {
+    pub(super) fn of(mark: AuthMark, tables: &Tables) -> Result<Self, StateError> {
+        let mut rows = Vec::new();
+        for row in tables.all_rows(Table::Auth)? {
+            let (key, sealed) = row?;
+            rows.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&sealed)));
+        }
+        Ok(Self { mark, rows })
+    }
+
+    /// The length of its rows.
+    pub fn bytes(&self) -> usize {
+        self.rows.iter().map(|(key, sealed)| key.len() + sealed.len()).sum()
+    }
+}
+
+/// The rows hold the key for tokens and the hashes of passwords.
+impl std::fmt::Debug for AuthCopy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AuthCopy").field("mark", &self.mark).finish_non_exhaustive()
+    }
+}
+
+/// The newest copy that this node was given.
+#[derive(Default)]
+pub(super) struct NewerAuth {
+    /// That of the copy, so that a node which does not lag takes no lock.
+    revision: AtomicU64,
+    copy: Mutex<Option<(AuthMark, Tables)>>,
+}
+
+impl NewerAuth {
+    pub(super) fn adopt(&self, AuthCopy { mark, rows }: AuthCopy) -> Result<(), StateError> {
+        let mut tables = TableWriter::default();
+        for (key, sealed) in rows {
+            encoding::check_row(Table::Auth, &key, &sealed)?;
+            tables.put(Table::Auth, &key, sealed);
+        }
+        let mut copy = self.lock();
+        if mark.revision > self.revision.load(Ordering::Acquire) {
+            *copy = Some((mark, Tables::from(&tables)));
+            self.revision.store(mark.revision, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// The copy, if it is newer than the node's own state.
+    pub(super) fn after(&self, own: AuthMark) -> Option<(AuthMark, Tables)> {
+        if self.revision.load(Ordering::Acquire) > own.revision { self.lock().clone() } else { None }
+    }
+
+    /// No code panics under this lock.
+    fn lock(&self) -> MutexGuard<'_, Option<(AuthMark, Tables)>> {
+        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,151 @@
+//! A member that gets no entries answers reads through the leader.
+
+use std::time::Duration;
+
+use aspen_model::response_op::Response;
+use aspen_model::{KeyRange, KvError, RangeRequest, RangeResponse, Request, Revision, limits};
+use aspen_raft::backend::KeyValueStore;
+use aspen_raft::service::Services;
+use aspen_raft::service::answer::Answer;
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::support::AspenRouter;
+use crate::support::faults::{Failure, Fate, Gate};
+use crate::support::rpc::RpcKind;
+use crate::support::storage::Storage;
+
+in_memory!(
+    lagging_member_gives_the_answers_of_the_leader,
+    long_reply_is_of_one_revision_whatever_is_compacted,
+    long_reply_that_loses_a_chunk_ends_with_an_error,
+    member_that_is_known_to_lag_waits_for_nothing,
+    stale_read_does_not_go_back_while_there_is_a_leader,
+    read_waits_for_the_log_if_the_leader_does_not_serve_it,
+    deposed_leader_answers_no_read_of_a_lagging_member,
+);
+
+const KEYS: usize = 24;
+
+/// A leader, and a follower whose entries wait at the gate.
+async fn lagging(storage: Storage) -> (AspenRouter, Services, Services, Gate) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[]).await;
+    let (leader, member) = (router.serve(1).await, router.serve(3).await);
+    member.kv.write(Request::put("a", "old")).await.unwrap();
+    let gate = router.hold(3, RpcKind::Append);
+    leader.kv.write(Request::put("a", "new")).await.unwrap();
+    (router, leader, member, gate)
+}
+
+/// Writes more than a page holds, in an order that is not that of the keys.
+async fn fill(leader: &Services) -> RangeRequest {
+    for number in (0..KEYS).map(|number| number * 7 % KEYS) {
+        let value = Bytes::from(format!("{number:02}").repeat(50_000 + 5_000 * number));
+        leader.kv.write(Request::put(format!("k{number:02}"), value)).await.unwrap();
+    }
+    KeyRange::prefix("k").into()
+}
+
+async fn whole(answer: Answer) -> Result<RangeResponse, KvError> {
+    match answer.into_whole().await?.response {
+        Response::ResponseRange(range) => Ok(range),
+        other => panic!("a range was answered with {other:?}"),
+    }
+}
+
+async fn value(member: &Services, serializable: bool) -> Result<Bytes, KvError> {
+    let reply = member.kv.read(RangeRequest { serializable, ..RangeRequest::get("a") }).await?;
+    Ok(reply.range.kvs[0].value.clone())
+}
+
+async fn lagging_member_gives_the_answers_of_the_leader(storage: Storage) {
+    let (_router, leader, member, _gate) = lagging(storage).await;
+    let all = fill(&leader).await;
+    let sorted = RangeRequest { sort_order: 2, sort_target: 3, limit: 20, ..all.clone() };
+    let counted = RangeRequest { count_only: true, ..all.clone() };
+    for request in [RangeRequest::get("a"), all.clone(), all.clone().at(Revision(10)), sorted, counted] {
+        let answers = async |service: &Services| {
+            let range = whole(service.kv.range(request.clone()).await.unwrap()).await.unwrap();
+            let page = service.kv.read(request.clone()).await.unwrap();
+            let txn = Request::all(vec![RangeRequest::get("a").into(), request.clone().into()]);
+            (range, page, service.kv.write(txn).await.unwrap().reply)
+        };
+        assert!(answers(&member).await == answers(&leader).await, "{request:?}");
+    }
+    let future = member.kv.read(all.at(Revision(1_000))).await.unwrap_err();
+    assert_eq!(future.code(), "future_revision");
+    assert_eq!(member.replica.reader().revision(), Revision(2), "it has applied none of this");
+}
+
+async fn long_reply_is_of_one_revision_whatever_is_compacted(storage: Storage) {
+    let (_router, leader, member, _gate) = lagging(storage).await;
+    let answer = member.kv.range(fill(&leader).await).await.unwrap();
+    let deleted = leader.kv.write(Request::delete(KeyRange::prefix("k"))).await.unwrap();
+    leader.kv.write(Request::compact(deleted.reply.revision.into())).await.unwrap();
+    assert_eq!(whole(answer).await.unwrap().kvs.len(), KEYS);
+}
+
+async fn long_reply_that_loses_a_chunk_ends_with_an_error(storage: Storage) {
+    let (router, leader, member, _gate) = lagging(storage).await;
+    let mut answer = member.kv.range(fill(&leader).await).await.unwrap();
+    let (_, mut keys) = answer.missing.remove(0);
+    keys.next(drop).await.unwrap();
+    let mut again = keys.clone();
+    router
+        .after(|rpc| if rpc.kind() == RpcKind::LeaderRead { Fate::Fail(Failure::Lost) } else { Fate::Pass });
+    assert_eq!(keys.next(drop).await.unwrap_err().code(), "read_timed_out");
+    router.unhook();
+    assert!(again.next(drop).await.is_err(), "the leader must not continue after the chunk that was lost");
+}
+
+/// The clock is virtual, so the times are exact.
+async fn member_that_is_known_to_lag_waits_for_nothing(storage: Storage) {
+    let (_router, _leader, member, _gate) = lagging(storage).await;
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    let began = Instant::now();
+    member.kv.write(Request::put("a", "newer")).await.unwrap();
+    assert_eq!(value(&member, false).await.unwrap(), "newer");
+    assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+}
+
+async fn stale_read_does_not_go_back_while_there_is_a_leader(storage: Storage) {
+    let (router, leader, member, gate) = lagging(storage).await;
+    router.eventually("the member has heard its leader", |_| member.replica.has_leader()).await;
+    assert_eq!(value(&member, true).await.unwrap(), "old", "no client has seen more");
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    assert_eq!(value(&member, true).await.unwrap(), "new");
+    router.isolate(3);
+    assert_eq!(value(&member, true).await.unwrap(), "old", "a stale read needs no leader");
+
+    router.rejoin(3);
+    gate.open();
+    router.await_applied(&[3], leader.replica.reader().applied_index().unwrap()).await;
+    let through_leader = router.counts(3, 1, RpcKind::LeaderRead).sent;
+    assert_eq!(value(&member, true).await.unwrap(), "new");
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    assert_eq!(router.counts(3, 1, RpcKind::LeaderRead).sent, through_leader, "it reads its own state again");
+}
+
+async fn read_waits_for_the_log_if_the_leader_does_not_serve_it(storage: Storage) {
+    let (router, _leader, member, gate) = lagging(storage).await;
+    router.fail(1, RpcKind::LeaderRead, Failure::Lost, None);
+    let reading = tokio::spawn(async move { value(&member, false).await });
+    router.eventually("it asks twice", |router| router.counts(3, 1, RpcKind::LeaderRead).sent > 1).await;
+    gate.open();
+    assert_eq!(reading.await.unwrap().unwrap(), "new");
+}
+
+/// Nodes 1 and 5 are the minority, and node 5 lags.
+async fn deposed_leader_answers_no_read_of_a_lagging_member(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3, 4, 5], &[]).await;
+    let (leader, member) = (router.serve(1).await, router.serve(5).await);
+    let _gate = router.hold(5, RpcKind::Append);
+    leader.kv.write(Request::put("a", "new")).await.unwrap();
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    (2..=4).for_each(|id| router.isolate(id));
+    let began = Instant::now();
+    assert_eq!(value(&member, false).await.unwrap_err().code(), "no_quorum");
+    assert!(began.elapsed() <= Duration::from_millis(limits::REQUEST_TIMEOUT_MS + 100));
+}
