@@ -13,5 +13,6 @@ mod reach;
 mod relay;
 mod silence;
 mod slow_disk;
+mod snapshots;
 mod streams;
 mod support;

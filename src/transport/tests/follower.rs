@@ -58,6 +58,11 @@ impl Follower {
 
     /// Lets the leader in and takes its stream.
     pub(super) async fn accept(&self) -> Arrived {
+        Arrived::next_on(self.welcome().await).await
+    }
+
+    /// Accepts the leader's next connection.
+    pub(super) async fn welcome(&self) -> Connection {
         let connection = self.caller.endpoint.accept().await.unwrap().await.unwrap();
         let hello = irpc_iroh::read_request::<HelloProtocol>(&connection).await.unwrap().unwrap();
         let HelloMessage::Hello(WithChannels { inner, tx, .. }) = hello;
@@ -71,6 +76,6 @@ impl Follower {
         }))
         .await
         .unwrap();
-        Arrived::next_on(connection).await
+        connection
     }
 }

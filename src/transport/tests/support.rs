@@ -48,7 +48,7 @@ use crate::raft::network::Network;
 use crate::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
-use crate::wire::messages::{ALPN_RAFT, Hello, HelloProtocol, Refusal, Welcome};
+use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, Hello, HelloProtocol, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 
 /// Far more than anything here takes: a test that waits as long has failed.
@@ -329,7 +329,7 @@ impl Caller {
     pub(super) async fn start(identity: Identity) -> Self {
         let endpoint = Endpoint::builder(presets::Minimal)
             .secret_key(identity.secret_key.clone())
-            .alpns(vec![ALPN_RAFT.to_vec()])
+            .alpns(vec![ALPN_RAFT.to_vec(), ALPN_SNAPSHOT.to_vec()])
             .relay_mode(RelayMode::Disabled)
             .portmapper_config(PortmapperConfig::Disabled)
             .clear_ip_transports()
