@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aspen_access::open_files;
 use aspen_client::home;
 use aspen_model::limits;
+use aspen_node::config::etcd::advice;
 use aspen_node::config::flags::{Command, Flags};
 use aspen_node::config::{Config, Loaded, Sources};
 use aspen_node::data_dir::DataDirError;
@@ -32,6 +33,11 @@ const FAILED: u8 = 1;
 const REFUSED: u8 = 2;
 
 fn main() -> ExitCode {
+    let refusals = advice::refusals(std::env::args_os().skip(1));
+    if !refusals.is_empty() {
+        refusals.into_iter().for_each(|refusal| complain(&anyhow::Error::msg(refusal)));
+        return ExitCode::from(REFUSED);
+    }
     let flags: Flags = aspen_cli::parse();
     match &flags.command {
         Some(Command::Keygen { out }) => return keygen(&home::expand(out.clone())),

@@ -78,7 +78,7 @@ fn check_member(
             book(config, &stored).map(drop)
         }
         // The cluster assigns the ID.
-        _ if come_in.is_some() => Ok(()),
+        _ if come_in.is_some() || !config.initial_cluster.is_empty() => Ok(()),
         Some(_) => Err(MetadataError::Unnamed.into()),
         None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),
     }

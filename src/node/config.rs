@@ -26,11 +26,14 @@ use crate::logging::LogFormat;
 
 mod client;
 mod error;
+pub mod etcd;
+mod etcd_flags;
 pub mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 mod hiqlite;
 mod home;
+mod initial_cluster;
 mod keys;
 mod layers;
 mod listen_addr;
@@ -47,6 +50,7 @@ pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, P
 pub use aspen_transport::endpoint::reach::{Paths, Relay};
 pub use client::ClientSetting;
 pub use error::{ConfigError, Origin};
+use etcd::variables::EtcdVariables;
 pub use flags::Flags;
 use layers::Layer;
 pub use peer::PeerSetting;
@@ -109,6 +113,10 @@ pub struct Config {
     pub client_keys: Vec<ClientSetting>,
     /// How a new node comes to its cluster.
     pub bootstrap: Bootstrap,
+    /// The host names of all nodes, which find each other by them.
+    pub initial_cluster: Vec<String>,
+    /// The file with the secret that those nodes share; absent: a credential.
+    pub cluster_secret_file: Option<PathBuf>,
     /// The file with a ticket to join a cluster with.
     pub join_ticket_file: Option<PathBuf>,
     /// Whether a node that joins with a ticket never gets a vote by itself.
@@ -221,6 +229,8 @@ pub struct StorageOptions {
 pub struct KvConfig {
     /// Revisions of history that are kept. Absent: history is bounded by age and size.
     pub history_revisions: Option<u64>,
+    /// Age below which history is kept, unless `history_revisions` is set.
+    pub history_min_age_s: u64,
     /// Operations in one branch of a transaction, and its comparisons.
     pub max_txn_ops: usize,
     /// Longest encoded request.
@@ -252,6 +262,7 @@ pub struct Loaded {
     values: BTreeMap<&'static str, (Value, Origin)>,
     /// Variables that look like settings and are none, each with the one that was likely meant.
     unknown_variables: Vec<(String, Option<String>)>,
+    etcd_variables: EtcdVariables,
 }
 
 impl Config {
@@ -277,6 +288,7 @@ impl Config {
             Some(file) => figment.merge(file),
             None => figment,
         };
+        let figment = layers::etcd_flags(sources.flags).fold(figment, Figment::merge);
         let figment = figment.merge(layers::flags(sources.flags));
         let profile =
             figment.extract_inner("network_profile").map_err(|error| bad_value(&figment, &error))?;
@@ -286,10 +298,21 @@ impl Config {
         config.credentials_dir = environment.credentials_dir;
         config.join = sources.flags.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
-        let mut loaded = Loaded { config, values, unknown_variables: environment.unknown };
+        if let Some(reason) =
+            sources.flags.etcd.contradiction(config.tls_cert.is_some(), config.client_ca.is_some())
+        {
+            return Err(ConfigError::EtcdFlags(reason));
+        }
+        let etcd_variables = EtcdVariables::of(&sources.environment);
+        let mut loaded = Loaded { config, values, unknown_variables: environment.unknown, etcd_variables };
         home::expand(&mut loaded, &sources.environment)?;
         validate::check(&loaded, sources.validate_peer)?;
         Ok(loaded)
+    }
+
+    /// Whether a new node without a join ticket creates a cluster of one.
+    pub(crate) fn starts_alone(&self) -> bool {
+        self.bootstrap == Bootstrap::Auto && self.peers.is_empty() && self.initial_cluster.is_empty()
     }
 
     /// The relays that the node uses: where none is named, and it serves one itself, that one.
@@ -338,6 +361,7 @@ impl Config {
     /// Warnings about paths and secret files that may not be meant as they are read. It blocks.
     pub fn file_warnings(&self) -> Vec<String> {
         let secrets = self.http_token_path().into_iter().chain(self.hiqlite_secret_paths());
+        let secrets = secrets.chain(self.cluster_secret_path());
         let secrets = secrets.filter_map(|path| secret_file::warning(&path, self.credentials_dir.as_deref()));
         home::warnings(self).into_iter().chain(secrets).collect()
     }
@@ -356,7 +380,11 @@ impl Loaded {
             None => name.clone(),
         });
         let names = each.collect::<Vec<_>>().join(", ");
-        (!names.is_empty()).then(|| format!("ignoring unknown environment variables: {names}"))
+        let unknown = (!names.is_empty()).then(|| format!("ignoring unknown environment variables: {names}"));
+        unknown
+            .into_iter()
+            .chain(self.etcd_variables.warning())
+            .reduce(|first, next| format!("{first}; {next}"))
     }
 
     /// The names of the settings whose values are not those of `other`.

@@ -21,6 +21,7 @@ use aspen_transport::ticket::node::ParseTicketError;
 use super::data_dir::DataDirError;
 use super::identity::IdentityError;
 use super::medium::MediumError;
+use crate::bootstrap::by_name::newcomer::NewcomerError;
 use crate::bootstrap::join::ComeInError;
 use crate::config::secret_file::SecretFileError;
 
@@ -45,6 +46,9 @@ pub enum NodeError {
     /// Coming into a cluster with a ticket.
     #[error(transparent)]
     ComeIn(#[from] ComeInError),
+    /// Finding a cluster by host names.
+    #[error(transparent)]
+    Newcomer(#[from] NewcomerError),
     /// What the data directory says about itself.
     #[error(transparent)]
     Metadata(#[from] MetadataError),

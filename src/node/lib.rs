@@ -57,7 +57,8 @@ use self::startup::services::StartedServices;
 use self::supervisor::Supervision;
 use self::tasks::Tasks;
 use self::tasks::list::Member;
-use crate::config::{Bootstrap, Loaded, Storage};
+use crate::bootstrap::by_name::newcomer::NewcomerError;
+use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
 
 /// What a node shares with the rest of its process.
@@ -97,7 +98,10 @@ async fn run_on_raft(
 ) -> Result<(), NodeError> {
     // The parts go on while this node, which was told to stop, hands the leadership over.
     let parts_stop = CancellationToken::new();
-    let node = Node::start(around, &stop, parts_stop.clone()).await?;
+    let node = match Node::start(around, &stop, parts_stop.clone()).await {
+        Err(NodeError::Newcomer(NewcomerError::Stopped)) => return Ok(()),
+        started => started?,
+    };
     announce(&node.banner());
     os::systemd::ready(&node.running.cluster.status());
     tokio::select! {
@@ -209,7 +213,7 @@ impl Node {
     }
 
     fn banner(&self) -> Banner {
-        let Resources { config, data_dir, endpoint, http_addr, come_in, .. } = &self.resources;
+        let Resources { config, data_dir, endpoint, http_addr, come_in, founders, .. } = &self.resources;
         Banner {
             peer: endpoint.own_peer(),
             http_addr: *http_addr,
@@ -218,7 +222,7 @@ impl Node {
             data_dir: data_dir.path().to_owned(),
             status: self.running.cluster.status(),
             in_memory: config.storage == Storage::Memory,
-            makes_no_cluster: config.bootstrap == Bootstrap::Static || come_in.is_some(),
+            makes_no_cluster: founders.is_some() || come_in.is_some(),
             hiqlite: None,
         }
     }

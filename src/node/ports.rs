@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::bootstrap::by_name::member::NamedMember;
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::DataDirError;
 use crate::error::NodeError;
@@ -39,7 +40,7 @@ pub(crate) struct PeerPort {
 /// Begins to answer other nodes, and to relay for them if there is a listener for that.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
-    Resources { data_dir, endpoint, founders, metadata, .. }: &Resources,
+    Resources { data_dir, endpoint, founders, metadata, initial_cluster, .. }: &Resources,
     started: &StartedRaft,
     StartedServices { services, cluster, actors, progress }: &StartedServices,
     connections: mpsc::Sender<Tunneled>,
@@ -63,7 +64,19 @@ pub(crate) fn serve_peers(
         control,
     };
     let bootstrap = StaticBootstrap::new(dialer.clone(), founders.clone());
+    let named = initial_cluster.clone().map(|names| NamedMember {
+        names,
+        metadata: metadata.clone(),
+        raft: raft.clone(),
+        dialer: dialer.clone(),
+        cluster: cluster.clone(),
+        services: services.clone(),
+    });
     let server = Server::new(dialer.clone(), bootstrap.clone(), handlers);
+    let server = server.with_names(named.as_ref().map(NamedMember::server));
+    if let Some(named) = named {
+        tasks.vital("the check of initial_cluster", named.run());
+    }
     let rollback = server.rollback_watch();
     tasks.serve("transport", server.run(tasks.stop.clone()).map(|ended| Ok(ended?)));
     if let Some(listener) = relay {

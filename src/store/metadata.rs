@@ -9,6 +9,7 @@
 //! - The format's version stands here for the whole directory; a newer one is refused.
 
 pub mod rollback;
+pub mod roster;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::rollback::Process;
+use self::roster::Roster;
 use super::disk::{self, Disk, RealDisk};
 use crate::corruption::{Corruption, Place, what_to_do};
 use crate::db::{self, OpenDatabaseError, guarded};
@@ -64,6 +66,8 @@ const ONCE_MEMBERS: &str = "once_members";
 const FOUNDING: &str = "founding";
 /// `true`, where a cluster has allotted the node id. Must stay stable.
 const CAME_IN: &str = "came_in";
+/// A [`Roster`], if the node has had `initial_cluster`. Must stay stable.
+const ROSTER: &str = "roster";
 
 /// A `u64`: how often a node was started on the directory. Must stay stable.
 const STARTS: &str = "starts";
@@ -134,7 +138,7 @@ pub enum MetadataError {
     },
     /// The directory's node has no id yet.
     #[error(
-        "the data directory belongs to a node that has not finished joining its cluster: start it with its join ticket (--join), or use an empty data directory"
+        "the data directory belongs to a node that has not finished joining its cluster: start it with its join ticket (--join) or its initial_cluster, or use an empty data directory"
     )]
     Unnamed,
     /// The directory is another key's.
@@ -208,6 +212,7 @@ struct Changing {
     recovery: Option<Recovery>,
     founding: Option<Founding>,
     came_in: bool,
+    roster: Roster,
     starts: u64,
     boots: Vec<u64>,
     processes: Vec<(PublicKey, Process)>,
@@ -325,6 +330,41 @@ impl Metadata {
         })
     }
 
+    /// Gives a directory without an ID that of an initial member. The metadata must then be opened again.
+    ///
+    /// # Errors
+    /// The write failed.
+    pub fn name_initial_member(self, node_id: NodeId, roster: &Roster) -> Result<(), MetadataError> {
+        assert!(!self.is_named(), "an ID is assigned to a directory that has none");
+        // With peers, the node never starts a cluster of one, even if its settings lose the names.
+        let peers: Vec<_> = roster.initial.iter().filter(|(other, _)| **other != node_id).collect();
+        self.change(|table| {
+            put(table, NODE_ID, &node_id)?;
+            put(table, PEERS, &peers)?;
+            put(table, ROSTER, roster)
+        })
+    }
+
+    /// The members by name.
+    pub fn roster(&self) -> Roster {
+        self.lock().roster.clone()
+    }
+
+    /// Changes the roster. It is on disk when the call returns.
+    ///
+    /// # Errors
+    /// The write failed.
+    pub fn change_roster(&self, change: impl FnOnce(&mut Roster)) -> Result<(), MetadataError> {
+        let _writing = self.lock_writing();
+        let mut roster = self.roster();
+        change(&mut roster);
+        if roster != self.roster() {
+            self.save(ROSTER, &roster)?;
+            self.lock().roster = roster;
+        }
+        Ok(())
+    }
+
     /// The metadata in a database that is open, whoever's it is.
     pub(super) fn inspect(path: &Path, database: Database) -> Result<Self, MetadataError> {
         Ok(Self(Arc::new(load(path.to_owned(), database)?)))
@@ -340,6 +380,7 @@ impl Metadata {
             self.recovery().is_some(),
             self.founding().is_some(),
             self.came_in(),
+            self.roster() != Roster::default(),
             self.starts() > 0,
             !self.boots().is_empty(),
             !self.processes().is_empty(),
@@ -416,6 +457,7 @@ impl Metadata {
             // How the node came to the lost one says nothing about the new one.
             table.remove(FOUNDING)?;
             table.remove(CAME_IN)?;
+            table.remove(ROSTER)?;
             table.remove(PROCESSES)?;
             Ok(())
         })?;
@@ -618,12 +660,23 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
     let peers = peers.into_iter().map(|(node_id, info)| Peer { node_id, info }).collect();
     let (recovery, founding) = (stored.optional(RECOVERY)?, stored.optional(FOUNDING)?);
     let came_in = stored.optional(CAME_IN)?.unwrap_or_default();
+    let roster = stored.optional(ROSTER)?.unwrap_or_default();
     let once_members = stored.optional(ONCE_MEMBERS)?.unwrap_or_default();
     let starts = stored.optional(STARTS)?.unwrap_or_default();
     let boots = stored.optional(BOOTS)?.unwrap_or_default();
     let processes = stored.optional(PROCESSES)?.unwrap_or_default();
-    let changing =
-        Changing { cluster_id, peers, once_members, recovery, founding, came_in, starts, boots, processes };
+    let changing = Changing {
+        cluster_id,
+        peers,
+        once_members,
+        recovery,
+        founding,
+        came_in,
+        roster,
+        starts,
+        boots,
+        processes,
+    };
     let changing = Mutex::new(changing);
     Ok(Inner {
         path,

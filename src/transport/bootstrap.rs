@@ -1,4 +1,5 @@
 //! The protocols of a node that is no member yet.
 
+pub mod by_name;
 pub mod join;
 pub mod static_cluster;

@@ -31,6 +31,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::tunnel::{self, ClientTicket, Report};
+use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
 use crate::raft::snapshot::take_in;
 use crate::ticket::join::{JoinSecret, JoinTicket};
@@ -192,6 +193,9 @@ pub fn wire_join(input: &[u8]) -> bool {
             true
         }
         1 => decoded::<Result<Welcomed, ClusterError>>(recv).is_some(),
+        // The two sides of `aspen/name/1`.
+        2 => further(&mut recv, by_name::NAME_REQUEST_MAX_BYTES, drop::<Proved<by_name::Request>>),
+        3 => further(&mut recv, by_name::NAME_ANSWER_MAX_BYTES, drop::<Proved<Answer>>),
         _ => false,
     }
 }
@@ -409,7 +413,13 @@ pub fn join_seeds() -> Seeds {
     };
     let members = vec![Peer { node_id: NodeId(1), info: some_info() }];
     let welcomed = Welcomed { node_id: NodeId(4), members };
+    let admit =
+        by_name::Request::Admit { name: "berlin:4601".to_owned(), replaces: vec![PublicKey([3; 32])] };
+    let keys = [("berlin:4601".to_owned(), PublicKey([3; 32]))].into();
+    let member = by_name::Standing::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
     vec![
+        ("admit", seed(2, &[message(&Proved { proof: [7; 32], message: admit })])),
+        ("standing", seed(3, &[message(&Proved { proof: [7; 32], message: Answer::Standing(member) })])),
         ("request", seed(0, &[message(&JoinProtocol::Join(request))])),
         ("welcomed", answer(1, &Ok::<_, ClusterError>(welcomed))),
     ]

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::rpc::{RpcServer, log_panic};
 use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::bootstrap::join::JoinServer;
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
@@ -39,7 +40,7 @@ use crate::ticket::node::public_key;
 use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
-use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, HelloMessage, REFUSED, Refusal, protocol_of};
+use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, HelloMessage, REFUSED, Refusal, protocol_of};
 
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +63,7 @@ pub struct Server {
     /// The log lines about callers whose hello was refused. Unknown callers share one.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
+    names: Option<NameServer>,
     tunnels: TunnelServer,
     rpc: RpcServer,
 }
@@ -80,10 +82,17 @@ impl Server {
             unknown: Arc::new(unknown),
             refused: Mutex::default(),
             joins: JoinServer::new(endpoint),
+            names: None,
             tunnels: TunnelServer { dialer: dialer.clone() },
             rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, rollback },
             dialer,
         }
+    }
+
+    /// Also answers nodes that prove the cluster secret, if this node has one.
+    #[must_use]
+    pub fn with_names(self, names: Option<NameServer>) -> Self {
+        Self { names, ..self }
     }
 
     /// The watch that this server reports a diverged leader to.
@@ -131,6 +140,9 @@ impl Server {
             }
             return;
         }
+        if protocol_of(&connection) == ALPN_NAME {
+            return self.serve_by_name(&connection, source, held).await;
+        }
         if protocol_of(&connection) == ALPN_CLIENT {
             return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;
         }
@@ -144,6 +156,16 @@ impl Server {
             }
             None => self.rpc.serve_connection(&connection, handlers).await,
         }
+    }
+
+    /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
+    async fn serve_by_name(&self, connection: &Connection, source: Source, held: Place) {
+        match &self.names {
+            Some(names) if names.serve(connection, held).await => return self.gate.note_admitted(source),
+            Some(_) => {}
+            None => by_name::refuse(connection),
+        }
+        self.gate.note_stranger(source, Instant::now());
     }
 
     /// Serves a client, which keeps its place among the handshakes until it is admitted.

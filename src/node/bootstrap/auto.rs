@@ -4,12 +4,12 @@ use aspen_raft::RaftHandle;
 use aspen_store::types::StoredMembership;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::config::{Bootstrap, Config};
+use crate::config::Config;
 
 /// Whether a node with this configuration founds a cluster when it starts on an empty directory. `joins` is
 /// whether it has a ticket to join one with.
 pub(crate) fn founds_by_itself(config: &Config, joins: bool) -> bool {
-    config.bootstrap == Bootstrap::Auto && config.peers.is_empty() && !joins
+    config.starts_alone() && !joins
 }
 
 /// Waits until the cluster has other members, and says what the loss of the data directory would lead to.

@@ -99,6 +99,11 @@ impl ComeIn {
         Ok(Self { ticket, wants_vote: !config.learner })
     }
 
+    /// The ticket's cluster.
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.ticket.cluster_id
+    }
+
     /// What the cluster's relays are shown, which do not know this node yet.
     pub(crate) fn relay_pass(&self, identity: &Identity) -> RelayPass {
         RelayPass::of(&self.ticket, &identity.public_key())

@@ -92,6 +92,45 @@ pub enum ConfigError {
         /// Where and why.
         source: toml::de::Error,
     },
+    /// The file is etcd's.
+    #[error(
+        "{} looks like a configuration file of etcd, which Aspen does not read: write the settings as TOML, or pass them as flags (docs/etcd.md)",
+        path.display()
+    )]
+    EtcdFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// etcd's flags contradict the settings.
+    #[error("{0}")]
+    EtcdFlags(&'static str),
+    /// A new node would start alone, although the environment describes a larger cluster.
+    #[error(
+        "ETCD_INITIAL_CLUSTER lists {count} members, but it has no effect here, and this new node would start a cluster of one. Pass --initial-cluster HOST,HOST,HOST and --cluster-secret-file to all nodes, or unset the variable"
+    )]
+    EtcdInitialCluster {
+        /// The members that it lists.
+        count: usize,
+    },
+    /// Names without a secret.
+    #[error(
+        "initial_cluster is set, but cluster_secret_file is not, and there is no systemd credential cluster-secret. Create the file with `(umask 077; head -c 32 /dev/urandom | base64 >FILE)`, and copy it to all nodes"
+    )]
+    ClusterSecretMissing,
+    /// The file of the cluster secret cannot be used.
+    #[error("cluster_secret_file cannot be used: {0}")]
+    ClusterSecret(#[source] SecretFileError),
+    /// A cluster secret that could be guessed, or that differs between editors.
+    #[error(
+        "the cluster secret in {} must be one line of {min_bytes} or more random ASCII characters without spaces. Generate one with `head -c 32 /dev/urandom | base64`, and copy it to all nodes",
+        path.display()
+    )]
+    ClusterSecretUnfit {
+        /// The file.
+        path: PathBuf,
+        /// The shortest secret.
+        min_bytes: usize,
+    },
     /// No such key.
     #[error("unknown key '{key}', set by {origin}.{} Valid keys: {allowed}", did_you_mean(nearest))]
     UnknownKey {

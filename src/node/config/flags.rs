@@ -7,10 +7,14 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
+use super::etcd_flags::EtcdFlags;
+
 const EXAMPLES: &str = "\
 Examples:
   Start a single-node cluster:
     aspen-node
+  Start a cluster of three, with the same command on each host:
+    aspen-node --initial-cluster berlin,paris,rome --cluster-secret-file ./cluster-secret
   Add a second node on the same machine:
     aspen-node --data-dir ./node-2 --http-addr 127.0.0.1:4610 --iroh-addr 0.0.0.0:4611 \\
       --join \"$(aspen ticket new)\"
@@ -21,7 +25,7 @@ Examples:
 
 Settings can also be given in a TOML file (http_addr) or in the environment (ASPEN_HTTP_ADDR). Flags
 override the file, and the file overrides the environment. Raft timings, storage options, history
-retention and Hiqlite's settings have no flags: set them in a table of the file, or in a variable such as
+retention and Hiqlite's settings have few flags: set them in a table of the file, or in a variable such as
 ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes every setting.
 
 SIGHUP reloads the log filter, leader priority, peers, client keys, token and TLS files, and logs which other
@@ -160,10 +164,21 @@ pub struct Flags {
     #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
     pub client_keys: Vec<String>,
 
-    /// How a new node gets its cluster: auto creates one unless the node has peers or a join ticket; manual
+    /// How a new node gets its cluster: auto creates one unless the node has peers, a join ticket or
+    /// --initial-cluster; manual
     /// waits for `aspen init`; static forms one with its peers, which must all list each other [default: auto]
     #[arg(long, value_name = "auto|manual|static")]
     pub bootstrap: Option<String>,
+
+    /// Comma-separated hosts of all nodes, this one included. Nodes with the same list and secret form one cluster,
+    /// and a node that lost its data joins it again
+    #[arg(long, value_name = "HOST[:PORT],...", value_delimiter = ',')]
+    pub initial_cluster: Vec<String>,
+
+    /// File with the secret that the nodes of --initial-cluster share, with mode 0600 [default: the systemd
+    /// credential cluster-secret]
+    #[arg(long, value_name = "FILE")]
+    pub cluster_secret_file: Option<String>,
 
     /// Join a cluster with a ticket from `aspen ticket new`; the cluster assigns the node ID. The ticket is a
     /// secret, so services should use --join-ticket-file
@@ -220,6 +235,10 @@ pub struct Flags {
     /// Print every setting and its source as TOML, and exit
     #[arg(long, conflicts_with = "check_config")]
     pub print_config: bool,
+
+    /// Flags under the names that etcd has for them.
+    #[command(flatten)]
+    pub etcd: EtcdFlags,
 }
 
 /// What `aspen-node` does instead of running a node.
@@ -282,6 +301,7 @@ impl Flags {
             ("iroh_mdns", &self.iroh_mdns),
             ("secret_key_file", &self.secret_key_file),
             ("bootstrap", &self.bootstrap),
+            ("cluster_secret_file", &self.cluster_secret_file),
             ("join_ticket_file", &self.join_ticket_file),
             ("learner", &self.learner),
             ("leader_priority", &self.leader_priority),
@@ -300,11 +320,12 @@ impl Flags {
     /// The keys that hold lists, each with the pieces of both of its flags. Empty pieces, as of a comma
     /// at the end, are left out.
     pub(super) fn lists(&self) -> impl Iterator<Item = (&'static str, Vec<&str>)> {
-        let lists: [(_, &[String], _); 4] = [
+        let lists: [(_, &[String], _); 5] = [
             ("peers", &self.peer, &self.peers),
             ("client_keys", &self.client_key, &self.client_keys),
             ("advertise_client_urls", &[], &self.advertise_client_urls),
             ("allowed_hosts", &[], &self.allowed_hosts),
+            ("initial_cluster", &[], &self.initial_cluster),
         ];
         lists.into_iter().map(|(name, each, many)| {
             let pieces = each.iter().chain(many).map(|piece| piece.trim());
@@ -347,7 +368,8 @@ mod tests {
     #[test]
     fn every_key_outside_of_tables_has_its_flag() {
         let command = Flags::command();
-        let flags: Vec<&str> = command.get_arguments().filter_map(|arg| arg.get_long()).collect();
+        let own = command.get_arguments().filter(|arg| arg.get_help_heading().is_none());
+        let flags: Vec<&str> = own.filter_map(|arg| arg.get_long()).collect();
         for key in KEYS.iter().filter(|key| !key.name.contains('.')) {
             assert!(flags.contains(&key.name.replace('_', "-").as_str()), "{} has no flag", key.name);
         }

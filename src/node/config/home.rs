@@ -54,6 +54,7 @@ fn paths(config: &mut Config) -> impl Iterator<Item = (&'static str, &mut PathBu
         ("client_ca", config.client_ca.as_mut()),
         ("secret_key_file", config.secret_key_file.as_mut()),
         ("join_ticket_file", config.join_ticket_file.as_mut()),
+        ("cluster_secret_file", config.cluster_secret_file.as_mut()),
         ("hiqlite.secret_raft_file", config.hiqlite.secret_raft_file.as_mut()),
         ("hiqlite.secret_api_file", config.hiqlite.secret_api_file.as_mut()),
     ];

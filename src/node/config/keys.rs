@@ -5,6 +5,7 @@
 use aspen_model::limits::{REQUEST_MAX_BYTES, TXN_OPS_MAX_COUNT};
 use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
 use aspen_raft::consensus::start::{SNAPSHOT_EVERY_ENTRIES, VERSION_RAISED_AFTER_MS};
+use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
 
 use crate::logging;
@@ -231,9 +232,27 @@ pub const KEYS: &[Key] = &[
         default: Default::Text("auto"),
         allowed: "auto, manual or static",
         description: "How a new node gets its cluster. With `auto`, it creates a single-node cluster \
-            unless it has peers or a join ticket. With `manual`, it waits for `aspen init` or for a leader \
-            to add it. With `static`, it forms a cluster with its `peers`, each of which must also use \
+            unless it has peers, a join ticket or `initial_cluster`. With `manual`, it creates none: it waits for \
+            `aspen init` or for a leader to add it, or joins the cluster at `initial_cluster`. With `static`, it forms a cluster with its `peers`, each of which must also use \
             `static` and list all the others.",
+    },
+    Key {
+        name: "initial_cluster",
+        kind: Kind::List,
+        default: Default::EmptyList,
+        allowed: "2 to 15 host names or IP addresses, each with an optional UDP port, such as berlin,paris,rome:4601",
+        description: "The hosts of all nodes, this one included. The default port is that of `iroh_addr`. New nodes \
+            with the same list and the same cluster secret form one cluster. A node that lost its data directory \
+            joins again as a new member, and replaces the old one.",
+    },
+    Key {
+        name: "cluster_secret_file",
+        kind: Kind::Text,
+        default: Default::Unset { example: r#""/run/secrets/aspen-cluster-secret""# },
+        allowed: "the path of a file with mode 0600 that holds 32 or more random ASCII characters, together with \
+            initial_cluster",
+        description: "The file with the secret that the nodes of `initial_cluster` share. Anyone who has it can \
+            become a member. If it is not set, the node uses the systemd credential `cluster-secret`.",
     },
     Key {
         name: "join_ticket_file",
@@ -390,8 +409,16 @@ pub const KEYS: &[Key] = &[
         default: Default::Unset { example: "100000" },
         allowed: "1 to 1000000000 revisions",
         description: "The number of revisions that automatic compaction keeps, whatever their age and \
-            size. If it is not set, the cluster keeps the last 15 minutes unless a disk is short of space, \
-            and older history up to 100,000 revisions in all and 256 MiB.",
+            size. If it is not set, the cluster keeps the last `kv.history_min_age_s` unless a disk is short of \
+            space, and older history up to 100,000 revisions in all and 256 MiB.",
+    },
+    Key {
+        name: "kv.history_min_age_s",
+        kind: Kind::Number,
+        default: Default::Number(HISTORY_MIN_AGE_S),
+        allowed: "1 to 31622400 (366 days) seconds",
+        description: "The time for which automatic compaction keeps all history, unless a disk is short of space \
+            or `kv.history_revisions` is set.",
     },
     Key {
         name: "kv.max_txn_ops",

@@ -12,6 +12,7 @@ use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 
 use super::error::{ConfigError, Origin};
+use super::etcd::advice;
 use super::flags::Flags;
 use super::keys::{Default, KEYS, Key, Kind};
 use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile, schema};
@@ -59,6 +60,7 @@ impl Layer {
             (ENVIRONMENT, _) => Origin::Environment(key.variable()),
             (FILE, Some(figment::Source::File(path))) => Origin::File(path.clone()),
             (FLAGS, _) => Origin::Flag(Flags::name_of(key.name)),
+            (flag, _) if flag.starts_with("--") => Origin::Flag(flag.to_owned()),
             _ => Origin::Default,
         }
     }
@@ -183,6 +185,9 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Layer, ConfigError> {
 /// The parser's error. If the refused line has a character that only looks like ASCII, the error names it too.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError {
     let path = path.to_owned();
+    if advice::is_configuration(text) {
+        return ConfigError::EtcdFile { path };
+    }
     let lookalike = source.span().and_then(|span| {
         let line = text.get(..span.start)?.split('\n').count();
         // A comment may have any character.
@@ -232,6 +237,15 @@ fn unknown_in_file(path: &Path, key: String) -> ConfigError {
         origin: Origin::File(path.to_owned()),
         allowed: known.join(", "),
     }
+}
+
+/// What etcd's flags say. Each is a layer under its own name, which errors then show.
+pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
+    flags.etcd.settings().map(|(flag, name, text)| {
+        let mut layer = Layer::new(flag);
+        layer.set(name, typed(schema::find(name).expect("every flag sets a key"), &text));
+        layer
+    })
 }
 
 /// What the command line says.

@@ -74,6 +74,8 @@ mod tests {
             ("storage_options.scrub_interval_s", [SCRUB_MIN_INTERVAL_S, SCRUB_MAX_INTERVAL_S]),
             ("leader_priority", [0, LEADER_PRIORITY_MAX]),
             ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
+            ("kv.history_min_age_s", [1, HISTORY_MAX_AGE_S]),
+            ("initial_cluster", [2, aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT as u64]),
             ("kv.max_txn_ops", [1, TXN_OPS_CEILING_COUNT as u64]),
             ("kv.max_request_bytes", [REQUEST_MIN_BYTES, REQUEST_CEILING_BYTES as u64]),
             ("advertise_client_urls", [CLIENT_URLS_MAX_COUNT as u64; 2]),

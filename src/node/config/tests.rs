@@ -586,3 +586,6 @@ fn every_key_can_be_set_by_the_environment() {
         }
     }
 }
+
+mod etcd;
+mod initial_cluster;

@@ -9,6 +9,7 @@ use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
 use aspen_raft::consensus::start::{
     ELECTION_WAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS, REPLICATION_LAG_MAX_ENTRIES, VERSION_RAISED_AFTER_MS,
 };
+use aspen_store::disk::METADATA_FILE;
 use aspen_store::disk_space::{DISK_RESERVE_DEFAULT_MAX_BYTES, DISK_RESERVE_DEFAULT_MIN_BYTES};
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
 use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
@@ -20,6 +21,7 @@ use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
 };
+use super::{Storage, initial_cluster};
 use crate::logging;
 
 /// Highest node id that can be set. The cluster assigns ids above the highest that it has seen, and never
@@ -68,6 +70,9 @@ pub(super) const SCRUB_MAX_INTERVAL_S: u64 = 31 * 24 * 60 * 60;
 
 /// Most revisions of history. The history takes disk space on every node.
 pub(super) const HISTORY_MAX_REVISIONS: u64 = 1_000_000_000;
+
+/// Longest time for which history is kept by its age: a year.
+pub(super) const HISTORY_MAX_AGE_S: u64 = 366 * 24 * 60 * 60;
 
 /// Lowest limit of a request's size. A smaller number is taken for a mistake in the unit.
 pub(super) const REQUEST_MIN_BYTES: u64 = 1024;
@@ -123,6 +128,8 @@ pub(super) fn check(
     )?;
     within(loaded, "leader_priority", config.leader_priority.into(), 0..=LEADER_PRIORITY_MAX)?;
     check_kv(loaded)?;
+    initial_cluster::check(loaded)?;
+    check_etcd_cluster(loaded)?;
     if config.control_backend == ControlBackend::Hiqlite {
         hiqlite::check(loaded)?;
     }
@@ -132,11 +139,29 @@ pub(super) fn check(
     check_secret_key(loaded)
 }
 
+/// Refuses to start a cluster of one in an environment that was written for a larger cluster of etcd.
+fn check_etcd_cluster(loaded: &Loaded) -> Result<(), ConfigError> {
+    let (config, count) = (&loaded.config, loaded.etcd_variables.member_count);
+    if count < 2 || !config.starts_alone() || !matches!(config.read_join_ticket(), Ok(None)) {
+        return Ok(());
+    }
+    let has_data = match config.control_backend {
+        ControlBackend::Raft => {
+            config.storage == Storage::Redb && config.data_dir.join(METADATA_FILE).exists()
+        }
+        ControlBackend::Hiqlite => {
+            config.hiqlite.mode == hiqlite::HiqliteMode::Remote || config.data_dir.join("hiqlite").exists()
+        }
+    };
+    if has_data { Ok(()) } else { Err(ConfigError::EtcdInitialCluster { count }) }
+}
+
 fn check_kv(loaded: &Loaded) -> Result<(), ConfigError> {
     let kv = &loaded.config.kv;
     if let Some(revisions) = kv.history_revisions {
         within(loaded, "kv.history_revisions", revisions, 1..=HISTORY_MAX_REVISIONS)?;
     }
+    within(loaded, "kv.history_min_age_s", kv.history_min_age_s, 1..=HISTORY_MAX_AGE_S)?;
     within(loaded, "kv.max_txn_ops", kv.max_txn_ops as u64, 1..=limits::TXN_OPS_CEILING_COUNT as u64)?;
     let allowed = REQUEST_MIN_BYTES..=limits::REQUEST_CEILING_BYTES as u64;
     within(loaded, "kv.max_request_bytes", kv.max_request_bytes as u64, allowed)

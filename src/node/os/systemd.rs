@@ -13,6 +13,7 @@ use std::time::Duration;
 use aspen_model::{ClusterStatus, NodeState};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use sd_notify::NotifyState;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -34,6 +35,16 @@ pub(crate) fn still_starting(progress: &str) {
 /// The node's ports are open and its parts run.
 pub fn ready(status: &ClusterStatus) {
     notify(&[NotifyState::Ready, NotifyState::Status(&sentence(status))]);
+}
+
+/// Reports a node that waits for its cluster as started and alive, until it is dropped. Otherwise the start of the first
+/// machine would block until the last one is installed.
+pub(crate) async fn keep_waiting(status: BootstrapStatus) {
+    loop {
+        let sentence = status.sentence().replace('\n', " ");
+        notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
+        tokio::time::sleep(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
+    }
 }
 
 /// The node reads its settings again.

@@ -8,6 +8,7 @@ use aspen_access::{AccessList, Configured};
 use aspen_api::{ClientPort, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
+use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
@@ -18,13 +19,18 @@ use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::{EndpointSettings, LinkTimeouts, NodeEndpoint};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
+use crate::bootstrap::by_name::InitialCluster;
+use crate::bootstrap::by_name::member::declare_initial_members;
+use crate::bootstrap::by_name::newcomer::Newcomer;
 use crate::bootstrap::join::{ComeIn, ComeInError};
 use crate::config::{Bootstrap, Config, NetworkProfile, PeerSetting};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
+use crate::os::systemd;
 
 /// What a node starts from.
 pub(crate) struct Resources {
@@ -35,6 +41,8 @@ pub(crate) struct Resources {
     pub(crate) endpoint: Arc<NodeEndpoint>,
     /// The initial members, if the settings ask for a static bootstrap.
     pub(crate) founders: Option<Founders>,
+    /// The names and the secret by which nodes find each other, if the settings have them.
+    pub(crate) initial_cluster: Option<InitialCluster>,
     pub(crate) access: AccessList,
     pub(crate) tls: Option<Tls>,
     /// The ticket to join a cluster with, if the node was given one.
@@ -72,7 +80,7 @@ impl Resources {
             config.secret_key_file.as_deref(),
             config.credentials_dir.as_deref(),
         )?;
-        let come_in = match read_join_ticket(&config) {
+        let mut come_in = match read_join_ticket(&config) {
             // The ticket is a secret, which is deleted once it was used.
             Err(error) if has_joined(&medium, &data_dir, &identity)? => {
                 tracing::info!("the node has already joined, so it starts without its join ticket: {error}");
@@ -87,7 +95,14 @@ impl Resources {
         {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
+        let initial_cluster = InitialCluster::of(&config)?;
         medium.claim(&config, data_dir.path(), come_in.is_some())?;
+        let mut waiting = None;
+        if let Some(cluster) = initial_cluster.as_ref().filter(|_| come_in.is_none()) {
+            // On the heap: it holds a whole endpoint.
+            let found = Box::pin(find_by_name(cluster, &config, &data_dir, &identity, asked_to_stop));
+            (come_in, waiting) = found.await?;
+        }
         let pass = come_in.as_ref().map(|come_in| come_in.relay_pass(&identity));
         let reach =
             Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass };
@@ -97,6 +112,7 @@ impl Resources {
                 Box::pin(come_in.settle(&config, medium.disk(), data_dir.path(), &identity, &reach));
             asked_to_stop.run_until_cancelled(settled).await.ok_or(ComeInError::Stopped)??;
         }
+        drop(waiting);
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let book = book(&config, &metadata)?;
         let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
@@ -114,10 +130,47 @@ impl Resources {
         let settings = endpoint_settings(&config, &identity, reach, http_addr, access.clone());
         let endpoint = Box::pin(NodeEndpoint::bind(settings, metadata.clone(), book)).await?;
 
-        let resources =
-            Self { config, data_dir, medium, metadata, endpoint, founders, access, tls, come_in, http_addr };
+        let resources = Self {
+            config,
+            data_dir,
+            medium,
+            metadata,
+            endpoint,
+            founders,
+            initial_cluster,
+            access,
+            tls,
+            come_in,
+            http_addr,
+        };
         Ok((resources, Listeners { client: listener, metrics, relay }))
     }
+}
+
+/// Has a node without an ID find its cluster. Returns the ticket that a member issued for it, now or at an earlier start,
+/// and the task that tells systemd about a wait.
+async fn find_by_name(
+    cluster: &InitialCluster,
+    config: &Config,
+    data_dir: &DataDir,
+    identity: &Identity,
+    asked_to_stop: &CancellationToken,
+) -> Result<(Option<ComeIn>, Option<AbortOnDropHandle<()>>), NodeError> {
+    refuse_missing_metadata(&Medium::DataDir, data_dir)?;
+    let open = || Metadata::open_unnamed(data_dir.path(), identity.public_key());
+    let (mut metadata, mut waiting) = (open()?, None);
+    if !metadata.is_named() {
+        let status = BootstrapStatus::new("looking for its cluster");
+        waiting = Some(AbortOnDropHandle::new(tokio::spawn(systemd::keep_waiting(status.clone()))));
+        let (bind_addr, timeouts) = (config.iroh_addr, link_timeouts(config));
+        Newcomer { cluster, identity, bind_addr, timeouts, status }.settle(metadata, asked_to_stop).await?;
+        metadata = open()?;
+    }
+    // A node that got its ID in another way has no use for a ticket that an earlier start left.
+    let ticket = metadata.roster().ticket.filter(|_| !metadata.is_named() || metadata.came_in());
+    let come_in = ticket.map(|ticket| ComeIn::new(&ticket, config)).transpose()?;
+    let is_current = |come_in: &ComeIn| metadata.cluster_id().is_none_or(|own| own == come_in.cluster_id());
+    Ok((come_in.filter(is_current), waiting))
 }
 
 /// Whether a cluster has allotted a node id to the directory. A node that was refused has its metadata already.
@@ -153,12 +206,7 @@ pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeEr
     Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
 }
 
-fn metadata(
-    config: &Config,
-    medium: &Medium,
-    data_dir: &DataDir,
-    identity: &Identity,
-) -> Result<Metadata, NodeError> {
+fn refuse_missing_metadata(medium: &Medium, data_dir: &DataDir) -> Result<(), NodeError> {
     let path = data_dir.path().join(METADATA_FILE);
     // The metadata is made first. To make it anew beside a log would give that log another owner.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
@@ -166,6 +214,16 @@ fn metadata(
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
         return Err(NodeError::MetadataMissing { path, holds });
     }
+    Ok(())
+}
+
+fn metadata(
+    config: &Config,
+    medium: &Medium,
+    data_dir: &DataDir,
+    identity: &Identity,
+) -> Result<Metadata, NodeError> {
+    refuse_missing_metadata(medium, data_dir)?;
     let metadata =
         Metadata::open_on(&*medium.disk(), data_dir.path(), config.node_id, identity.public_key())?;
     if metadata.recovery().is_some() {
@@ -183,6 +241,7 @@ pub(crate) fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, 
             tracing::warn!("ignoring a peer stored by the previous run: {error}");
         }
     }
+    declare_initial_members(&book, metadata)?;
     for setting in &config.peers {
         let peer = peer(setting)?;
         book.set_host_names(peer.info.public_key, setting.host_names());
@@ -230,10 +289,10 @@ pub(crate) fn peer(setting: &PeerSetting) -> Result<Peer, NodeError> {
     }
 }
 
-/// The nodes that this one is to found a cluster with: those that the configuration names, and no others.
+/// The nodes that this one is to found a cluster with: those that the configuration names, or those that it found by name.
 fn founders(config: &Config, metadata: &Metadata) -> Result<Option<Founders>, NodeError> {
     if config.bootstrap != Bootstrap::Static {
-        return Ok(None);
+        return Ok(metadata.roster().founders());
     }
     let own = (metadata.node_id(), metadata.public_key());
     let mut named = Vec::new();
@@ -255,13 +314,17 @@ fn endpoint_settings(
         secret_key: identity.secret_key().clone(),
         reach,
         mdns: config.iroh_mdns,
-        timeouts: match config.network_profile {
-            NetworkProfile::Lan => LinkTimeouts::lan(),
-            NetworkProfile::Wan => LinkTimeouts::wan(),
-        },
+        timeouts: link_timeouts(config),
         access,
         http_addr: Some(http_addr),
         serves_relay: config.serve_relay.is_some(),
+    }
+}
+
+fn link_timeouts(config: &Config) -> LinkTimeouts {
+    match config.network_profile {
+        NetworkProfile::Lan => LinkTimeouts::lan(),
+        NetworkProfile::Wan => LinkTimeouts::wan(),
     }
 }
 

@@ -64,7 +64,10 @@ fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .
         Some(count) => {
             tasks.keep("history", &services.state, move |state| compactor::keep_bounded(state, count));
         }
-        None => tasks.keep("history", &services.state, compactor::keep_recent),
+        None => {
+            let min_age = Duration::from_secs(config.kv.history_min_age_s);
+            tasks.keep("history", &services.state, move |state| compactor::keep_recent(state, min_age));
+        }
     }
     tasks.once("log-bounds", *started, move |StartedRaft { raft, reader, .. }| {
         snapshot_policy::keep_bounded(raft, reader, every_entries, every_bytes)

@@ -21,6 +21,9 @@ pub const COMPACT_WAIT_MS: u64 = 20_000;
 
 const _: () = assert!(COMPACT_WAIT_MS + limits::REQUEST_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);
 
+/// Age below which history is kept by default. Kubernetes compacts every 5 minutes, and counts on the 5 minutes before that.
+pub const HISTORY_MIN_AGE_S: u64 = 15 * 60;
+
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Purge steps in flight while a long backlog of small rows is left. One step for each round trip deletes only 10,000
@@ -43,10 +46,10 @@ pub async fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) {
     }
 }
 
-/// Keeps the last 15 minutes of history unless a disk needs the space, and bounds the rest in revisions and in bytes.
+/// Keeps the history of the last `min_age` unless a disk needs the space, and bounds the rest in revisions and in bytes.
 /// Runs until it is dropped.
-pub async fn keep_recent(state: Arc<ReplicatedState>) {
-    let (mut checks, mut retention) = (Checks::new(&state), Retention::default());
+pub async fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) {
+    let (mut checks, mut retention) = (Checks::new(&state), Retention::new(min_age));
     let mut has_warned = false;
     loop {
         let extent = checks.next().await;
@@ -67,7 +70,8 @@ pub async fn keep_recent(state: Arc<ReplicatedState>) {
         {
             has_warned = true;
             tracing::warn!(
-                "disk space is low on a member: compacting history newer than 15 minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
+                "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
+                min_age.as_secs().div_ceil(60),
                 ByteSize(retention::max_bytes(Some(reserve)))
             );
         }

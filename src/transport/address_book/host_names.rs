@@ -3,7 +3,7 @@
 //! Like any address, those are only places to try: the handshake proves who answers.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use aspen_model::PublicKey;
@@ -52,9 +52,28 @@ impl FromStr for HostName {
     }
 }
 
+impl HostName {
+    /// An entry of `initial_cluster`: a host name or an IP address, with or without a port.
+    ///
+    /// # Errors
+    /// If it is neither.
+    pub fn of_member(text: &str, default_port: u16) -> Result<Self, ParseHostNameError> {
+        let text = text.trim().to_ascii_lowercase();
+        if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return Ok(Self { host: ip.to_string(), port: default_port });
+        }
+        match text.parse::<SocketAddr>() {
+            Ok(addr) if addr.port() != 0 => Ok(Self { host: addr.ip().to_string(), port: addr.port() }),
+            _ if text.contains(':') => text.parse(),
+            _ => format!("{text}:1").parse().map(|name| Self { port: default_port, ..name }),
+        }
+    }
+}
+
 impl fmt::Display for HostName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
 

@@ -27,7 +27,7 @@ const RETRY_MIN_MS: u64 = 1_000;
 /// Longest pause between two lookups for a lost peer. Records of dynamic DNS are cached for longer.
 const RETRY_MAX_MS: u64 = 8_000;
 
-type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
+pub(crate) type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
 
 /// Keeps the addresses of all host names in the address book. It never ends.
 pub async fn resolve_host_names(dialer: Dialer) {
@@ -61,7 +61,7 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
             Err(error) if !has_failed => {
                 has_failed = true;
                 tracing::warn!(
-                    "cannot resolve the peer address {name}: {error}. The node keeps trying; check the name in `peers` and this machine's DNS"
+                    "cannot resolve the peer address {name}: {error}. The node keeps trying; check the name in `peers` or `initial_cluster`, and this machine's DNS"
                 );
             }
             Err(_) => {}
@@ -76,7 +76,7 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
 }
 
 /// Waits for the running lookup, or for a new one. After a timeout the lookup stays in `running`.
-async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io::Result<Vec<SocketAddr>> {
     let mut lookup = running.take().map_or_else(|| start(name.clone()), Ok)?;
     let Ok(answer) = timeout(Duration::from_millis(LOOKUP_TIMEOUT_MS), &mut lookup).await else {
         *running = Some(lookup);

@@ -13,7 +13,9 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 
 use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, REFUSED, protocol_of};
+use crate::wire::messages::{
+    ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, REFUSED, protocol_of,
+};
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
 /// about more of them.
@@ -124,8 +126,8 @@ impl EndpointHooks for HandshakeCheck {
         if connection.side() == Side::Client {
             return AfterHandshakeOutcome::Accept;
         }
-        // Strangers may use these protocols alone, which ask them for a ticket.
-        if [ALPN_JOIN, ALPN_CLIENT].contains(&protocol_of(connection)) {
+        // Strangers may use these protocols alone, which ask them for a ticket or the cluster secret.
+        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
         let key = public_key(&connection.remote_id());

@@ -30,13 +30,15 @@ pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
 pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 /// Strangers that come with a ticket.
 pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
+/// Nodes that know a host name and the cluster secret.
+pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
 /// Sessions between the node servers of members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
 /// Calls to agents, with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
-pub(crate) const ALPNS: [&[u8]; 6] =
-    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_ACTOR, ALPN_AGENT];
+pub(crate) const ALPNS: [&[u8]; 7] =
+    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_ACTOR, ALPN_AGENT];
 
 /// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
 /// for other messages, which `legacy.rs` recognizes.

@@ -5,7 +5,7 @@
 //! than it is.
 //!
 //! # Invariants
-//! - Unless a disk is short of space, a revision stays readable for `KEEP_MS` after it was the newest one.
+//! - Unless a disk is short of space, a revision stays readable for `min_age` after it was the newest one.
 //! - Older history exceeds `HISTORY_DEFAULT_REVISIONS` in all, or `OLD_MAX_BYTES`, by at most a tenth.
 
 use std::collections::VecDeque;
@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use super::CHECK_INTERVAL_MS;
 
-/// Age below which history is kept. Kubernetes compacts every 5 minutes, and counts on the 5 minutes before that.
-const KEEP_MS: u64 = 15 * 60 * 1_000;
+/// Revisions whose times are remembered. A longer `min_age` spreads them further apart than one for each check.
+const SAMPLES_MAX_COUNT: u32 = 4_096;
 
 /// Bytes of overwritten and deleted values in older history. Every snapshot copies them.
 const OLD_MAX_BYTES: u64 = 256 * 1024 * 1024;
@@ -49,31 +49,37 @@ pub(super) fn max_bytes(short_disk_reserve: Option<u64>) -> u64 {
 }
 
 /// What one node knows of the age and the size of the history.
-#[derive(Default)]
 pub(super) struct Retention {
-    /// When revisions were first seen, the oldest first: one for each check within `KEEP_MS`.
+    /// Age below which history is kept.
+    min_age: Duration,
+    /// When revisions were first seen, the oldest first: at most one for each check within `min_age`.
     recent: VecDeque<(Instant, Revision)>,
-    /// A revision that existed `KEEP_MS` ago.
+    /// A revision that existed `min_age` ago.
     old: Revision,
     sizes: Option<Sizes>,
 }
 
 impl Retention {
+    pub(super) fn new(min_age: Duration) -> Self {
+        Self { min_age, recent: VecDeque::new(), old: Revision::default(), sizes: None }
+    }
+
     /// Notes the newest revision of this moment.
     pub(super) fn note(&mut self, newest: Revision) {
         let now = Instant::now();
-        if self.recent.back().is_none_or(|(_, last)| *last != newest) {
+        let spacing = self.min_age / SAMPLES_MAX_COUNT;
+        if self.recent.back().is_none_or(|(seen, last)| *last != newest && now - *seen >= spacing) {
             self.recent.push_back((now, newest));
         }
         while let Some(&(seen, revision)) = self.recent.front()
-            && now - seen >= Duration::from_millis(KEEP_MS)
+            && now - seen >= self.min_age
         {
             self.old = revision;
             self.recent.pop_front();
         }
     }
 
-    /// Whether a compaction at this revision may take history of the last `KEEP_MS`.
+    /// Whether a compaction at this revision may take history of the last `min_age`.
     pub(super) fn is_recent(&self, revision: Revision) -> bool {
         revision > self.old
     }

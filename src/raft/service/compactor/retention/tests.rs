@@ -2,6 +2,8 @@ use std::convert::Infallible;
 
 use super::*;
 
+const KEEP_MS: u64 = super::super::HISTORY_MIN_AGE_S * 1_000;
+
 const MIB: u64 = 1024 * 1024;
 const KEEP_S: u64 = KEEP_MS / 1_000;
 
@@ -16,7 +18,12 @@ struct Leader {
 impl Leader {
     fn with_values_of(value_bytes: u64) -> Self {
         let extent = Extent { newest: Revision(1), compacted: Revision(0) };
-        Self { retention: Retention::default(), extent, value_bytes, short_disk_reserve: None }
+        Self {
+            retention: Retention::new(Duration::from_millis(KEEP_MS)),
+            extent,
+            value_bytes,
+            short_disk_reserve: None,
+        }
     }
 
     async fn run(&mut self, seconds: u64, writes_per_s: u64) {
@@ -81,7 +88,7 @@ async fn small_history_is_kept_at_any_age() {
 async fn after_a_restart_all_history_counts_as_recent() {
     let mut leader = Leader::with_values_of(MIB);
     leader.run(KEEP_S - 1, 1).await;
-    leader.retention = Retention::default();
+    leader.retention = Retention::new(Duration::from_millis(KEEP_MS));
     leader.run(KEEP_S, 0).await;
     assert_eq!(leader.extent.compacted, Revision(0));
     leader.run(1, 0).await;

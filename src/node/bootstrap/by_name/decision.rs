@@ -1,0 +1,156 @@
+//! Decides what a node without a log does, from one poll of all names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{ClusterId, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::roster::Roster;
+use aspen_transport::bootstrap::by_name::Standing;
+
+use super::poll::{Polled, Reached};
+
+/// What follows from a poll.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// Nothing yet, for this reason.
+    Wait(String),
+    /// Every name leads to a new node. They are the initial members, with IDs in the order of the names.
+    Bootstrap(NodeId, Roster),
+    /// A cluster exists.
+    Join(Existing),
+}
+
+/// A cluster that a new node has found.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Existing {
+    pub cluster_id: ClusterId,
+    pub own_name: String,
+    /// The members that answered, each with the name that led to it.
+    pub members: Vec<(String, Peer)>,
+    /// The keys that they have recorded under this node's name.
+    pub replaces: BTreeSet<PublicKey>,
+}
+
+/// `dialed_as` has the names under which other nodes have lately reached this one.
+pub(super) fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
+    let own_name = own_name(dialed_as, poll);
+    let clusters: BTreeSet<ClusterId> = members(poll).map(|(_, cluster_id, ..)| cluster_id).collect();
+    let decided = match clusters.into_iter().collect::<Vec<_>>()[..] {
+        [] => bootstrap(own_key, own_name, poll),
+        [cluster_id] => own_name.map(|own_name| Decision::Join(existing(cluster_id, own_name, poll))),
+        _ => {
+            let each: Vec<String> =
+                members(poll).map(|(name, id, ..)| format!("{name} is in {id}")).collect();
+            Err(format!(
+                "the names lead to different clusters ({}). Stop the nodes of the wrong cluster, and empty their data directories",
+                each.join(", ")
+            ))
+        }
+    };
+    decided.unwrap_or_else(Decision::Wait)
+}
+
+/// The name of a node that has stored other initial members than these. It may still bootstrap with them.
+pub(super) fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
+    let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Standing::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
+    poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())
+}
+
+type Recorded = BTreeMap<String, PublicKey>;
+
+fn members(poll: &[Polled]) -> impl Iterator<Item = (&String, ClusterId, Peer, &Recorded)> {
+    let reached = poll.iter().flat_map(|(name, reached)| reached.iter().map(move |reached| (name, reached)));
+    reached.filter_map(|(name, reached)| match reached {
+        Reached::Other(info, Standing::Member { cluster_id, node_id, keys }) => {
+            Some((name, *cluster_id, Peer { node_id: *node_id, info: info.clone() }, keys))
+        }
+        _ => None,
+    })
+}
+
+fn existing(cluster_id: ClusterId, own_name: &str, poll: &[Polled]) -> Existing {
+    Existing {
+        cluster_id,
+        own_name: own_name.to_owned(),
+        members: members(poll).map(|(name, _, peer, _)| (name.clone(), peer)).collect(),
+        replaces: members(poll).filter_map(|(.., keys)| keys.get(own_name).copied()).collect(),
+    }
+}
+
+/// The one name that leads to this node. Behind NAT, a node may not reach itself under it.
+fn own_name<'p>(dialed_as: &BTreeSet<String>, poll: &'p [Polled]) -> Result<&'p str, String> {
+    let is_own = |(name, reached): &&Polled| match reached[..] {
+        [Reached::Own] => true,
+        [Reached::Failed(_)] => dialed_as.contains(name),
+        _ => false,
+    };
+    match poll.iter().filter(is_own).map(|(name, _)| name.as_str()).collect::<Vec<_>>()[..] {
+        [name] => Ok(name),
+        [] => Err(format!(
+            "no name in initial_cluster leads to this node alone{}. Check its name and iroh_addr, or let it join with a ticket",
+            problems(poll, None).iter().map(|problem| format!("; {problem}")).collect::<String>()
+        )),
+        ref names => {
+            Err(format!("{} all lead to this node: each name must lead to its own node", names.join(", ")))
+        }
+    }
+}
+
+/// Why names do not lead to exactly one node that has proved the secret.
+fn problems(poll: &[Polled], own_name: Option<&str>) -> Vec<String> {
+    let others = poll.iter().filter(|(name, _)| Some(name.as_str()) != own_name);
+    let problem = |(name, reached): &Polled| match &reached[..] {
+        [Reached::Failed(reason)] => Some(format!("{name} {reason}")),
+        [_] => None,
+        several => Some(format!("{name} leads to {} different nodes", several.len())),
+    };
+    others.filter_map(problem).collect()
+}
+
+fn bootstrap(
+    own_key: PublicKey,
+    own_name: Result<&str, String>,
+    poll: &[Polled],
+) -> Result<Decision, String> {
+    let own_name = own_name?;
+    let problems = problems(poll, Some(own_name));
+    if !problems.is_empty() {
+        return Err(format!(
+            "{}. Any of the listed nodes may hold a cluster's data, so a new cluster needs an answer from all of them",
+            problems.join("; ")
+        ));
+    }
+    let own_names: Vec<String> = poll.iter().map(|(name, _)| name.clone()).collect();
+    let (mut roster, mut own_id) = (Roster::default(), NodeId(0));
+    for (node_id, (name, reached)) in (1..).map(NodeId).zip(poll) {
+        let info = match &reached[..] {
+            _ if name == own_name => {
+                own_id = node_id;
+                NodeInfo { public_key: own_key, ..NodeInfo::default() }
+            }
+            [Reached::Other(info, Standing::New { names, .. })] if *names == own_names => info.clone(),
+            [Reached::Other(_, Standing::New { names, .. })] => {
+                return Err(format!(
+                    "{name} lists {}, but this node lists {}: give all nodes the same initial_cluster",
+                    names.join(","),
+                    own_names.join(",")
+                ));
+            }
+            _ => {
+                return Err(format!(
+                    "{name} does not bootstrap a cluster: it has bootstrap = \"manual\", or a data directory that was created without initial_cluster"
+                ));
+            }
+        };
+        if let Some((other, _)) = roster.keys.iter().find(|(_, key)| **key == info.public_key) {
+            return Err(format!(
+                "{other} and {name} lead to the same key: each name needs its own node and key"
+            ));
+        }
+        roster.keys.insert(name.clone(), info.public_key);
+        roster.initial.insert(node_id, info);
+    }
+    Ok(Decision::Bootstrap(own_id, roster))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,46 @@
+//! Asks the nodes that a name leads to for their standing.
+
+use aspen_model::NodeInfo;
+use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
+use aspen_transport::bootstrap::by_name::{Answer, Request, Standing};
+use futures::future::join_all;
+
+/// A node that a name leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reached {
+    /// This node.
+    Own,
+    /// A node that has proved the secret.
+    Other(NodeInfo, Standing),
+    /// No such node. The reason is a phrase that follows the name.
+    Failed(String),
+}
+
+/// A name, and the nodes that it leads to. There is at least one entry.
+pub(super) type Polled = (String, Vec<Reached>);
+
+pub(super) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {
+    join_all(names.iter_mut().map(|name| one(caller, name))).await
+}
+
+pub(super) async fn one(caller: &Caller, polled: &mut PolledName) -> Polled {
+    let name = polled.name.to_string();
+    let nodes = match caller.find(polled).await {
+        Ok(nodes) => nodes,
+        Err(reason) => return (name, vec![Reached::Failed(reason)]),
+    };
+    let dialed = (nodes.len() == 1).then(|| name.clone());
+    (name, join_all(nodes.into_iter().map(|node| ask(caller, node, dialed.clone()))).await)
+}
+
+async fn ask(caller: &Caller, node: NodeInfo, dialed: Option<String>) -> Reached {
+    if node.public_key == caller.own_key() {
+        return Reached::Own;
+    }
+    match caller.call(&node, Request::Standing { dialed }).await {
+        Ok(Answer::Standing(standing)) => Reached::Other(node, standing),
+        Ok(Answer::Refused(reason)) => Reached::Failed(format!("answers: {reason}")),
+        Ok(Answer::Admitted(_)) => Reached::Failed("answered a different request".to_owned()),
+        Err(reason) => Reached::Failed(reason),
+    }
+}

@@ -1,0 +1,153 @@
+//! What to do instead of etcd's flags that a node does not accept, and instead of its YAML file.
+//!
+//! Such a flag is refused and never ignored, because most of them promise a cluster or a protection.
+
+use std::ffi::OsString;
+
+use clap::CommandFactory;
+
+use crate::config::flags::Flags;
+
+/// Flags without their dashes, and the advice for them. A `*` stands for any ending. The first match counts.
+const ADVICE: &[(&[&str], &str)] = &[
+    (&["name"], "leave it out, because members have numeric IDs, which the cluster assigns"),
+    (&["config-file"], "write the settings as TOML and pass --config, or pass them as flags (docs/etcd.md)"),
+    (&["listen-peer-urls"], "use --iroh-addr IP:PORT, which is a UDP port"),
+    (&["initial-advertise-peer-urls"], "leave it out, because nodes announce their own addresses"),
+    (
+        &["initial-cluster-state"],
+        "leave it out, because a new node finds out whether its cluster exists; --bootstrap manual only joins",
+    ),
+    (&["initial-cluster-token"], "give all nodes the same --cluster-secret-file"),
+    (
+        &["discovery*"],
+        "list the hosts in --initial-cluster, and give all of them the same --cluster-secret-file",
+    ),
+    (
+        &["peer-*", "experimental-peer-*"],
+        "leave it out, because nodes always encrypt their traffic and authenticate each other by their keys",
+    ),
+    (&["force-new-cluster"], "stop the node and run `aspen-node recover`"),
+    (&["wal-dir"], "leave it out, because the log is always in --data-dir"),
+    (
+        &["quota-backend-bytes"],
+        "leave it out, because the disk is the limit; storage_options.disk_reserve_bytes keeps space free",
+    ),
+    (&["listen-client-http-urls"], "leave it out, because --listen-client-urls serves both HTTP and gRPC"),
+    (&["auto-tls", "self-signed-cert-validity"], "create a certificate, and pass --cert-file and --key-file"),
+    (&["client-cert-file", "client-key-file"], "leave it out, because a node is never its own TLS client"),
+    (
+        &["client-crl-file", "client-cert-allowed-hostname"],
+        "use a CA in --trusted-ca-file that signs only the permitted clients, or restrict them with users and roles",
+    ),
+    (
+        &["cipher-suites", "tls-min-version", "tls-max-version"],
+        "leave it out, because TLS 1.2 and 1.3 are fixed",
+    ),
+    (&["cors"], "put a reverse proxy in front of the node if pages of other origins must call it"),
+    (
+        &["auth-token", "auth-token-ttl", "bcrypt-cost"],
+        "leave it out, because tokens and password hashes are fixed",
+    ),
+    (
+        &["logger", "log-outputs", "log-output", "enable-log-rotation", "log-rotation-config-json"],
+        "use --log-format; logs go to the journal or to standard error",
+    ),
+    (&["debug", "log-package-levels"], "use --log-level or --log-filter"),
+    (&["metrics"], "leave it out, because /metrics always has all metrics"),
+    (
+        &["enable-pprof", "enable-distributed-tracing", "distributed-tracing-*"],
+        "leave it out, and use /metrics and `aspen doctor`",
+    ),
+    (
+        &["corrupt-check-time", "compact-hash-check-*"],
+        "leave it out, because nodes always verify checksums; storage_options.scrub_interval_s sets how often",
+    ),
+    (
+        &["enable-grpc-gateway", "pre-vote", "strict-reconfig-check"],
+        "leave it out, because that feature is always on",
+    ),
+    (&["enable-v2", "v2-deprecation"], "leave it out, because Aspen serves only the v3 API"),
+    (&["proxy", "proxy-*"], "use `aspen connect`, or `etcd grpc-proxy` in front of the nodes"),
+    (&["unsafe-no-fsync"], "use --storage memory for data that may be lost"),
+    (
+        &[
+            "experimental-*",
+            "feature-gates",
+            "backend-*",
+            "bootstrap-defrag-threshold-megabytes",
+            "compaction-*",
+            "downgrade-check-time",
+            "grpc-keepalive-*",
+            "initial-election-tick-advance",
+            "max-concurrent-streams",
+            "max-learners",
+            "max-snapshots",
+            "max-wals",
+            "memory-mlock",
+            "raft-read-timeout",
+            "raft-write-timeout",
+            "snapshot-catchup-entries",
+            "socket-reuse-*",
+            "warning-*",
+            "watch-progress-notify-interval",
+        ],
+        "leave it out, because it tunes a part of etcd that has no such setting here",
+    ),
+];
+
+/// Keys of etcd's YAML file that are not the names of flags.
+const YAML_TABLES: [&str; 2] = ["client-transport-security", "peer-transport-security"];
+
+fn advice(flag: &str) -> Option<&'static str> {
+    let matches =
+        |pattern: &&str| pattern.strip_suffix('*').map_or(flag == *pattern, |start| flag.starts_with(start));
+    ADVICE.iter().find(|(patterns, _)| patterns.iter().any(matches)).map(|(_, advice)| *advice)
+}
+
+/// Whether `aspen-node` has a flag of this name.
+pub(super) fn is_accepted(flag: &str) -> bool {
+    Flags::command().get_arguments().any(|argument| argument.get_long() == Some(flag))
+}
+
+/// One message for each of etcd's flags in `arguments` that a node does not accept. It never repeats a value.
+pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
+    let refusal = |argument: OsString| {
+        let argument = argument.into_string().ok()?;
+        // Go programs accept one dash too.
+        let flag = argument.strip_prefix('-')?.trim_start_matches('-').split('=').next()?;
+        advice(flag).map(|advice| format!("etcd's flag --{flag} is not supported: {advice}"))
+    };
+    arguments.into_iter().filter_map(refusal).collect()
+}
+
+/// Whether text that is not valid TOML looks like a configuration file of etcd, in YAML or JSON.
+pub(crate) fn is_configuration(text: &str) -> bool {
+    let keys = text.lines().filter_map(|line| Some(line.split_once(':')?.0.trim_matches([' ', '{', '"'])));
+    keys.filter(|key| !key.contains([' ', '=', '#'])).any(|key| {
+        YAML_TABLES.contains(&key) || advice(key).is_some() || (key.contains('-') && is_accepted(key))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_accepted_flag_is_refused() {
+        let command = Flags::command();
+        for flag in command.get_arguments().filter_map(|argument| argument.get_long()) {
+            assert_eq!(advice(flag), None, "--{flag}");
+        }
+    }
+
+    #[test]
+    fn every_unsupported_flag_is_named_without_its_value() {
+        let arguments =
+            ["--name", "proxy", "--data-dir=x", "-initial-cluster-token=hidden", "--peer", "--peer-key-file"];
+        let refusals = refusals(arguments.map(OsString::from));
+        let flags: Vec<_> = refusals.iter().map(|refusal| refusal.split(' ').nth(2).unwrap()).collect();
+        assert_eq!(flags, ["--name", "--initial-cluster-token", "--peer-key-file"]);
+        assert!(!refusals.concat().contains("hidden"));
+    }
+}

@@ -1,0 +1,34 @@
+//! What a node records about the names in its setting `initial_cluster`.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{Founders, NodeId, NodeInfo, PublicKey};
+use serde::{Deserialize, Serialize};
+
+/// The members by name. It is stored in the metadata: fields are only ever added at the end.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    /// The key of the member that each name last led to.
+    pub keys: BTreeMap<String, PublicKey>,
+    /// The initial members, if this node is one of them.
+    pub initial: BTreeMap<NodeId, NodeInfo>,
+    /// The join ticket that a member issued for this node, which is a secret until it is redeemed.
+    pub ticket: Option<String>,
+}
+
+impl Roster {
+    /// The IDs and keys of the initial members, if this node is one of them.
+    pub fn founders(&self) -> Option<Founders> {
+        let mut initial = self.initial.iter().map(|(node_id, info)| (*node_id, info.public_key));
+        Some(Founders::new(initial.next()?, initial))
+    }
+}
+
+impl std::fmt::Debug for Roster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Roster")
+            .field("keys", &self.keys)
+            .field("initial", &self.initial)
+            .finish_non_exhaustive()
+    }
+}

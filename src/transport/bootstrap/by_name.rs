@@ -1,0 +1,98 @@
+//! Calls between nodes that know only each other's host names and a shared secret (ADR 0052).
+//!
+//! The caller learns the key at an address (`key_scan`), connects to that key, and sends one request. Each side proves
+//! the secret with an HMAC of the connection's TLS exporter (`secret`).
+//!
+//! # Invariants
+//! - A caller that has not proved the secret gets no answer, and changes nothing.
+//! - An answer without a valid proof is never used.
+//! - A request has at most `NAME_REQUEST_MAX_BYTES`, and every wait has a timeout.
+
+pub mod caller;
+mod key_scan;
+pub mod secret;
+pub mod server;
+pub mod waiting_port;
+
+use std::collections::BTreeMap;
+
+use aspen_model::{ClusterId, Founders, NodeId, PublicKey};
+use serde::{Deserialize, Serialize};
+
+use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
+use crate::ticket::join::JoinSecret;
+
+/// Names in `initial_cluster`. Raft gains nothing from more voters, and each name is polled.
+pub const INITIAL_CLUSTER_MAX_COUNT: usize = 15;
+
+/// Largest request: one name, and a key from each other name.
+pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
+
+/// Largest answer: all names with their keys.
+pub(crate) const NAME_ANSWER_MAX_BYTES: u64 = 16 * 1024;
+
+const _: () = assert!(NAME_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
+
+/// The code that closes a connection whose caller has not proved the secret.
+const WRONG_SECRET: u32 = 401;
+
+/// The code that closes a connection to a node without a secret.
+const NO_SECRET: u32 = 404;
+
+/// A message with its sender's proof of the secret.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Proved<T> {
+    pub proof: [u8; 32],
+    pub message: T,
+}
+
+/// What a node asks. Variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Asks for the callee's [`Standing`].
+    Standing {
+        /// The name that was dialed, if it leads to the callee alone. A node behind NAT learns its own name from it.
+        dialed: Option<String>,
+    },
+    /// Asks a member for a join ticket.
+    Admit {
+        /// The caller's name.
+        name: String,
+        /// The keys that members have recorded under that name.
+        replaces: Vec<PublicKey>,
+    },
+}
+
+/// What a node answers. Variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// The answer to [`Request::Standing`].
+    Standing(Standing),
+    /// The secret of a join ticket for one node.
+    Admitted(JoinSecret),
+    /// Why the caller gets no ticket now.
+    Refused(String),
+}
+
+/// Whether a node belongs to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// It has no log, and is ready to bootstrap a cluster.
+    New {
+        /// Its `initial_cluster`, sorted.
+        names: Vec<String>,
+        /// The initial members, once it has stored them.
+        founders: Option<Founders>,
+    },
+    /// It has no log, and does not bootstrap a cluster by names.
+    Manual,
+    /// It has a log, or was admitted to a cluster.
+    Member {
+        /// Its cluster.
+        cluster_id: ClusterId,
+        /// Its ID.
+        node_id: NodeId,
+        /// The key that it has recorded under each name.
+        keys: BTreeMap<String, PublicKey>,
+    },
+}

@@ -1,0 +1,136 @@
+//! Finds the nodes that a name leads to, and calls them.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use aspen_model::{NodeInfo, PublicKey, limits};
+use futures::future::join_all;
+use iroh::Endpoint;
+use iroh::endpoint::{Connection, ConnectionError, VarInt};
+use tokio::time::timeout;
+
+use super::key_scan::scan;
+use super::secret::{Binding, ClusterSecret, Role};
+use super::{Answer, NAME_ANSWER_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
+use crate::address_book::host_names::HostName;
+use crate::discovery::dns::{Lookup, resolve};
+use crate::endpoint::NodeEndpoint;
+use crate::ticket::node::{endpoint_addr, public_key};
+use crate::wire::frame::{StreamError, next_len, read_rest, write_message};
+use crate::wire::messages::{self, ALPN_NAME, PEER_ADDRESSES_MAX_COUNT};
+
+/// A name that is polled. It keeps a lookup that has timed out, so that a slow resolver costs one thread.
+pub struct PolledName {
+    /// The name.
+    pub name: HostName,
+    lookup: Option<Lookup>,
+}
+
+impl PolledName {
+    /// A name that was not looked up yet.
+    pub fn new(name: HostName) -> Self {
+        Self { name, lookup: None }
+    }
+}
+
+/// The calling side of an endpoint.
+#[derive(Clone)]
+pub struct Caller {
+    pub(super) iroh: Endpoint,
+    pub(super) bind_addr: SocketAddr,
+    pub(super) connect_timeout: Duration,
+    pub(super) secret: ClusterSecret,
+}
+
+impl Caller {
+    /// Calls from the endpoint of a running node.
+    pub fn new(endpoint: &NodeEndpoint, secret: ClusterSecret) -> Self {
+        let (bind_addr, connect_timeout) = (endpoint.reach.bind_addr, endpoint.timeouts.connect);
+        Self { iroh: endpoint.iroh.clone(), bind_addr, connect_timeout, secret }
+    }
+
+    /// This node's key.
+    pub fn own_key(&self) -> PublicKey {
+        public_key(&self.iroh.id())
+    }
+
+    /// The nodes that answer at the addresses of a name: at least one, and possibly this one. Their keys are unverified.
+    ///
+    /// # Errors
+    /// Why none answers, as a phrase that follows the name.
+    pub async fn find(&self, polled: &mut PolledName) -> Result<Vec<NodeInfo>, String> {
+        let resolved = resolve(&polled.name, &mut polled.lookup).await;
+        let mut addresses = resolved.map_err(|error| format!("does not resolve ({error})"))?;
+        // The endpoint has one socket, which reaches one address family.
+        addresses.retain(|addr| addr.is_ipv4() == self.bind_addr.is_ipv4());
+        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+        if addresses.is_empty() {
+            return Err(format!("has no address of the same IP version as iroh_addr ({})", self.bind_addr));
+        }
+        let scans = join_all(addresses.iter().map(|addr| scan(*addr, self.connect_timeout))).await;
+        let (mut nodes, mut failures) = (Vec::<NodeInfo>::new(), Vec::new());
+        for (addr, scanned) in addresses.into_iter().zip(scans) {
+            match scanned {
+                Err(reason) => failures.push(format!("UDP {addr}: {reason}")),
+                Ok(key) => match nodes.iter_mut().find(|node| node.public_key == key) {
+                    Some(node) => node.addresses.push(addr),
+                    None => {
+                        nodes.push(NodeInfo { public_key: key, addresses: vec![addr], ..NodeInfo::default() })
+                    }
+                },
+            }
+        }
+        if nodes.is_empty() {
+            return Err(format!("is not reachable ({})", failures.join(", ")));
+        }
+        Ok(nodes)
+    }
+
+    /// Sends one request, and returns the answer of a node that has proved the secret.
+    ///
+    /// # Errors
+    /// Why there is no such answer, as a phrase that follows the node's name.
+    pub async fn call(&self, node: &NodeInfo, request: Request) -> Result<Answer, String> {
+        let addr = endpoint_addr(node).ok_or("presents an invalid key")?;
+        let connected = timeout(self.connect_timeout, messages::connect(&self.iroh, addr, ALPN_NAME)).await;
+        let connected = connected.map_err(|_| "is not reachable (the handshake timed out)")?;
+        let connection = connected.map_err(|error| format!("is not reachable ({error:#})"))?;
+        let limit = match request {
+            Request::Standing { .. } => self.connect_timeout,
+            Request::Admit { .. } => Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS),
+        };
+        let binding = Binding::of(&connection);
+        let request = Proved { proof: self.secret.prove(Role::Caller, &binding), message: request };
+        let answer = match timeout(limit, exchange(&connection, &request)).await {
+            Ok(Ok(answer)) if self.secret.accepts(&answer.proof, Role::Callee, &binding) => {
+                Ok(answer.message)
+            }
+            Ok(Ok(_)) => Err(OTHER_SECRET.to_owned()),
+            Ok(Err(error)) => Err(explain(&connection, &error)),
+            Err(_) => Err(format!("did not answer within {} ms", limit.as_millis())),
+        };
+        connection.close(VarInt::from_u32(0), b"answered");
+        answer
+    }
+}
+
+const OTHER_SECRET: &str = "has a different cluster secret: give all nodes the same cluster_secret_file";
+
+async fn exchange(connection: &Connection, request: &Proved<Request>) -> Result<Proved<Answer>, StreamError> {
+    let (mut send, mut recv) = connection.open_bi().await.map_err(std::io::Error::from)?;
+    write_message(&mut send, request).await?;
+    let len = next_len(&mut recv, NAME_ANSWER_MAX_BYTES).await?.ok_or(StreamError::Truncated)?;
+    read_rest(&mut recv, len).await
+}
+
+fn explain(connection: &Connection, error: &StreamError) -> String {
+    let closed_with = |code| matches!(connection.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == VarInt::from_u32(code));
+    if closed_with(WRONG_SECRET) {
+        OTHER_SECRET.to_owned()
+    } else if closed_with(NO_SECRET) {
+        "runs without initial_cluster: give all nodes the same initial_cluster and cluster_secret_file"
+            .to_owned()
+    } else {
+        format!("did not answer ({error})")
+    }
+}

@@ -1,0 +1,109 @@
+//! Learns the public key of the node at an address, as `ssh-keyscan` does.
+//!
+//! iroh dials only keys that it already knows. This begins a plain QUIC handshake, notes the key that the node presents,
+//! and aborts. No handshake completes, so the key is only a hint until a connection to it has proved the secret.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use aspen_model::PublicKey;
+use noq::crypto::rustls::QuicClientConfig;
+use rustls::client::ResolvesClientCert;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
+
+use crate::wire::messages::ALPN_NAME;
+
+/// Returns the key that the node at `addr` presents, or why there is none.
+pub(super) async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
+    let any = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let endpoint = noq::Endpoint::client(SocketAddr::new(any, 0)).map_err(|error| error.to_string())?;
+    let recorder = Arc::new(KeyRecorder::default());
+    let connecting = endpoint.connect_with(client_config(recorder.clone()), addr, "aspen.invalid");
+    let ended = tokio::time::timeout(timeout, connecting.map_err(|error| error.to_string())?).await;
+    recorder.0.get().copied().ok_or_else(|| match ended {
+        Ok(Err(error)) => format!("it is restarting or runs an older version; {error}"),
+        Ok(Ok(_)) | Err(_) => "no answer".to_owned(),
+    })
+}
+
+fn client_config(recorder: Arc<KeyRecorder>) -> noq::ClientConfig {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut tls = rustls::ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("ring supports TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(recorder)
+        .with_client_cert_resolver(Arc::new(NoRawKey));
+    tls.alpn_protocols = vec![ALPN_NAME.to_vec()];
+    tls.enable_sni = false;
+    noq::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("ring has QUIC's cipher suite")))
+}
+
+/// Offers a raw public key, without which iroh ends the handshake at once. It is aborted before that key is due.
+#[derive(Debug)]
+struct NoRawKey;
+
+impl ResolvesClientCert for NoRawKey {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        None
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        true
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// Records the server's key, and trusts nothing.
+#[derive(Debug, Default)]
+struct KeyRecorder(OnceLock<PublicKey>);
+
+impl ServerCertVerifier for KeyRecorder {
+    fn verify_server_cert(
+        &self,
+        raw_key: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        // The SubjectPublicKeyInfo of an Ed25519 key ends with the key (RFC 8410).
+        if let Some(key) = raw_key.last_chunk() {
+            self.0.set(PublicKey(*key)).ok();
+        }
+        Err(CertificateError::UnknownIssuer.into())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(CertificateError::UnknownIssuer.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(CertificateError::UnknownIssuer.into())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,74 @@
+//! The shared secret, and its proofs.
+//!
+//! A proof is HMAC-SHA-256, keyed with the secret, of the sender's role and 32 bytes from the connection's TLS exporter
+//! (RFC 8446, section 7.5). The exporter depends on the whole handshake, so a proof is valid on no other connection. The
+//! role keeps a callee from returning the caller's proof. The secret itself is never sent, and no key is derived from it.
+
+use std::fmt;
+
+use iroh::endpoint::Connection;
+use ring::hmac;
+use subtle::ConstantTimeEq;
+
+/// The label of the exporter. It must stay stable.
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-aspen-cluster-secret";
+
+/// The secret that all nodes of a cluster share.
+#[derive(Clone)]
+pub struct ClusterSecret(hmac::Key);
+
+/// The sender of a proof. The numbers must stay stable.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Caller = 1,
+    Callee = 2,
+}
+
+/// Bytes that only the two ends of one connection know.
+pub(super) struct Binding([u8; 32]);
+
+impl Binding {
+    pub(super) fn of(connection: &Connection) -> Self {
+        let mut bytes = [0; 32];
+        let exported = connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]);
+        exported.expect("the handshake is complete, and TLS exports 32 bytes");
+        Self(bytes)
+    }
+}
+
+impl ClusterSecret {
+    /// The secret with these bytes.
+    pub fn new(secret: &[u8]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
+    }
+
+    pub(super) fn prove(&self, role: Role, binding: &Binding) -> [u8; 32] {
+        let tag = hmac::sign(&self.0, &[&[role as u8], &binding.0[..]].concat());
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
+
+    pub(super) fn accepts(&self, proof: &[u8; 32], role: Role, binding: &Binding) -> bool {
+        self.prove(role, binding).ct_eq(proof).into()
+    }
+}
+
+impl fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClusterSecret")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_is_valid_only_with_its_secret_its_role_and_its_connection() {
+        let (secret, binding) = (ClusterSecret::new(b"one"), Binding([1; 32]));
+        let proof = secret.prove(Role::Caller, &binding);
+        assert!(secret.accepts(&proof, Role::Caller, &binding));
+        assert!(!ClusterSecret::new(b"two").accepts(&proof, Role::Caller, &binding));
+        assert!(!secret.accepts(&proof, Role::Callee, &binding));
+        assert!(!secret.accepts(&proof, Role::Caller, &Binding([2; 32])));
+    }
+}

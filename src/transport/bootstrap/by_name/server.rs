@@ -1,0 +1,77 @@
+//! Checks a caller's proof of the secret, and answers its request.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use aspen_access::log_throttle::LogThrottle;
+use aspen_model::PublicKey;
+use futures::future::BoxFuture;
+use iroh::endpoint::{Connection, SendStream, VarInt};
+use tokio::time::timeout;
+
+use super::secret::{Binding, ClusterSecret, Role};
+use super::{Answer, NAME_REQUEST_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
+use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::ticket::node::public_key;
+use crate::wire::frame::{WIRE_REQUEST_READ_TIMEOUT_MS, read_first_within, write_message};
+
+type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
+
+/// The answering side of an endpoint.
+pub struct NameServer {
+    secret: ClusterSecret,
+    handler: Handler,
+    refusals: Mutex<LogThrottle>,
+}
+
+impl NameServer {
+    /// `handler` gets the key and the request of each caller that has proved the secret.
+    pub fn new<F>(
+        secret: ClusterSecret,
+        handler: impl Fn(PublicKey, Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
+        let handler: Handler = Box::new(move |key, request| Box::pin(handler(key, request)));
+        Self { secret, handler, refusals: Mutex::default() }
+    }
+
+    /// Serves one connection, and returns whether its caller proved the secret. `slot` is dropped once it has.
+    pub(crate) async fn serve<S>(&self, connection: &Connection, slot: S) -> bool {
+        let Some((mut send, request)) = read_request(connection).await else {
+            connection.close(VarInt::from_u32(0), b"no valid request");
+            return false;
+        };
+        let (key, binding) = (public_key(&connection.remote_id()), Binding::of(connection));
+        if !self.secret.accepts(&request.proof, Role::Caller, &binding) {
+            connection.close(VarInt::from_u32(WRONG_SECRET), b"the cluster secret differs");
+            let due =
+                self.refusals.lock().expect("no code panics while it holds this lock").note(Instant::now());
+            if let Some(count) = due {
+                tracing::warn!(%key, count, "rejected a node that has a different cluster secret");
+            }
+            return false;
+        }
+        drop(slot);
+        let message = (self.handler)(key, request.message).await;
+        let answer = Proved { proof: self.secret.prove(Role::Callee, &binding), message };
+        if write_message(&mut send, &answer).await.is_ok() {
+            // The caller closes once it has read the answer.
+            timeout(Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS), connection.closed()).await.ok();
+        }
+        connection.close(VarInt::from_u32(0), b"answered");
+        true
+    }
+}
+
+/// Closes a connection to a node that has no secret.
+pub(crate) fn refuse(connection: &Connection) {
+    connection.close(VarInt::from_u32(NO_SECRET), b"this node has no cluster secret");
+}
+
+async fn read_request(connection: &Connection) -> Option<(SendStream, Proved<Request>)> {
+    let limit = Duration::from_millis(WIRE_REQUEST_READ_TIMEOUT_MS);
+    let (send, mut recv) = timeout(limit, connection.accept_bi()).await.ok()?.ok()?;
+    Some((send, read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?))
+}
