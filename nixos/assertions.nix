@@ -17,6 +17,7 @@ let
       "secret_key_file"
       "http_token_file"
       "join_ticket_file"
+      "cluster_secret_file"
     ]
     ++ map (name: "hiqlite.${name}") (
       lib.intersectLists (lib.attrNames (cfg.settings.hiqlite or { })) [
@@ -32,10 +33,27 @@ in
 [
   {
     assertion =
-      cfg.nodeId != null || cfg.joinTicketFile != null || (cfg.peers != { } && cfg.secretKeyFile != null);
+      cfg.nodeId != null
+      || cfg.initialCluster != [ ]
+      || cfg.joinTicketFile != null
+      || (cfg.peers != { } && cfg.secretKeyFile != null);
     message = ''
       services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or
-      set services.aspen.joinTicketFile, with which the cluster assigns one.
+      set services.aspen.initialCluster or joinTicketFile, with which the cluster assigns one.
+    '';
+  }
+  {
+    assertion = (cfg.initialCluster != [ ]) == (cfg.clusterSecretFile != null);
+    message = ''
+      services.aspen.initialCluster and clusterSecretFile are needed together: set both, with the same values
+      on all nodes.
+    '';
+  }
+  {
+    assertion = cfg.initialCluster == [ ] || (cfg.nodeId == null && cfg.peers == { });
+    message = ''
+      services.aspen.initialCluster is set together with nodeId or peers: remove those two. The cluster assigns
+      the IDs, and a node that has run before keeps its own.
     '';
   }
   {
@@ -72,7 +90,7 @@ in
     message = ''
       services.aspen.settings has ${lib.concatStringsSep ", " secretSettings}: the node runs as a user of its
       own, which cannot read root's files. Use services.aspen.secretKeyFile, httpTokenFile, joinTicketFile,
-      hiqlite.secretRaftFile and hiqlite.secretApiFile; systemd passes those to the node.
+      clusterSecretFile, hiqlite.secretRaftFile and hiqlite.secretApiFile; systemd passes those to the node.
     '';
   }
   {

@@ -37,7 +37,7 @@ let
   );
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
-  # the 16 characters or more that Hiqlite wants. --check-config would need the real secrets and certificates.
+  # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
   configFile =
     let
       unchecked = format.generate "aspen.toml" settings;
@@ -48,7 +48,7 @@ let
             umask 077
             mkdir credentials
             for name in ${toString (lib.attrNames credentials)}; do
-              echo stand-in-of-a-secret > credentials/$name
+              echo stand-in-of-a-secret-of-the-machine > credentials/$name
             done
             CREDENTIALS_DIRECTORY=$PWD/credentials \
               ${lib.getExe' cfg.package "aspen-node"} --config ${unchecked} --print-config >/dev/null
@@ -61,6 +61,7 @@ let
     iroh-secret-key = cfg.secretKeyFile;
     http-token = cfg.httpTokenFile;
     join-ticket = cfg.joinTicketFile;
+    cluster-secret = cfg.clusterSecretFile;
     hiqlite-secret-raft = cfg.hiqlite.secretRaftFile;
     hiqlite-secret-api = cfg.hiqlite.secretApiFile;
   };
@@ -119,6 +120,32 @@ in
         The node's ID in its cluster. It never changes, and is never used again for another machine or
         an empty disk. Leave it out with {option}`joinTicketFile`: the cluster then assigns it. A node
         with a {option}`secretKeyFile` finds it in {option}`peers` by its key.
+      '';
+    };
+
+    initialCluster = mkOption {
+      type = types.listOf types.nonEmptyStr;
+      default = [ ];
+      example = [
+        "berlin.example.com"
+        "paris.example.com"
+        "rome.example.com"
+      ];
+      description = ''
+        Host names or IP addresses of all nodes, this one included, each with an optional UDP port. With
+        {option}`clusterSecretFile`, the same configuration on all machines forms one cluster, and a node that lost
+        its data replaces its old member. It takes the place of {option}`nodeId`, {option}`peers` and
+        {option}`secretKeyFile`.
+      '';
+    };
+
+    clusterSecretFile = mkOption {
+      type = secretFile;
+      default = null;
+      example = "/run/secrets/aspen-cluster-secret";
+      description = ''
+        File with the secret that the nodes of {option}`initialCluster` share: 32 or more random ASCII characters.
+        Anyone who has it can become a member.
       '';
     };
 
@@ -263,7 +290,7 @@ in
       description = ''
         Content of {file}`/etc/aspen/aspen.toml`: any key of
         [aspen.example.toml](../aspen.example.toml). The options of {option}`services.aspen` set
-        `node_id`, `peers`, `client_keys` and `iroh_relay`; secrets and TLS have options of their own.
+        `node_id`, `initial_cluster`, `peers`, `client_keys` and `iroh_relay`; secrets and TLS have options of their own.
       '';
       type = types.submodule {
         freeformType = format.type;
@@ -430,6 +457,7 @@ in
 
     services.aspen.settings = {
       node_id = lib.mkIf (cfg.nodeId != null) cfg.nodeId;
+      initial_cluster = lib.mkIf (cfg.initialCluster != [ ]) cfg.initialCluster;
       iroh_relay = cfg.relay;
       peers = lib.mapAttrsToList (
         _: peer:

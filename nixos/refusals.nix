@@ -68,6 +68,14 @@ let
     settings.http_addr = "192.0.2.1:4600";
     inherit peers;
   };
+  byName = {
+    initialCluster = [
+      "berlin"
+      "paris"
+      "rome"
+    ];
+    clusterSecretFile = "/run/secrets/cluster";
+  };
   hiqlite = {
     nodeId = 1;
     hiqlite = {
@@ -113,8 +121,8 @@ let
 
   rootsFile = setting: ''
     services.aspen.settings has ${setting}: the node runs as a user of its own, which cannot read root's files. Use
-    services.aspen.secretKeyFile, httpTokenFile, joinTicketFile, hiqlite.secretRaftFile and hiqlite.secretApiFile;
-    systemd passes those to the node.
+    services.aspen.secretKeyFile, httpTokenFile, joinTicketFile, clusterSecretFile, hiqlite.secretRaftFile and
+    hiqlite.secretApiFile; systemd passes those to the node.
   '';
   withoutSecret = options: ''
     services.aspen.settings.control_backend is "hiqlite", and ${options} is not set: nodes and clients of a
@@ -132,7 +140,23 @@ let
       ];
       says = ''
         services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or set
-        services.aspen.joinTicketFile, with which the cluster assigns one.
+        services.aspen.initialCluster or joinTicketFile, with which the cluster assigns one.
+      '';
+    };
+    "names without a secret" = {
+      given = removeAttrs byName [ "clusterSecretFile" ];
+      says = ''
+        services.aspen.initialCluster and clusterSecretFile are needed together: set both, with the same values on
+        all nodes.
+      '';
+    };
+    "names with a node id" = {
+      given = byName // {
+        nodeId = 1;
+      };
+      says = ''
+        services.aspen.initialCluster is set together with nodeId or peers: remove those two. The cluster assigns
+        the IDs, and a node that has run before keeps its own.
       '';
     };
     "no entry of its own" = {
@@ -316,6 +340,9 @@ let
     "a token in the store" = {
       httpTokenFile = stored;
     };
+    "a cluster secret in the store" = {
+      clusterSecretFile = stored;
+    };
     "a ticket in the store" = {
       joinTicketFile = stored;
     };
@@ -402,6 +429,17 @@ let
     // {
       "test: a good node" = expect (sentences good) [ ];
       "test: a good node's types" = expect (hasRightTypes good) true;
+      "test: one configuration for all nodes" = expect (sentences byName) [ ];
+      "test: the names and the secret reach the node" =
+        expect
+          [
+            (evaluate byName).services.aspen.settings.initial_cluster
+            (evaluate byName).systemd.services.aspen.serviceConfig.LoadCredential
+          ]
+          [
+            byName.initialCluster
+            [ "cluster-secret:/run/secrets/cluster" ]
+          ];
       "test: a good node of Hiqlite" = expect (sentences hiqlite) [ ];
       "test: a good node of Hiqlite's types" = expect (hasRightTypes hiqlite) true;
       "test: a good client of Hiqlite" = expect (sentences hiqliteClient) [ ];
