@@ -44,6 +44,7 @@ declare -A ABOUT=(
   [etcd-clients]='test suites of four etcd clients'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
   [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
+  [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
   [openapi]='generated requests against the OpenAPI description'
   [default-build]='type check with the features that a plain build uses'
   [rustdoc]='documentation of the crates, private items included'
@@ -323,6 +324,7 @@ installing_steps() {
     ! find_cargo_deny || cargo fetch --locked || true
     scripts/test-console.sh --check || true
     scripts/test-nat.sh --check || true
+    scripts/test-deploy.sh --check || true
     scripts/test-hosts.sh --root || true
     for script in check-monitoring test-openapi test-kubernetes check-nix etcd-clients; do
       "scripts/$script.sh" --prepare || true
@@ -346,6 +348,7 @@ single_host_steps() {
 network_steps() {
   step_if_possible nat
   step_if_possible kubernetes
+  step_if_possible deploy
 }
 
 # The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.

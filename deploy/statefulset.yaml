@@ -1,0 +1,116 @@
+# Three nodes of Aspen on Kubernetes. docs/operating/deploy.md says how to create the Secret `aspen`.
+
+# Gives each pod its name. Nodes must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: aspen-peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: aspen
+  ports:
+    - { name: peer, port: 4601, protocol: UDP }
+---
+# Clients connect here.
+apiVersion: v1
+kind: Service
+metadata:
+  name: aspen
+spec:
+  selector:
+    app.kubernetes.io/name: aspen
+  ports:
+    - { name: client, port: 4600 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: aspen
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: aspen
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: aspen
+spec:
+  serviceName: aspen-peers
+  # --initial-cluster lists one name for each replica.
+  replicas: 3
+  # No pod becomes ready alone.
+  podManagementPolicy: Parallel
+  # A node that has replaced a member is ready a few seconds before it votes.
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: aspen
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: aspen
+    spec:
+      automountServiceAccountToken: false
+      # Kubernetes would set variables that begin with ASPEN_.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        # Otherwise each mount makes the node's key readable by the group, and the node refuses it.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: aspen
+      containers:
+        - name: aspen
+          image: localhost/aspen:0.1.0
+          args:
+            - --initial-cluster=aspen-0.aspen-peers,aspen-1.aspen-peers,aspen-2.aspen-peers
+            - --http-addr=0.0.0.0:4600
+            - --metrics-addr=0.0.0.0:2381
+          env:
+            # For `aspen` inside the pod. The node finds both secrets in /run/secrets by itself.
+            - { name: ASPEN_TOKEN_FILE, value: /run/secrets/http-token }
+          ports:
+            - { name: client, containerPort: 4600 }
+            - { name: peer, containerPort: 4601, protocol: UDP }
+            - { name: metrics, containerPort: 2381 }
+          # There is no liveness probe, because a new node opens its TCP ports only once it has found its cluster.
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 5
+          resources:
+            requests: { cpu: 100m, memory: 512Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: secrets, mountPath: /run/secrets, readOnly: true }
+      volumes:
+        - name: secrets
+          secret:
+            secretName: aspen
+            # 0440
+            defaultMode: 288
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }
