@@ -282,6 +282,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/leases/{id}", get(http::leases::show).delete(http::leases::revoke))
         .route("/leases/{id}/renew", post(http::leases::renew))
         .route("/backup", get(http::backup::backup))
+        .route("/backup/stored", post(http::backup::stored))
         .route("/restore", post(http::backup::restore))
         .route("/init", post(http::cluster::init))
         .route("/add-learner", post(http::cluster::add_learner))

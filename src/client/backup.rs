@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use aspen_model::json::RestoreForm;
+use aspen_model::json::{RestoreForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{Reply, RestoreStep, limits};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
+use serde::de::IgnoredAny;
 
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
@@ -36,6 +37,17 @@ impl KvClient {
         let call = Call::new(Method::GET, "/backup?format=2", Bytes::new(), Repeat::Freely, deadline);
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
+    }
+
+    /// Reports that a backup has reached its destination, for the audit log and the metric of the last backup.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn report_stored_backup(&self, location: &str) -> Result<(), ClientError> {
+        let deadline = Deadline::after(self.inner.timeout);
+        let body = to_json(&StoredBackupForm { location: location.to_owned() });
+        let call = Call::new(Method::POST, "/backup/stored", body, Repeat::Freely, deadline);
+        self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
     }
 
     /// Does one step of a restore.

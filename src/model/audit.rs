@@ -11,6 +11,9 @@ use super::{AuditRecord, NodeId};
 const TEXT_MAX_BYTES: usize = 400;
 
 impl AuditRecord {
+    /// The action that says that a backup has reached its destination. Nodes search for it, so it must stay stable.
+    pub const BACKUP_STORED: &str = "backup stored";
+
     /// The record of an operation that begins now.
     pub fn begin(NodeId(node_id): NodeId, user: &str, action: &str, detail: &str) -> Self {
         let (at_ms, id) = (now_ms(), Uuid::new_v4().as_u64_pair().1);

@@ -33,6 +33,7 @@ pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, Le
 pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
     AbortRestoreForm, BeginRestoreForm, CommitRestoreForm, RaiseRevisionForm, RestoreChunkForm, RestoreForm,
+    StoredBackupForm,
 };
 pub use write::{
     CompactForm, CompareForm, CompareOp, CompareWith, DeleteRangeForm, OpForm, PrefixForm, PutForm,

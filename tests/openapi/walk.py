@@ -124,6 +124,7 @@ def clients(api):
 
 def backup(api):
     assert api("GET /backup", query={"format": 2}).startswith(b"ASPENBAK")
+    api("POST /backup/stored", {"location": "/mnt/backup/monday.aspen"})
     restore = str(uuid.UUID(int=2))
     api("POST /restore", {"begin": {"id": restore, "revision": 1}}, status=409)
     api("POST /restore", {"begin": {"id": restore, "revision": 1, "replace": True}})

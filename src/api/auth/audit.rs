@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use aspen_model::KvError;
 use aspen_model::auth_change::Change;
 use aspen_model::json::ClientForm;
 use aspen_raft::service::Services;
@@ -46,6 +47,11 @@ impl FromRequestParts<Arc<Shared>> for Audit {
 }
 
 impl Audit {
+    /// Records that a backup has reached its destination.
+    pub(crate) async fn note_backup(self, service: &Services, location: &str) -> Result<(), KvError> {
+        service.audit.note_backup(&self.user, location).await
+    }
+
     /// Runs an operation and records it.
     pub(crate) async fn run<T, E: Display>(
         self,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use aspen_model::json::{Encoding, RestoreForm, WriteReplyForm};
+use aspen_model::json::{Encoding, RestoreForm, StoredBackupForm, WriteReplyForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{AuthError, BackupOrigin, Request, WriteReply, key_count};
 use aspen_store::backup::{VERSION, is_old_chunk, to_format_1};
@@ -51,6 +51,16 @@ pub(crate) async fn backup(
     let pieces = if format == VERSION { pieces } else { pieces.map_ok(to_format_1()).boxed() };
     let revoked = shared.revocation(&sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked))))
+}
+
+/// Records that a backup has reached its destination, which only its receiver can know.
+pub(crate) async fn stored(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    body: JsonBody<StoredBackupForm>,
+) -> Result<Json<StoredBackupForm>, ApiError> {
+    audit.note_backup(shared.service_for("backups")?, &body.value.location).await?;
+    Ok(Json(body.value))
 }
 
 /// Does one step of a restore.

@@ -7,6 +7,14 @@ use super::{Encoding, FormError};
 use crate::restore_step::Step;
 use crate::{BackupTotals, RestoreId, RestoreStep, Revision, signed};
 
+/// `POST /backup/stored`: a backup that has reached its destination.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoredBackupForm {
+    /// Where it is, for the audit log.
+    pub location: String,
+}
+
 /// Exactly one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -107,6 +107,10 @@ const NODE: &[Metric] = &[
         "aspen_cluster_is_fault_tolerant",
         "1 if `aspen doctor` on this node finds that the cluster survives the loss of any one member or relay",
     ),
+    gauge(
+        "aspen_backup_last_success_timestamp_seconds",
+        "Unix time at which a backup of the cluster was last stored at its destination; 0 if none is recorded",
+    ),
     gauge("aspen_cluster_version", "Cluster version, which determines the requests that the cluster accepts"),
     gauge("aspen_cluster_version_supported", "Newest cluster version that this node's binary supports"),
 ];

@@ -7,6 +7,7 @@ use aspen_model::{ClusterStatus, ClusterVersion, NodeState, Role};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::NodeAgents;
 use aspen_raft::consensus::observe;
+use aspen_raft::service::audit::AuditLog;
 use aspen_store::state::StateReader;
 
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.
@@ -14,6 +15,22 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 
 /// Pause between two diagnoses, each of which asks every member for its report.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
+
+/// Pause between two searches for a newer backup, each of which may read the whole audit log.
+const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
+
+/// Keeps the time of the last stored backup in a gauge. It comes from the replicated audit log, so all members report the
+/// same time, also after a restart. Runs until it is dropped.
+pub(crate) async fn keep_last_backup(audit: AuditLog) {
+    let mut known_ms = 0;
+    loop {
+        if let Some(last_ms) = audit.last_backup_ms(known_ms).await {
+            known_ms = last_ms;
+            metrics::gauge!("aspen_backup_last_success_timestamp_seconds").set(last_ms as f64 / 1e3);
+        }
+        tokio::time::sleep(Duration::from_millis(BACKUP_SEARCH_INTERVAL_MS)).await;
+    }
+}
 
 /// Keeps the result of `aspen doctor` in a gauge. Runs until it is dropped.
 pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {

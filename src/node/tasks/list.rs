@@ -99,6 +99,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         placement::keep(&raft, &services, &*agents).await;
     });
     tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
+    tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
     tasks.keep("removal", &services.replica, removal::watch);
     tasks.once("leaders", &started.raft, observe::log_leaders);
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });

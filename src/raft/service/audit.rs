@@ -8,8 +8,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
-use aspen_model::{AuditRecord, KvError, Noop, Request};
+use aspen_model::{AuditRecord, KvError, Noop, Request, limits};
 use aspen_store::runtime;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -26,6 +27,10 @@ const RECORD_TIMEOUT_MS: u64 = 30_000;
 
 /// Outcomes that are written in the background at a time.
 const PENDING_MAX_COUNT: usize = 256;
+
+/// How far a backup's time may be ahead of this node's clock. A later time comes from a wrong clock, and would hide that
+/// backups have stopped.
+const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
 
 /// Writes a record to this node's own log. The journal gets the fields `ASPEN_AUDIT_USER` and so on.
 pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
@@ -84,6 +89,29 @@ impl AuditLog {
         let record = AuditRecord::begin(self.replica.node_id(), user, action, detail).done();
         log(&record);
         self.record_later(record);
+    }
+
+    /// Records that a backup has reached its destination, and waits until the record is committed.
+    ///
+    /// # Errors
+    /// If the cluster cannot write.
+    pub async fn note_backup(&self, user: &str, location: &str) -> Result<(), KvError> {
+        let action = AuditRecord::BACKUP_STORED;
+        let record = AuditRecord::begin(self.replica.node_id(), user, action, location).done();
+        log(&record);
+        self.record(record, limits::REQUEST_TIMEOUT_MS).await
+    }
+
+    /// The time of the last stored backup, or 0 if this node's state has none. `known_ms` is the previous result, and
+    /// only later records are read. Returns `None` while the state is unreadable, or older than before a restart.
+    pub async fn last_backup_ms(&self, known_ms: u64) -> Option<u64> {
+        if !self.replica.is_recovered() {
+            return None;
+        }
+        let until_ms = now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
+        let since_ms = if known_ms <= until_ms { known_ms } else { 0 };
+        let last = self.replica.reader().last_audited_ms(AuditRecord::BACKUP_STORED, since_ms..=until_ms);
+        Some(last.await.ok()?.unwrap_or(since_ms))
     }
 
     /// The newest records in this node's state, the oldest of them first.

@@ -4,7 +4,7 @@
 //! There are at most `RECORDS_MAX_COUNT` rows. An outcome that was recorded is never replaced.
 
 use std::collections::VecDeque;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use aspen_model::AuditRecord;
 use prost::Message;
@@ -57,6 +57,24 @@ pub(crate) fn newest(tables: &Tables, count: usize) -> Result<Vec<AuditRecord>, 
     rows.iter().map(|(key, sealed)| unseal_message(Table::Meta, key, sealed)).collect()
 }
 
+/// The time of the newest record of an action, among those whose time is in `times_ms`.
+pub(crate) fn last_time_ms(
+    tables: &Tables,
+    action: &str,
+    times_ms: RangeInclusive<u64>,
+) -> Result<Option<u64>, StateError> {
+    let first = [PREFIX, &times_ms.start().to_be_bytes()].concat();
+    let mut last = None;
+    for row in tables.rows(Table::Meta, (Bound::Included(&first[..]), RECORDS.1))? {
+        let (key, sealed) = row?;
+        let record: AuditRecord = unseal_message(Table::Meta, &key, &sealed)?;
+        if record.action == action && times_ms.contains(&record.at_ms) {
+            last = Some(record.at_ms);
+        }
+    }
+    Ok(last)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +91,16 @@ mod tests {
         }
         assert_eq!(newest(&tables, 10).unwrap(), [begun(1), begun(2).done()]);
         assert_eq!(newest(&tables, 1).unwrap(), [begun(2).done()]);
+    }
+
+    #[test]
+    fn the_last_time_of_an_action_ignores_other_actions_and_other_times() {
+        let mut tables = TableWriter::default();
+        for (at_ms, action) in [(3, "a"), (1, "a"), (4, "b"), (9, "a")] {
+            add(&mut tables, &AuditRecord { action: action.to_owned(), ..begun(at_ms) }).unwrap();
+        }
+        let last = |times_ms| last_time_ms(&tables, "a", times_ms).unwrap();
+        assert_eq!([last(0..=9), last(0..=8), last(3..=3), last(4..=8)], [Some(9), Some(3), Some(3), None]);
     }
 
     #[test]

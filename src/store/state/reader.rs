@@ -213,6 +213,19 @@ impl StateReader {
         self.state.look(|tables| audit::newest(tables, count))
     }
 
+    /// The time of the newest audit record of an action, among those whose time is in `times_ms`.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn last_audited_ms(
+        &self,
+        action: &'static str,
+        times_ms: std::ops::RangeInclusive<u64>,
+    ) -> Result<Option<u64>, StateError> {
+        let read = move |tables: &_, _: &dyn Fn() -> bool| audit::last_time_ms(tables, action, times_ms);
+        self.state.look_in_task(Turn::Last, read).await
+    }
+
     /// A stream of watches, which has none yet.
     pub fn watch(&self) -> WatchStream {
         WatchStream::new(self.watched.clone())
