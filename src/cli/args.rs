@@ -1,6 +1,7 @@
 //! The command line: its flags, its commands and their help.
 
 mod access;
+mod backup;
 mod bench;
 mod cluster;
 mod keys;
@@ -16,10 +17,9 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
+pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
-pub use self::cluster::{
-    BackupArgs, ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand, UiArgs,
-};
+pub use self::cluster::{ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand, UiArgs};
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
@@ -187,7 +187,7 @@ pub enum Command {
         #[arg(value_name = "REVISION")]
         revision: u64,
     },
-    /// Save all keys at one revision to a backup file, or verify such a file
+    /// Save a backup to a file or to S3, or verify or list backups
     #[command(after_help = BACKUP_HELP)]
     Backup(BackupArgs),
     /// Atomically replace all keys with those of a backup
@@ -239,7 +239,9 @@ during the download, and gets its final name only once it is complete and synced
 
 Examples:
   aspen backup monday.aspen
-  aspen backup --check monday.aspen";
+  aspen backup --check monday.aspen
+  aspen backup s3://backups/aspen/ --s3-endpoint https://s3.example.com --recipients-file age.txt --keep 30
+  aspen backup --list s3://backups/aspen/ --s3-endpoint https://s3.example.com";
 
 const RESTORE_HELP: &str = "\
 The file is verified before anything is sent. The cluster serves reads and writes during the upload, and then

@@ -1,36 +1,42 @@
-//! `aspen backup`: takes a backup into a file, or checks one.
+//! `aspen backup`: takes a backup into a file or an S3 object, checks one, or lists them.
 //!
 //! # Invariants
-//! - A file stands under its name only if all of it was checked and is on the disk.
-//! - What is not whole yet is written by one backup alone, which holds a lock on it.
+//! - A backup has its final name only if all of it was checked and is stored.
+//! - Only then is it reported to the cluster, and only then are older ones deleted.
 
-use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+mod destination;
+mod encryption;
+mod location;
+mod partial;
+mod retention;
+mod s3;
+mod source;
+mod text;
+
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_client::{BackupBody, KvClient};
-use aspen_model::{BackupTotals, key_count};
+use aspen_model::clock::now_ms;
+use aspen_model::{BackupTotals, ClusterId, key_count};
 use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
 use bytesize::ByteSize;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
+use self::destination::{Destination, Output};
+use self::encryption::{Encryption, Recipients};
+use self::retention::Name;
+pub(super) use self::source::{Source, read_error};
 use super::args::BackupArgs;
+use super::error::storage::StorageError;
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
 /// Bytes of a backup that are read from its file at a time.
 const READ_BYTES: usize = 256 * 1024;
-
-/// How often the partial file of a backup is opened. Each attempt but the last can fail because another
-/// backup to the same file ended at that moment.
-const PARTIAL_OPENS_MAX_COUNT: usize = 10;
-
-/// Behind the name of a file that is not whole yet.
-const PARTIAL: &str = ".partial";
 
 /// The header and totals of a backup that was read to its end.
 #[derive(Clone, Copy, Debug)]
@@ -81,46 +87,149 @@ pub(super) async fn run(
     json: bool,
     args: BackupArgs,
 ) -> Result<Exit, CliError> {
-    let BackupArgs { file: path, force, .. } = args;
-    refuse_existing(&path, force)?;
-    let mut partial = Partial::create(&path)?;
-    let body = client.backup().await?;
+    let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
+    let destination = Destination::new(&args.file, &args.source.s3)?;
+    if args.keep.is_some() && !destination.is_directory() {
+        return Err(StorageError::KeepWithoutDirectory { path: args.file }.into());
+    }
+    let (destination, body) = match destination.is_directory() {
+        true => {
+            let body = client.backup().await?;
+            // The response has named the cluster.
+            let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;
+            (destination.join(&Name::format(now_ms(), cluster_id, recipients.any())), Some(body))
+        }
+        false => (destination, None),
+    };
+    let mut output = match (&body, args.force) {
+        // A generated name is new, and the node does not wait while a store is asked.
+        (Some(_), _) | (_, true) => destination.replace()?,
+        (None, false) => destination.create().await?,
+    };
+    let mut stop = Box::pin(interruption(&destination));
+    let stored = tokio::select! {
+        stored = store(client, body, &recipients, &mut output) => stored,
+        error = &mut stop => Err(error),
+    };
+    let whole = match stored {
+        Ok(whole) => whole,
+        Err(error) => {
+            if !output.discard().await && !json {
+                terminal
+                    .note("the incomplete upload could not be aborted, and its parts remain in the store");
+            }
+            return Err(error);
+        }
+    };
+    let path = destination.path();
+    // A closed output must not keep the cluster from learning of the backup.
+    let printed = match json {
+        true => terminal.json(&whole.form(&path)),
+        false => terminal.line(&format!("{}: {}", path.display(), whole.describe())),
+    };
+    let printed = printed.and_then(|()| terminal.flush());
+    let cluster_id = whole.header.origin.cluster_id;
+    let deleted = tokio::select! {
+        deleted = follow_up(client, terminal, &destination, cluster_id, args.keep) => deleted?,
+        _ = stop => return Err(StorageError::Retention(Box::new(StorageError::Interrupted)).into()),
+    };
+    if deleted > 0 && !json {
+        terminal.note(&format!("deleted older backups: {deleted}"));
+    }
+    printed.map(|()| Exit::Done)
+}
+
+/// Waits for a signal that ends an upload, whose parts would otherwise stay in the store.
+async fn interruption(destination: &Destination) -> CliError {
+    if let Destination::File(_) = destination {
+        return std::future::pending().await;
+    }
+    match (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) {
+        (Ok(mut terminate), Ok(mut interrupt)) => tokio::select! {
+            _ = terminate.recv() => StorageError::Interrupted.into(),
+            _ = interrupt.recv() => StorageError::Interrupted.into(),
+        },
+        (Err(error), _) | (_, Err(error)) => error.into(),
+    }
+}
+
+/// Checks, encrypts and writes what the node sends. `body` is the response, if the backup has begun already.
+async fn store(
+    client: &KvClient,
+    body: Option<BackupBody>,
+    recipients: &Recipients,
+    output: &mut Output,
+) -> Result<Whole, CliError> {
+    let mut body = match body {
+        Some(body) => body,
+        None => client.backup().await?,
+    };
+    let address = body.address().clone();
+    let bad = |source| CliError::BadTransfer { address: address.clone(), source };
+    let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients)?);
     let bar = KeyBar::new("backup");
-    let whole = receive(body, &mut partial, &bar).await?;
-    drop(bar);
-    // Another one may have been made meanwhile.
-    refuse_existing(&path, force)?;
-    partial.keep(&path)?;
+    while let Some(piece) = body.next_piece().await? {
+        check.take(&piece, &bar).map_err(bad)?;
+        output.write(&encryption.convert(piece)).await?;
+    }
+    let whole = check.finish().map_err(bad)?;
+    output.write(&encryption.finish()).await?;
+    output.keep().await?;
+    Ok(whole)
+}
+
+/// Reports a stored backup to the cluster, and deletes older ones. Returns how many.
+async fn follow_up(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    stored: &Destination,
+    cluster_id: Option<ClusterId>,
+    keep: Option<u32>,
+) -> Result<usize, CliError> {
+    let path = stored.path();
+    let location = match stored {
+        Destination::File(_) => std::path::absolute(&path).unwrap_or(path),
+        Destination::Object(_) => path,
+    };
+    if let Err(error) = client.report_stored_backup(&location.to_string_lossy()).await {
+        terminal.note(&format!("the backup is stored, but the cluster's metrics may not show it: {error}"));
+    }
+    let (Some(keep), Some(cluster_id)) = (keep, cluster_id) else { return Ok(0) };
+    let deleted = retention::apply(stored, cluster_id, keep).await;
+    Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
+}
+
+/// Lists the backups in a directory, the oldest first.
+pub(super) async fn list(
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: &BackupArgs,
+) -> Result<Exit, CliError> {
+    let directory = Destination::new(&args.file, &args.source.s3)?.into_directory();
+    let backups = retention::list(&directory).await?;
+    let path = |name: &Name| directory.join(&name.text).path();
     if json {
-        terminal.json(&whole.form(&path))?;
+        let form = |(name, bytes): &(Name, u64)| {
+            let cluster_id = name.cluster_id.map(|id| id.to_string());
+            serde_json::json!({ "file": path(name).to_string_lossy(), "cluster_id": cluster_id, "bytes": bytes })
+        };
+        terminal.json(&backups.iter().map(form).collect::<Vec<_>>())?;
+    } else if backups.is_empty() {
+        terminal
+            .note(&format!("there are no backups with generated names in {}", directory.path().display()));
     } else {
-        terminal.line(&format!("{}: {}", path.display(), whole.describe()))?;
+        let row = |(name, bytes): &(Name, u64)| {
+            vec![path(name).display().to_string(), ByteSize(*bytes).to_string()]
+        };
+        terminal.table(&["BACKUP", "SIZE"], backups.iter().map(row))?;
     }
     Ok(Exit::Done)
 }
 
-fn refuse_existing(path: &Path, force: bool) -> Result<(), CliError> {
-    match path.exists() && !force {
-        true => Err(CliError::FileExists { path: path.to_owned() }),
-        false => Ok(()),
-    }
-}
-
-/// Writes what comes, and checks it.
-async fn receive(mut body: BackupBody, partial: &mut Partial, bar: &KeyBar) -> Result<Whole, CliError> {
-    let address = body.address().clone();
-    let bad = |source| CliError::BadTransfer { address: address.clone(), source };
-    let mut check = Check::default();
-    while let Some(piece) = body.next_piece().await? {
-        partial.write(&piece)?;
-        check.take(&piece, bar).map_err(bad)?;
-    }
-    check.finish().map_err(bad)
-}
-
 /// Checks a backup and says what it is one of.
-pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, path: &Path) -> Result<Exit, CliError> {
-    let whole = check_file(path)?;
+pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
+    let path = &args.file;
+    let whole = check_file(&Source::new(path, &args.source)?)?;
     if json {
         terminal.json(&whole.form(path))?;
         return Ok(Exit::Done);
@@ -136,8 +245,8 @@ pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, path: &Path) -> Res
 }
 
 /// Reads a backup to its end.
-pub(super) fn check_file(path: &Path) -> Result<Whole, CliError> {
-    let mut reader = BackupReader::open(path)?;
+pub(super) fn check_file(source: &Source) -> Result<Whole, CliError> {
+    let (path, mut reader) = (source.path(), BackupReader::open(source)?);
     let bar = KeyBar::new("check");
     while let Some(part) = reader.next_part()? {
         reader.check.note(&part, &bar);
@@ -190,15 +299,14 @@ impl Check {
 /// A backup that is read from its file.
 pub(super) struct BackupReader {
     path: PathBuf,
-    file: File,
+    file: Box<dyn Read>,
     piece: Vec<u8>,
     check: Check,
 }
 
 impl BackupReader {
-    pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        let file =
-            File::open(path).map_err(|source| CliError::BackupInput { path: path.to_owned(), source })?;
+    pub(super) fn open(source: &Source) -> Result<Self, CliError> {
+        let (path, file) = (source.path(), source.open()?);
         let piece = vec![0; READ_BYTES];
         Ok(Self { path: path.to_owned(), file, piece, check: Check::default() })
     }
@@ -211,87 +319,12 @@ impl BackupReader {
                 return Ok(Some(part));
             }
             let read = self.file.read(&mut self.piece);
-            match read.map_err(|source| CliError::BackupInput { path: self.path.clone(), source })? {
+            match read.map_err(|error| read_error(&self.path, error))? {
                 0 => return self.check.decoder.finish().map(|()| None).map_err(bad),
                 count => self.check.feed(&self.piece[..count]),
             }
         }
     }
-}
-
-/// A file that is not whole yet. It is removed unless it is kept. Whoever holds the lock on the file that has
-/// the name is the only one who writes to it, renames it or removes it.
-struct Partial {
-    path: PathBuf,
-    file: Option<File>,
-}
-
-impl Partial {
-    fn create(of: &Path) -> Result<Self, CliError> {
-        let mut name = OsString::from(of);
-        name.push(PARTIAL);
-        let path = PathBuf::from(name);
-        for _ in 0..PARTIAL_OPENS_MAX_COUNT {
-            match lock(&path) {
-                Ok(Some(file)) => return Ok(Self { path, file: Some(file) }),
-                // Another backup has ended in between, and took the name from the file that was opened.
-                Ok(None) => {}
-                Err(TryLockError::WouldBlock) => break,
-                Err(TryLockError::Error(source)) => return Err(CliError::OutputFile { path, source }),
-            }
-        }
-        Err(CliError::BackupUnderWay { path: of.to_owned() })
-    }
-
-    fn write(&mut self, piece: &[u8]) -> Result<(), CliError> {
-        let written = self.file.as_mut().expect("it is open until it is kept").write_all(piece);
-        written.map_err(|source| CliError::OutputFile { path: self.path.clone(), source })
-    }
-
-    /// Gives it its name, once it is on the disk.
-    fn keep(mut self, path: &Path) -> Result<(), CliError> {
-        let file = self.file.take().expect("it is open until it is kept");
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let keep = || -> io::Result<()> {
-            file.sync_all()?;
-            fs::rename(&self.path, path)?;
-            File::open(dir)?.sync_all()
-        };
-        keep().map_err(|source| {
-            fs::remove_file(&self.path).ok();
-            CliError::OutputFile { path: path.to_owned(), source }
-        })
-    }
-}
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        if self.file.is_some() {
-            fs::remove_file(&self.path).ok();
-        }
-    }
-}
-
-/// Opens a file, empties it once it is locked, and gives it if it has the name still.
-fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
-    // For its owner alone: all that the cluster holds is in it.
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(false).mode(0o600).open(path);
-    let file = file.map_err(TryLockError::Error)?;
-    file.try_lock()?;
-    let has_name = || -> io::Result<bool> {
-        let locked = file.metadata()?;
-        match fs::metadata(path) {
-            Ok(named) => Ok((named.dev(), named.ino()) == (locked.dev(), locked.ino())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
-    };
-    if !has_name().map_err(TryLockError::Error)? {
-        return Ok(None);
-    }
-    file.set_len(0).map_err(TryLockError::Error)?;
-    Ok(Some(file))
 }
 
 /// A bar of keys on the standard error, if a person looks at it. It goes when this is dropped.
@@ -316,49 +349,5 @@ impl KeyBar {
 impl Drop for KeyBar {
     fn drop(&mut self) {
         self.0.finish_and_clear();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_to_a_file_that_another_one_writes_is_refused_and_leaves_the_other_alone() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("monday");
-        let partial = dir.path().join("monday.partial");
-        fs::write(&partial, "of a backup that was killed").unwrap();
-        let mut first = Partial::create(&path).unwrap();
-        first.write(b"one").unwrap();
-        let refused = Partial::create(&path).err().expect("it is refused");
-        assert_eq!(refused.to_string(), format!("another backup to {} is in progress", path.display()));
-        first.write(b" and two").unwrap();
-        assert_eq!(fs::read(&partial).unwrap(), b"one and two");
-        first.keep(&path).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), b"one and two");
-
-        drop(Partial::create(&path).unwrap());
-        assert!(!partial.exists() && path.exists(), "only what is not whole is removed");
-    }
-
-    #[test]
-    fn many_backups_to_one_file_never_mix() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("monday");
-        let write = |mark: u8| {
-            for _ in 0..100 {
-                let Ok(mut partial) = Partial::create(&path) else { continue };
-                partial.write(&[mark; 100]).unwrap();
-                partial.write(&[mark; 100]).unwrap();
-                partial.keep(&path).unwrap();
-                let kept = fs::read(&path).unwrap();
-                assert!(kept.len() == 200 && kept.iter().all(|byte| *byte == kept[0]), "{kept:?}");
-            }
-        };
-        std::thread::scope(|scope| {
-            (0..4).for_each(|mark| drop(scope.spawn(move || write(mark))));
-        });
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

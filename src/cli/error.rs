@@ -1,6 +1,7 @@
 //! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
 
 pub(crate) mod connect;
+pub(crate) mod storage;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use aspen_store::backup::BackupError;
 use bytesize::ByteSize;
 
 use self::connect::ConnectError;
+use self::storage::StorageError;
 use crate::hints::quoted;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
@@ -68,6 +70,8 @@ pub(super) enum CliError {
     Token(#[from] HttpTokenError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -149,6 +153,7 @@ impl CliError {
             Self::Client(ClientError::Form(_) | ClientError::Invalid(_)) => Exit::Usage,
             Self::Client(_) => Exit::Refused,
             Self::Connect(error) => error.exit(),
+            Self::Storage(error) => error.exit(),
             Self::NoSuchKey { .. } => Exit::NotFound,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
@@ -188,6 +193,7 @@ impl CliError {
             ),
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
+            Self::Storage(error) => error.code_and_action(),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),

@@ -159,8 +159,9 @@ async fn dispatch(
             _ => Err(CliError::OneToInit { count: addresses.len() }),
         },
         Command::Ticket { command } => tickets::ticket(client, terminal, json, command).await,
-        Command::Backup(args) if args.check => backup::check(terminal, json, &args.file),
-        Command::Backup(args) => backup::run(client, terminal, json, args).await,
+        Command::Backup(args) if args.check => backup::check(terminal, json, &args),
+        Command::Backup(args) if args.list => Box::pin(backup::list(terminal, json, &args)).await,
+        Command::Backup(args) => Box::pin(backup::run(client, terminal, json, args)).await,
         Command::Restore(args) => restore::run(client, terminal, json, args).await,
         Command::Import(args) => {
             import::import(client, connector(std::slice::from_ref(&args.old))?, terminal, args).await

@@ -11,7 +11,7 @@ use aspen_model::{Reply, RestoreId, RestoreStep, key_count};
 use aspen_store::backup::{BackupHeader, Decoded};
 
 use super::args::RestoreArgs;
-use super::backup::{BackupReader, KeyBar, Whole, check_file};
+use super::backup::{BackupReader, KeyBar, Source, Whole, check_file};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 
@@ -28,10 +28,11 @@ pub(super) async fn run(
     let Some(path) = args.file else {
         return abort(client, terminal, json).await;
     };
-    let whole = check_file(&path)?;
+    let source = Source::new(&path, &args.source)?;
+    let whole = check_file(&source)?;
     let id = begin(client, terminal, &whole, args.replace).await?;
     let staged = tokio::select! {
-        staged = stage(client, &path, &whole.header, id) => staged,
+        staged = stage(client, &source, &whole.header, id) => staged,
         _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted),
     };
     if let Err(error) = staged {
@@ -88,16 +89,16 @@ async fn begin(
 /// Sends all chunks.
 async fn stage(
     client: &KvClient,
-    path: &Path,
+    source: &Source,
     checked: &BackupHeader,
     id: RestoreId,
 ) -> Result<(), CliError> {
-    let mut reader = BackupReader::open(path)?;
+    let mut reader = BackupReader::open(source)?;
     let bar = KeyBar::new("restore");
     while let Some(part) = reader.next_part()? {
         match part {
             Decoded::Header(header) if header != *checked => {
-                return Err(CliError::FileChanged { path: path.to_owned() });
+                return Err(CliError::FileChanged { path: source.path().to_owned() });
             }
             Decoded::Header(header) => bar.begin(header.keys),
             Decoded::Chunk { number, checksum, keys, rows } => {

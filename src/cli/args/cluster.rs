@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use aspen_client::Address;
 use aspen_model::{NodeId, TicketId, limits};
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
+
+use super::backup::{SourceArgs, backup_file};
 
 /// Arguments of `aspen ui`.
 #[derive(Debug, Args)]
@@ -15,24 +16,10 @@ pub struct UiArgs {
     pub no_open: bool,
 }
 
-/// Arguments of `aspen backup`.
-#[derive(Debug, Args)]
-pub struct BackupArgs {
-    /// The backup file
-    #[arg(value_parser = backup_file())]
-    pub file: PathBuf,
-    /// Overwrite the file if it exists
-    #[arg(long, conflicts_with = "check")]
-    pub force: bool,
-    /// Verify an existing backup file, without contacting a node
-    #[arg(long)]
-    pub check: bool,
-}
-
 /// Arguments of `aspen restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup file
+    /// The backup: a file, or s3://BUCKET/KEY
     #[arg(required_unless_present = "abort", value_parser = backup_file())]
     pub file: Option<PathBuf>,
     /// Replace the cluster's existing keys; without this flag, the cluster must be empty
@@ -41,6 +28,9 @@ pub struct RestoreArgs {
     /// Discard the data that an interrupted restore has uploaded
     #[arg(long, conflicts_with_all = ["file", "replace"])]
     pub abort: bool,
+    /// How to read the backup.
+    #[command(flatten)]
+    pub source: SourceArgs,
 }
 
 /// Arguments of `aspen import`.
@@ -160,13 +150,6 @@ pub enum NodeCommand {
         #[arg(value_name = "ID")]
         id: NodeId,
     },
-}
-
-/// A file by its name. A backup is renamed once it is whole, and read twice for a restore: no pipe can be either.
-fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
-        if path.as_os_str() == "-" { Err("expected a file name: a backup cannot be piped") } else { Ok(path) }
-    })
 }
 
 pub(super) fn ttl_s(text: &str) -> Result<u64, String> {

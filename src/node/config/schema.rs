@@ -12,6 +12,7 @@ pub(super) const OTHER_VARIABLES: &[&str] = &[
     "ASPEN_CA_CERT",
     "ASPEN_CERT",
     "ASPEN_CERT_KEY",
+    "ASPEN_S3_VIRTUAL_HOST",
 ];
 
 /// The key of that name.

@@ -1,0 +1,83 @@
+//! Arguments that say where backups are, and how they are encrypted.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser};
+use clap::{Args, value_parser};
+
+use super::home_path;
+
+/// Arguments of `aspen backup`.
+#[derive(Debug, Args)]
+// It does not encrypt, so a new backup must not seem to use it.
+#[command(mut_arg("identity", |identity| identity.requires("check").conflicts_with_all(["force", "list", "keep"])))]
+pub struct BackupArgs {
+    /// A file, or s3://BUCKET/KEY. With a final /, it is a directory, and the backup gets a name with the time and the
+    /// cluster ID
+    #[arg(value_parser = backup_file())]
+    pub file: PathBuf,
+    /// Overwrite the file if it exists
+    #[arg(long, conflicts_with_all = ["check", "list"])]
+    pub force: bool,
+    /// Verify an existing backup, without contacting a node
+    #[arg(long)]
+    pub check: bool,
+    /// List the backups with generated names in a directory, without contacting a node
+    #[arg(long, conflicts_with = "check")]
+    pub list: bool,
+    /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["check", "list"], value_parser = value_parser!(u32).range(1..))]
+    pub keep: Option<u32>,
+    /// Encrypt to this age public key; may be repeated
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["check", "list", "identity"])]
+    pub recipient: Vec<String>,
+    /// Encrypt to the age public keys in this file, one on each line; may be repeated
+    #[arg(long, value_name = "FILE", value_parser = home_path(), conflicts_with_all = ["check", "list", "identity"])]
+    pub recipients_file: Vec<PathBuf>,
+    /// How to reach the store, and how to read a backup for `--check`.
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+/// Arguments of the commands that read a backup.
+#[derive(Debug, Args)]
+pub struct SourceArgs {
+    /// Decrypt with the age secret keys in this file; may be repeated
+    #[arg(long, value_name = "FILE", value_parser = home_path())]
+    pub identity: Vec<PathBuf>,
+    /// How to reach the store.
+    #[command(flatten)]
+    pub s3: S3Args,
+}
+
+/// Arguments for `s3://` locations.
+#[derive(Clone, Debug, Default, Args)]
+pub struct S3Args {
+    /// URL of the S3 store [default: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or Amazon S3 if a region is set]
+    #[arg(long, value_name = "URL")]
+    pub s3_endpoint: Option<String>,
+    /// Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]
+    #[arg(long, value_name = "REGION")]
+    pub s3_region: Option<String>,
+    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+    /// AWS_SHARED_CREDENTIALS_FILE, or ~/.aws/credentials]
+    #[arg(long, value_name = "FILE", value_parser = home_path())]
+    pub s3_credentials_file: Option<PathBuf>,
+    /// PEM file with the CA certificates of the S3 store [default: AWS_CA_BUNDLE, or the system's CAs]
+    #[arg(long, value_name = "FILE", value_parser = home_path())]
+    pub s3_ca_cert: Option<PathBuf>,
+    /// Put the bucket into the host name of --s3-endpoint instead of its path
+    #[arg(long, env = "ASPEN_S3_VIRTUAL_HOST", value_parser = BoolishValueParser::new())]
+    pub s3_virtual_host: bool,
+    /// The global `--timeout`.
+    #[arg(from_global)]
+    pub timeout: Option<Duration>,
+}
+
+/// A file by its name. A backup is renamed once it is whole, and read twice for a restore: no pipe can be either.
+pub(super) fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        if path.as_os_str() == "-" { Err("expected a file name: a backup cannot be piped") } else { Ok(path) }
+    })
+}

@@ -1,0 +1,11 @@
+//! Objects in an S3-compatible store. `rusty_s3` signs each request into its URL, so no URL may reach a message.
+
+mod download;
+mod object;
+mod response;
+mod settings;
+mod upload;
+
+pub(super) use self::download::Download;
+pub(super) use self::object::Object;
+pub(super) use self::upload::Upload;

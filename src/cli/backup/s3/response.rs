@@ -1,0 +1,130 @@
+//! Sends one request to a store, and reads its response within limits.
+
+use std::error::Error;
+use std::time::Duration;
+
+use reqwest::header::{AsHeaderName, CONTENT_LENGTH, CONTENT_RANGE};
+use reqwest::{RequestBuilder, Response, StatusCode};
+
+use crate::error::storage::Failure;
+
+/// Time for a response to begin, and for each further chunk of it.
+pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
+
+/// Largest response that is no object. A page of a listing has 1,000 keys of up to 1 KiB, percent-encoded.
+const DOCUMENT_MAX_BYTES: usize = 8 * 1024 * 1024;
+
+/// Characters of a store's error that are shown.
+const MESSAGE_MAX_CHARS: usize = 300;
+
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
+/// Returns the response if it is a success.
+pub(super) async fn send(request: RequestBuilder) -> Result<Response, Failure> {
+    let response = request.send().await.map_err(network)?;
+    let status = response.status();
+    match status.is_success() {
+        true => Ok(response),
+        false => Err(refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()))),
+    }
+}
+
+/// A failure of the connection. It leaves out the URL, whose signature grants access.
+pub(super) fn network(error: reqwest::Error) -> Failure {
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+    Failure::Network(causes.last().expect("the error itself is the first").to_string())
+}
+
+/// All of a short response.
+pub(super) async fn body(mut response: Response) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(network)? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > DOCUMENT_MAX_BYTES {
+            return Err(Failure::Invalid("it is too long".to_owned()));
+        }
+    }
+    Ok(bytes)
+}
+
+/// An XML response with the root element `root`. A store may report an error after it has sent status 200.
+pub(super) async fn document(response: Response, root: &str) -> Result<String, Failure> {
+    let (status, bytes) = (response.status(), body(response).await?);
+    let text = String::from_utf8_lossy(&bytes);
+    with_namespace(&text, root).ok_or_else(|| match text.contains("<Error") {
+        true => refusal(status, &text),
+        false => Failure::Invalid(format!("it has no {root}, so this may not be an S3 store")),
+    })
+}
+
+/// The element `root` in Amazon's namespace, which `rusty_s3` requires. Some stores use another one, or none.
+fn with_namespace(text: &str, root: &str) -> Option<String> {
+    let (_, content) = text.split_once(&format!("<{root}"))?.1.split_once('>')?;
+    Some(format!("<{root} xmlns=\"{NAMESPACE}\">{content}"))
+}
+
+/// Only the code and the message are taken, because other elements repeat the signed request.
+fn refusal(status: StatusCode, text: &str) -> Failure {
+    let element = |name: &str| {
+        let content = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
+        content.unwrap_or_default().chars().filter(|c| !c.is_control()).take(MESSAGE_MAX_CHARS).collect()
+    };
+    Failure::Refused { status: status.as_u16(), code: element("Code"), message: element("Message") }
+}
+
+pub(super) fn header(response: &Response, name: impl AsHeaderName) -> Option<&str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+/// Where in its object a response begins, and the size of the object.
+pub(super) fn extent(response: &Response) -> Result<(u64, u64), Failure> {
+    let parse = || match header(response, CONTENT_RANGE) {
+        Some(range) => {
+            let (start, rest) = range.strip_prefix("bytes ")?.split_once('-')?;
+            Some((start.parse().ok()?, rest.split_once('/')?.1.parse().ok()?))
+        }
+        None => Some((0, header(response, CONTENT_LENGTH)?.parse().ok()?)),
+    };
+    parse().ok_or_else(|| Failure::Invalid("it does not state the object's size".to_owned()))
+}
+
+/// Limits a wait for a response or for its next chunk.
+pub(super) async fn in_time<T>(wait: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let waited = tokio::time::timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS), wait).await;
+    waited.unwrap_or_else(|_| Err(Failure::Network(format!("no data arrived for {RESPONSE_TIMEOUT_MS} ms"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use rusty_s3::actions::ListObjectsV2;
+
+    use super::*;
+
+    #[test]
+    fn a_listing_is_read_in_any_namespace() {
+        for attributes in ["", " xmlns='http://doc.s3.amazonaws.com/2006-03-01'"] {
+            let text = format!(
+                "<?xml version='1.0'?><ListBucketResult{attributes}><Contents><Key>a</Key></Contents></ListBucketResult>"
+            );
+            let page = ListObjectsV2::parse_response(&with_namespace(&text, "ListBucketResult").unwrap());
+            assert_eq!(page.unwrap().contents[0].key, "a");
+        }
+    }
+
+    #[test]
+    fn a_refusal_shows_only_the_code_and_the_message() {
+        let text = "<Error><Code>No</Code><Message>Go\x1b away</Message><CanonicalRequest>token</CanonicalRequest></Error>";
+        assert_eq!(refusal(StatusCode::FORBIDDEN, text).to_string(), "status 403: No: Go away");
+        assert_eq!(refusal(StatusCode::BAD_GATEWAY, "<html>").to_string(), "status 502");
+    }
+
+    proptest! {
+        #[test]
+        fn no_response_panics(text in "(</?(ListBucketResult|Contents|Key|Size|Code|Message)>?|[<>&;#%1é\n]){0,16}") {
+            prop_assert!(!refusal(StatusCode::OK, &text).to_string().contains('\n'));
+            with_namespace(&text, "ListBucketResult").map(|text| ListObjectsV2::parse_response(&text));
+        }
+    }
+}

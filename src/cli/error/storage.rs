@@ -1,0 +1,170 @@
+//! Why a backup cannot be stored, fetched, encrypted or decrypted. No message contains a secret or a signed URL.
+
+use std::io;
+use std::path::PathBuf;
+
+use aspen_client::tls::TlsFileError;
+
+use super::Exit;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StorageError {
+    #[error("invalid location {}: {reason}", path.display())]
+    Location { path: PathBuf, reason: &'static str },
+    #[error("--keep needs a directory, but {} does not end with /", path.display())]
+    KeepWithoutDirectory { path: PathBuf },
+    #[error("{} is a directory, not a backup", path.display())]
+    Directory { path: PathBuf },
+    #[error("the node did not name its cluster, so the backup cannot be given a name")]
+    NoCluster,
+    #[error("cannot use {origin} for encryption: {reason}")]
+    Recipient { origin: String, reason: String },
+    #[error("cannot use {origin} for decryption: {reason}")]
+    Identity { origin: String, reason: String },
+    #[error("{} is encrypted, but no key was given", path.display())]
+    NoIdentity { path: PathBuf },
+    #[error("{} is not encrypted to any of the given keys", path.display())]
+    WrongIdentity { path: PathBuf },
+    #[error("{} is encrypted with a passphrase or ASCII-armored, which aspen does not read", path.display())]
+    OtherEncryption { path: PathBuf },
+    #[error("{} is corrupt or incomplete: {reason}", path.display())]
+    Corrupt { path: PathBuf, reason: String },
+    #[error("no S3 store is named")]
+    NoEndpoint,
+    #[error("invalid S3 endpoint or region: {reason}")]
+    Endpoint { reason: String },
+    #[error(transparent)]
+    Authorities(#[from] TlsFileError),
+    #[error("this system has no CA certificates with which to verify {endpoint}")]
+    NoAuthorities { endpoint: String },
+    #[error("no S3 credentials were given")]
+    NoCredentials,
+    #[error("cannot use the S3 credentials in {origin}: {reason}")]
+    Credentials { origin: String, reason: String },
+    #[error("cannot {operation} at {endpoint}: {failure}")]
+    Request { operation: String, endpoint: String, failure: Failure },
+    #[error("{} differs from what was uploaded", path.display())]
+    NotAsUploaded { path: PathBuf },
+    #[error("the backup is larger than an upload can be, which is {max}")]
+    TooLarge { max: bytesize::ByteSize },
+    #[error("cannot {operation} {}: {source}", path.display())]
+    File { operation: &'static str, path: PathBuf, source: io::Error },
+    #[error("the command was interrupted")]
+    Interrupted,
+    #[error("the new backup is stored, but older ones may remain: {0}")]
+    Retention(Box<StorageError>),
+}
+
+/// Why one request to a store failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("{0}")]
+    Network(String),
+    #[error("invalid response: {0}")]
+    Invalid(String),
+    #[error("status {status}{}", details(code, message))]
+    Refused { status: u16, code: String, message: String },
+}
+
+fn details(code: &str, message: &str) -> String {
+    [code, message].iter().filter(|text| !text.is_empty()).flat_map(|text| [": ", text]).collect()
+}
+
+impl Failure {
+    /// Whether the same request may succeed later. An error with status 200 arose after the response had begun.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Network(_) => true,
+            Self::Invalid(_) => false,
+            Self::Refused { status, code, .. } => {
+                matches!(status, 200 | 408 | 429 | 500 | 502..=504)
+                    || matches!(code.as_str(), "RequestTimeout" | "BadDigest" | "IncompleteBody")
+            }
+        }
+    }
+
+    /// Whether the store says that an object or an upload does not exist.
+    pub(crate) fn is_absent(&self) -> bool {
+        matches!(self, Self::Refused { status: 404, code, .. } if code != "NoSuchBucket")
+    }
+
+    fn action(&self) -> &'static str {
+        match self {
+            Self::Refused { code, .. } if code == "RequestTimeTooSkewed" => "correct this machine's clock",
+            Self::Refused { code, .. } if code == "NoSuchBucket" => "check the bucket's name, or create it",
+            Self::Refused { code, .. } if code == "NoSuchKey" => {
+                "list the backups with `aspen backup --list s3://BUCKET/DIRECTORY/`"
+            }
+            Self::Refused { status: 401 | 403, .. } => {
+                "check the S3 credentials and their permissions, the region, and this machine's clock"
+            }
+            Self::Refused { status: 412, .. } => "try again when no process is replacing the object",
+            _ => "check --s3-endpoint, --s3-region and --s3-ca-cert, and that the store is healthy",
+        }
+    }
+}
+
+impl StorageError {
+    /// The failure of the request, if that is the cause.
+    pub(crate) fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Request { failure, .. } => Some(failure),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn exit(&self) -> Exit {
+        match self {
+            Self::Request { failure, .. } if failure.is_transient() => Exit::Unavailable,
+            Self::Request { failure, .. } if failure.is_absent() => Exit::Usage,
+            Self::Request { .. } | Self::TooLarge { .. } | Self::Interrupted => Exit::Refused,
+            Self::NotAsUploaded { .. } | Self::NoCluster => Exit::Unavailable,
+            Self::Retention(source) => source.exit(),
+            _ => Exit::Usage,
+        }
+    }
+
+    pub(crate) fn code_and_action(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Location { .. } => ("bad_location", "pass a file, or s3://BUCKET/KEY"),
+            Self::KeepWithoutDirectory { .. } => {
+                ("bad_location", "end it with /, so that the backups get generated names")
+            }
+            Self::Directory { .. } => {
+                ("bad_location", "pass one of the backups that `aspen backup --list DIRECTORY` shows")
+            }
+            Self::NoCluster => ("bad_location", "pass a file name, and check any proxy in front of the node"),
+            Self::Recipient { .. } => (
+                "bad_recipient",
+                "pass public keys that begin with age1, as `age-keygen -y FILE` prints them",
+            ),
+            Self::Identity { .. } | Self::NoIdentity { .. } | Self::WrongIdentity { .. } => (
+                "bad_identity",
+                "pass the file that `age-keygen` wrote for one of the recipients with --identity FILE",
+            ),
+            Self::OtherEncryption { .. } => ("bad_identity", "decrypt it with `age --decrypt` first"),
+            Self::Corrupt { .. } => {
+                ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
+            }
+            Self::NoEndpoint | Self::Endpoint { .. } => {
+                ("bad_s3_settings", "pass --s3-endpoint https://HOST, or only --s3-region for Amazon S3")
+            }
+            Self::Authorities(_) | Self::NoAuthorities { .. } => (
+                "bad_tls_file",
+                "pass the store's CA with --s3-ca-cert FILE, or install the system's CA certificates",
+            ),
+            Self::NoCredentials | Self::Credentials { .. } => (
+                "bad_s3_settings",
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass a file that sets both with --s3-credentials-file FILE",
+            ),
+            Self::Request { failure, .. } => ("s3_failed", failure.action()),
+            Self::NotAsUploaded { .. } => ("s3_failed", "delete it, check the store, and try again"),
+            Self::TooLarge { .. } => {
+                ("s3_failed", "back up to a file, and upload that with the store's own tool")
+            }
+            Self::File { .. } => ("bad_output", "check the directory and its permissions"),
+            Self::Interrupted => ("interrupted", "repeat the command to restart the backup"),
+            Self::Retention(source) => ("old_backups_remain", source.code_and_action().1),
+        }
+    }
+}
