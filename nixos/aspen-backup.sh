@@ -1,26 +1,33 @@
 #!/bin/sh
-# Takes a backup into $BACKUP_DIRECTORY and removes all but the latest $BACKUP_KEEP of them.
+# Takes a backup into $BACKUP_S3_URL, or else into $BACKUP_DIRECTORY, and keeps the latest $BACKUP_KEEP of this cluster.
 #
-# `aspen backup` gives a file its name once it is whole and on the disk, so every file of that name counts,
-# and older ones are removed only behind a new one. The node is found by ASPEN_ADDR.
+# It is encrypted to the age public keys in $BACKUP_RECIPIENTS, if there are any. The node is found by ASPEN_ADDR, and
+# the store by AWS_ENDPOINT_URL and AWS_REGION.
 set -eu
 
 cd "$BACKUP_DIRECTORY"
 # What a backup that was cut off has left behind: the unit runs once at a time.
-rm -f aspen-*.backup.partial
+rm -f aspen-*.backup.partial aspen-*.backup.age.partial
 
-# Another cluster's backups, such as those of a node that lost its data directory, must not replace these.
+# A node that lost its data directory may answer as another cluster, whose backups must not pass for this one's.
 export XDG_STATE_HOME="$PWD/.state"
 
 credentials="${CREDENTIALS_DIRECTORY:-/nonexistent}"
 [ ! -e "$credentials/http-token" ] || export ASPEN_TOKEN_FILE="$credentials/http-token"
 [ ! -e "$credentials/ca-cert" ] || export ASPEN_CA_CERT="$credentials/ca-cert"
 [ ! -e "$credentials/client-cert" ] || export ASPEN_CERT="$credentials/client-cert"
-aspen backup "aspen-$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ).backup"
+[ ! -e "$credentials/s3-credentials" ] || export AWS_SHARED_CREDENTIALS_FILE="$credentials/s3-credentials"
+[ ! -e "$credentials/s3-ca-cert" ] || export AWS_CA_BUNDLE="$credentials/s3-ca-cert"
 
-# The names sort by time.
-set -- aspen-*.backup
-while [ "$#" -gt "$BACKUP_KEEP" ]; do
-  rm -f "$1"
-  shift
+destination="${BACKUP_S3_URL:-$PWD}"
+case "${BACKUP_S3_URL:-s3://}" in
+  s3://*) ;;
+  *) echo "BACKUP_S3_URL must be s3://BUCKET/DIRECTORY" >&2 && exit 2 ;;
+esac
+
+set -- "${destination%/}/" --keep "$BACKUP_KEEP"
+# systemd splits an unquoted value at its spaces, so commas separate keys too.
+for recipient in $(echo "${BACKUP_RECIPIENTS:-}" | tr , ' '); do
+  set -- "$@" --recipient "$recipient"
 done
+exec aspen backup "$@"

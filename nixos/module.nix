@@ -101,6 +101,7 @@ let
 in
 {
   imports = [
+    ./backup.nix
     ./clients.nix
     ./connect.nix
     ./monitoring.nix

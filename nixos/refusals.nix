@@ -101,6 +101,17 @@ let
       readOnly = true;
     };
   };
+  withS3 =
+    s3:
+    lib.recursiveUpdate good {
+      backup.enable = true;
+      backup.s3 = {
+        url = "s3://backups/aspen";
+        endpoint = "https://s3.example.com";
+        credentialsFile = "/run/secrets/s3";
+      }
+      // s3;
+    };
   withTls = lib.recursiveUpdate (
     good
     // {
@@ -247,6 +258,26 @@ let
         be allowed. Set both services.aspen.backup.clientCertFile and services.aspen.httpTokenFile.
       '';
     };
+    "backups to S3 without credentials" = {
+      given = withS3 { credentialsFile = null; };
+      says = ''
+        services.aspen.backup.s3.credentialsFile is not set, and backups go to S3. Set it to a file that sets
+        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+      '';
+    };
+    "backups to S3 without a store" = {
+      given = withS3 { endpoint = null; };
+      says = ''
+        services.aspen.backup.s3 names no store. Set its endpoint, or only its region for Amazon S3.
+      '';
+    };
+    "a store for backups without a bucket" = {
+      given = withS3 { url = null; };
+      says = ''
+        services.aspen.backup.s3.url is not set, so backups would stay on this machine. Set it to
+        s3://BUCKET/DIRECTORY.
+      '';
+    };
     "a tunnel without a ticket" = {
       given = withConnect { connect.ticketFile = null; };
       says = ''
@@ -324,6 +355,12 @@ let
     };
     "a backup's key in the store" = {
       backup.clientCertFile = stored;
+    };
+    "S3 credentials in the store" = {
+      backup.s3.credentialsFile = stored;
+    };
+    "a secret key as a backup's recipient" = {
+      backup.recipients = [ "AGE-SECRET-KEY-1QQQ" ];
     };
     "a client's key in the store" = {
       connect.keyFile = stored;

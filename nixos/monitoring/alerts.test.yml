@@ -243,6 +243,33 @@ tests:
         exp_samples:
           - {labels: '{alertname="AspenScrubOverdue"}', value: 2}
 
+  - name: one cluster was never backed up, and another is new
+    interval: 1m
+    input_series:
+      - {series: 'aspen_backup_last_success_timestamp_seconds{job="aspen", instance="a"}', values: 0x20}
+      - {series: 'process_start_time_seconds{job="aspen", instance="a"}', values: -172800x20}
+      - {series: 'aspen_backup_last_success_timestamp_seconds{job="aspen-new", instance="b"}', values: 0x20}
+      - {series: 'process_start_time_seconds{job="aspen-new", instance="b"}', values: -3600x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenBackupOverdue"}', value: 1}
+
+  - name: backups stop for two days and resume, while one member has not learned of any
+    interval: 5m
+    input_series:
+      - {series: 'aspen_backup_last_success_timestamp_seconds{job="aspen", instance="a"}', values: 1x581 174600x3}
+      - {series: 'aspen_backup_last_success_timestamp_seconds{job="aspen", instance="b"}', values: 0x585}
+      - {series: 'process_start_time_seconds{job="aspen", instance="b"}', values: -172800x585}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 47h, exp_samples: []}
+      - expr: *firing
+        eval_time: 48h20m
+        exp_samples:
+          - {labels: '{alertname="AspenBackupOverdue"}', value: 1}
+      - {expr: *firing, eval_time: 48h40m, exp_samples: []}
+
   - name: a certificate runs out and is renewed
     interval: 1m
     input_series:

@@ -165,6 +165,20 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has not completed a scrub (a check for corruption) for two days.
           description: Set storage_options.scrub_interval_s to a day or less. If it already is, check the node's log.
+      - alert: AspenBackupOverdue
+        # Until the first backup is stored, the time counts from the start of the node that has run longest.
+        expr: >-
+          time() - (
+            max by (job) (aspen_backup_last_success_timestamp_seconds > 0)
+            or min by (job) (process_start_time_seconds and aspen_backup_last_success_timestamp_seconds)
+          ) > 2 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: No backup of {{ $labels.job }} has been stored for two days.
+          description: >-
+            Read `journalctl -u aspen-backup` on the machine that takes the backups. If none does, see
+            docs/operating/backup.md#schedule-backups.
 
   - name: aspen-access
     rules:
