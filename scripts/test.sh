@@ -45,6 +45,7 @@ declare -A ABOUT=(
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
   [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
   [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
+  [s3]='encrypted backups to SeaweedFS, and restores from it'
   [openapi]='generated requests against the OpenAPI description'
   [default-build]='type check with the features that a plain build uses'
   [rustdoc]='documentation of the crates, private items included'
@@ -326,7 +327,7 @@ installing_steps() {
     scripts/test-nat.sh --check || true
     scripts/test-deploy.sh --check || true
     scripts/test-hosts.sh --root || true
-    for script in check-monitoring test-openapi test-kubernetes check-nix etcd-clients; do
+    for script in check-monitoring test-openapi test-kubernetes test-s3 check-nix etcd-clients; do
       "scripts/$script.sh" --prepare || true
     done
   } >/dev/null 2>&1
@@ -349,6 +350,7 @@ network_steps() {
   step_if_possible nat
   step_if_possible kubernetes
   step_if_possible deploy
+  step_if_possible s3
 }
 
 # The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
