@@ -75,7 +75,11 @@ impl Caller {
                 Ok(key) => match nodes.iter_mut().find(|node| node.public_key == key) {
                     Some(node) => node.addresses.push(addr),
                     None => {
-                        nodes.push(NodeInfo { public_key: key, addresses: vec![addr], ..NodeInfo::default() });
+                        nodes.push(NodeInfo {
+                            public_key: key,
+                            addresses: vec![addr],
+                            ..NodeInfo::default()
+                        });
                     }
                 },
             }
