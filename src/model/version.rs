@@ -44,12 +44,16 @@ impl ClusterVersion {
     /// Through Aspen's own API, a transaction may write a key twice, and its ranges are cut instead of refused.
     pub const SECOND: Self = Self(2);
 
+    /// The version whose restores bring users, roles, clients and leases without keys, and can keep the revisions of
+    /// another store.
+    pub const THIRD: Self = Self(3);
+
     /// The newest one that this program supports, and all before it.
-    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::SECOND };
+    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::THIRD };
 }
 
 /// What the feature `next-version` supports: it makes the program that tests of an upgrade upgrade to.
-const NEXT: ClusterVersion = ClusterVersion(3);
+const NEXT: ClusterVersion = ClusterVersion(4);
 
 impl Default for ClusterVersion {
     fn default() -> Self {

@@ -296,7 +296,7 @@ async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
     let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
     node.start_serving();
     assert!(node.log().contains("migrating the data of release 9a7cb37: converting keys"), "{}", node.log());
-    assert_eq!(node.status().await.cluster_version, Some(ClusterVersion::SECOND));
+    assert!(node.status().await.cluster_version >= Some(ClusterVersion::SECOND));
 
     let ticket = node.post("/tickets", &json!({})).ok();
     let mut joiner = Node::new(2, base.path(), &["--join", ticket["ticket"].as_str().unwrap()]).without_id();
