@@ -423,7 +423,7 @@ async fn compaction_by_hand_waits_until_the_history_is_deleted() {
 
 #[tokio::test]
 async fn backup_that_breaks_off_is_no_whole_answer() {
-    let response = api(FakeStore::default()).oneshot(get("/backup?format=2")).await.unwrap();
+    let response = api(FakeStore::default()).oneshot(get("/backup?format=3")).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/octet-stream");
     let mut body = response.into_body().into_data_stream();

@@ -19,7 +19,7 @@ use clap::{Parser, Subcommand};
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
-pub use self::cluster::{ImportArgs, MemberCommand, NodeCommand, RestoreArgs, TicketCommand, UiArgs};
+pub use self::cluster::{ImportArgs, MemberCommand, NodeCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs};
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
@@ -193,7 +193,7 @@ pub enum Command {
     /// Atomically replace all keys with those of a backup
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
-    /// Copy the keys and leases of a running etcd, then mirror its changes until interrupted
+    /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Benchmark the nodes at --addr: measure throughput and latency
@@ -246,19 +246,21 @@ Examples:
 const RESTORE_HELP: &str = "\
 The file is verified before anything is sent. The cluster serves reads and writes during the upload, and then
 replaces its keys in one step. The revision jumps past any that this cluster or the backup's cluster can have
-reached. Reads and watches at an older revision fail as compacted.
+reached. Reads and watches at an older revision fail as compacted. An etcd snapshot keeps its revisions if the
+cluster is new. The cluster's own users, roles and clients always stay, and authentication is never disabled.
 
 Examples:
   aspen restore monday.aspen
   aspen restore monday.aspen --replace";
 
 const IMPORT_HELP: &str = "\
-The cluster at --addr must be empty. It receives all keys at one revision, and then every later change. Revisions
-are not preserved, so restart applications that remember them, such as the Kubernetes API server.
+The cluster at --addr must be empty. It receives all keys in one step, and then every later change. A new cluster
+continues the source's revisions, so applications can resume their watches. Users come without their passwords.
 To switch over, stop the applications, interrupt this command, and then start them against this cluster.
 
-Example:
-  aspen import http://old:2379";
+Examples:
+  aspen import http://old:2379
+  aspen import http://old:2379 --source-user root --source-password-file root.password";
 
 const BENCH_HELP: &str = "\
 The benchmark writes keys under --key-prefix and does not delete them. Each client has one request in flight.

@@ -311,6 +311,11 @@ impl BackupReader {
         Ok(Self { path: path.to_owned(), file, piece, check: Check::default() })
     }
 
+    /// The leases, users, roles and clients, once the header was read. Backups of formats 1 and 2 have none.
+    pub(super) fn catalog(&self) -> Option<&aspen_model::BackupCatalog> {
+        self.check.decoder.catalog()
+    }
+
     /// The next part; none at the end of the file, which is then whole.
     pub(super) fn next_part(&mut self) -> Result<Option<Decoded>, CliError> {
         let bad = |source| CliError::BadBackup { path: self.path.clone(), source };

@@ -93,6 +93,10 @@ pub(super) enum CliError {
     OutputFile { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
     BadBackup { path: PathBuf, source: BackupError },
+    #[error("{}: {source}", path.display())]
+    BadEtcdSnapshot { path: PathBuf, source: aspen_store::etcd_snapshot::ReadError },
+    #[error("cannot write a temporary file in {}: {source}", directory.display())]
+    TemporaryFile { directory: PathBuf, source: io::Error },
     #[error("the backup received from {address} is invalid and was discarded: {source}")]
     BadTransfer { address: Address, source: BackupError },
     #[error("{} already exists", path.display())]
@@ -117,6 +121,19 @@ pub(super) enum CliError {
     FileChanged { path: PathBuf },
     #[error("the restore was interrupted; nothing was changed")]
     Interrupted,
+    #[error("the import was interrupted; nothing was changed")]
+    ImportInterrupted,
+    #[error(
+        "{what} can be restored only from cluster version 3 on, and this cluster is not there; nothing was changed"
+    )]
+    CatalogUnsupported { what: &'static str },
+    #[error(
+        "the source needs about {} on each member, but node {node_id} has {} available; nothing was imported",
+        ByteSize(*needed_bytes), ByteSize(*available_bytes)
+    )]
+    ImportTooLarge { node_id: NodeId, needed_bytes: u64, available_bytes: u64 },
+    #[error(transparent)]
+    Password(#[from] aspen_node::config::secret_file::SecretFileError),
     #[error("cannot run {}: {source}", program.display())]
     Program { program: PathBuf, source: io::Error },
     #[error("lost the lock or leadership '{name}': {source}")]
@@ -158,7 +175,8 @@ impl CliError {
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } => Exit::Refused,
-            Self::Uncopyable { .. } | Self::ChangedInBoth => Exit::Refused,
+            Self::Uncopyable { .. } | Self::ChangedInBoth | Self::ImportTooLarge { .. } => Exit::Refused,
+            Self::ImportInterrupted | Self::CatalogUnsupported { .. } => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
             Self::BadTransfer { .. } => Exit::Unavailable,
             Self::Bench(_) => Exit::Unavailable,
@@ -208,6 +226,10 @@ impl CliError {
             Self::BadBackup { .. } => {
                 ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
             }
+            Self::BadEtcdSnapshot { source, .. } => ("bad_backup", source.hint()),
+            Self::TemporaryFile { .. } => {
+                ("bad_output", "set TMPDIR to a directory with space for a copy of the keys")
+            }
             Self::BadTransfer { .. } => ("broken_off", "try again, and check the node's log for the cause"),
             Self::BackupUnderWay { .. } => ("busy_file", "wait for it to finish, or choose another file"),
             Self::OneToInit { .. } => {
@@ -235,11 +257,12 @@ impl CliError {
             ),
             Self::OldStore { .. } => (
                 "old_store",
-                "check that the source serves clients at that URL and has authentication disabled, then empty this cluster and try again",
+                "check that the source serves clients at that URL, and pass --source-user and --source-password-file if it has authentication enabled",
             ),
-            Self::Uncopyable { source, .. } => {
-                (source.code(), "change or delete that key in the source, empty this cluster, and try again")
-            }
+            Self::Uncopyable { source, .. } => (
+                source.code(),
+                "change or delete that key in the source, and try again with an empty cluster",
+            ),
             Self::ChangedInBoth => (
                 "changed_in_both",
                 "stop the applications that write to this cluster, empty it, and try again",
@@ -263,6 +286,15 @@ impl CliError {
                 ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
             }
             Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
+            Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
+            Self::CatalogUnsupported { .. } => (
+                "cluster_version",
+                "finish the upgrade, which `aspen status` shows. To restore only the keys, add --users skip --bump-revision",
+            ),
+            Self::ImportTooLarge { .. } => ("disk_full", "give that member more disk space, and try again"),
+            Self::Password(_) => {
+                ("bad_input", "pass a file that contains only the password, and that only you can read")
+            }
             Self::Bench(_) => {
                 ("no_load", "check with `aspen status` that the nodes are serving and accept this client")
             }

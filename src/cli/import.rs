@@ -1,99 +1,94 @@
-//! Copies a running etcd: all keys as of one revision, with their leases, and then whatever changes there, until it is
-//! interrupted. It never overwrites a key that somebody else has written in the new cluster.
+//! `aspen import`: copies a running etcd as of one revision, and then mirrors its changes until it is interrupted.
+//!
+//! The source is read twice: first to check that everything fits, and then to send it as a restore that keeps revisions.
+//!
+//! # Invariants
+//! - The cluster gets all keys or none, unless it lacks such restores ([`plain`]).
+//! - No key that a client has written in the cluster is overwritten.
+//! - Memory holds one page or one revision of the source, and its leases, users and roles, however many keys it has.
 
+mod check;
+mod follow;
 mod leases;
+mod pages;
+mod plain;
 mod source;
+mod users;
+mod watch;
 
-use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use aspen_client::KvClient;
-use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_client::tls::Connector;
 use aspen_model::{
-    ClusterId, Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, Request, RequestOp, Revision,
-    TxnRequest, next_key, request_op,
+    BackupCatalog, BackupLease, ClusterId, Event, KeyRange, RangeRequest, RestoreId, RestoreStep, Revision,
+    key_count,
 };
-use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
-use tokio::signal::unix::{SignalKind, signal};
+use aspen_store::backup::{BackupRow, ChunkSteps};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use self::leases::Leases;
-use self::source::{Old, OldEvent, OldKey};
+use self::follow::{Follower, Target};
+use self::leases::{Leases, TTL_MIN_S};
+use self::pages::Pages;
+use self::source::Old;
+use self::users::Users;
 use super::args::ImportArgs;
+use super::catalog::{self, Support};
 use super::error::{CliError, Exit};
-use super::output::{Terminal, readable};
+use super::output::Terminal;
 
-/// Operations of one write, and bytes of keys and values after which it gets no more.
-const WRITE_MAX_OPS: usize = 100;
-const WRITE_MAX_BYTES: usize = 512 * 1024;
+const PLAIN: &str = "warning: this cluster cannot keep revisions, because it has the Hiqlite backend or a member with an older build. Revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys";
 
-/// Time to copy what is left when the command is interrupted. Programs have stopped by then, so it is little.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const RENUMBERED: &str = "warning: this cluster cannot continue the source's revisions, because it has had writes of its own or a change was too large. It has jumped past them, so watches fail as compacted and clients must list again. The order of locks and elections is kept";
 
-/// Attempts to copy keys again whose leases ended here.
-const MENDS_MAX_COUNT: usize = 10;
+const SOURCE_WENT_ON: &str = "warning: the source has taken writes since, which this cluster lacks and whose revisions it will use again. Restart the programs that move here, or import into a new cluster without --once";
 
-/// Bytes of a key that an error shows.
-const SHOWN_KEY_MAX_BYTES: usize = 80;
+/// The signals that end an import.
+struct Interrupts(Signal, Signal);
 
-/// A copy under way.
-struct Import<'c> {
-    old: &'c Old,
-    new: &'c KvClient,
-    leases: &'c Leases,
-    /// The revision as of which single keys are copied again; 0 stands for the newest one.
-    read_at: u64,
-    changes: Vec<Change>,
-    changes_bytes: usize,
-    /// How this import last wrote each key.
-    written: HashMap<Bytes, Written>,
-}
+impl Interrupts {
+    fn new() -> Result<Self, CliError> {
+        Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
+    }
 
-#[derive(Clone, Copy, Default)]
-struct Written {
-    /// The revision of the new cluster.
-    revision: i64,
-    /// The key was set without a lease, so it cannot disappear by itself.
-    lasts: bool,
-}
-
-/// A change that is yet to be written.
-struct Change {
-    key: Bytes,
-    lease: u64,
-    op: RequestOp,
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.0.recv() => {}
+            _ = self.1.recv() => {}
+        }
+    }
 }
 
 pub(super) async fn import(
     client: &KvClient,
-    connector: aspen_client::tls::Connector,
+    connector: Connector,
     terminal: &mut Terminal<'_>,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
-    let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
-    if !client.read(first).await?.range.kvs.is_empty() {
-        return Err(CliError::NotEmpty);
-    }
-    let (old, leases) = (Old::new(&args.old, connector), Leases::default());
-    let own_id = client.status().await?.cluster_id.map(ClusterId::number);
-    if own_id == Some(old.page(&KeyRange::all(), 0).await?.header.cluster_id) {
-        return Err(CliError::SameCluster { url: old.url });
-    }
-    let mut copy = Import {
-        old: &old,
-        new: client,
-        leases: &leases,
-        read_at: 0,
-        changes: Vec::new(),
-        changes_bytes: 0,
-        written: HashMap::new(),
+    let old = Old::new(&args, connector)?;
+    let support = ensure_empty(client, &old).await?;
+    check::fits(client, &old, support, terminal).await?;
+    let leases = Leases::default();
+    let mut interrupts = None;
+    let mut follower = match support {
+        Support::Ready | Support::Soon => {
+            restore(client, &old, &leases, interrupts.insert(Interrupts::new()?), terminal).await?
+        }
+        Support::Lacking => {
+            terminal.note(PLAIN);
+            leases.kept_during(client, copy_plainly(client, &old, &leases)).await?
+        }
     };
-    let mut revision = leases.kept_during(client, copy.all()).await?;
-    terminal.note(&format!("copied all keys at revision {revision} of {}", old.url));
+    terminal.note(&format!("copied all keys at revision {} of {}", follower.revision(), old.url));
     if args.once {
+        if old.header().await.is_ok_and(|header| header.revision > follower.revision()) {
+            terminal.note(SOURCE_WENT_ON);
+        }
         return Ok(Exit::Done);
     }
-    let followed = leases.kept_during(client, copy.follow(&mut revision, terminal)).await;
+    let interrupts = interrupts.map_or_else(Interrupts::new, Ok)?;
+    let followed = leases.kept_during(client, follower.follow(interrupts, terminal)).await;
+    let revision = follower.revision();
     followed.map_err(|source| CliError::Behind {
         url: old.url.clone(),
         revision,
@@ -103,173 +98,129 @@ pub(super) async fn import(
     Ok(Exit::Done)
 }
 
-impl Import<'_> {
-    /// Copies all keys as of one revision, and returns that.
-    async fn all(&mut self) -> Result<u64, CliError> {
-        let mut rest = KeyRange::all();
-        let bar = ProgressBar::new(0).with_style(
-            ProgressStyle::with_template("{pos} of {len} keys {wide_bar} {eta}")
-                .expect("the template is right"),
-        );
-        loop {
-            let page = self.old.page(&rest, self.read_at).await?;
-            if self.read_at == 0 {
-                self.read_at = page.header.revision;
-                bar.set_length(page.count);
-            }
-            bar.inc(page.kvs.len() as u64);
-            let last = page.kvs.last().map(|kv| next_key(&kv.key));
-            for kv in page.kvs {
-                self.put(kv).await?;
-            }
-            self.mend().await?;
-            match last {
-                Some(next) if page.more => rest.key = next,
-                _ => break,
-            }
-        }
-        self.write().await?;
-        self.leases.renew_all(self.new).await?;
-        self.mend().await?;
-        bar.finish_and_clear();
-        Ok(std::mem::take(&mut self.read_at))
+/// Logs in to the source, and checks that the cluster is another one and has no keys.
+async fn ensure_empty(client: &KvClient, old: &Old) -> Result<Support, CliError> {
+    let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
+    if !client.read(first).await?.range.kvs.is_empty() {
+        return Err(CliError::NotEmpty);
     }
-
-    async fn put(&mut self, OldKey { key, value, lease, .. }: OldKey) -> Result<(), CliError> {
-        if lease != 0 && !self.leases.has(lease) {
-            let ttl_s = self.old.lease_ttl_s(lease).await?;
-            self.leases.grant(self.new, lease, ttl_s).await?;
-        }
-        let put = PutRequest { lease: lease.cast_signed(), ..PutRequest::new(key.clone(), value) };
-        Request::new(put.clone()).validate().map_err(|source| CliError::Uncopyable {
-            start: readable(&key[..key.len().min(SHOWN_KEY_MAX_BYTES)]),
-            source,
-        })?;
-        self.add(put.value.len(), Change { key, lease, op: put.into() }).await
+    old.log_in().await?;
+    let own_id = client.status().await?.cluster_id.map(ClusterId::number);
+    if own_id == Some(old.header().await?.cluster_id) {
+        return Err(CliError::SameCluster { url: old.url.clone() });
     }
+    catalog::support(client).await
+}
 
-    async fn delete(&mut self, key: Bytes) -> Result<(), CliError> {
-        let op = DeleteRangeRequest::from(KeyRange::key(key.clone())).into();
-        self.add(0, Change { key, lease: 0, op }).await
-    }
-
-    async fn add(&mut self, value_bytes: usize, change: Change) -> Result<(), CliError> {
-        // The key is in the comparison too.
-        let bytes = 2 * change.key.len() + value_bytes;
-        self.leases.attach(&change.key, change.lease);
-        if self.changes.len() == WRITE_MAX_OPS || self.changes_bytes + bytes > WRITE_MAX_BYTES {
-            self.write().await?;
-        }
-        self.changes.push(change);
-        self.changes_bytes += bytes;
-        Ok(())
-    }
-
-    /// Writes the collected changes. If one of their leases has ended here, none is written, and [`Import::mend`] copies
-    /// their keys again.
-    async fn write(&mut self) -> Result<(), CliError> {
-        self.changes_bytes = 0;
-        let changes = std::mem::take(&mut self.changes);
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let success = changes.iter().map(|change| change.op.clone()).collect();
-        let compare = changes.iter().map(|change| self.unchanged_by_others(&change.key)).collect();
-        match self.new.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
-            Err(error) if error.code() == "lease_not_found" => {
-                for Change { key, lease, .. } in changes {
-                    self.leases.note_end(lease);
-                    self.leases.note_lost(key);
-                }
-                Ok(())
-            }
+/// Copies everything in one restore.
+async fn restore<'c>(
+    client: &'c KvClient,
+    old: &'c Old,
+    leases: &'c Leases,
+    interrupts: &mut Interrupts,
+    terminal: &mut Terminal<'_>,
+) -> Result<Follower<'c>, CliError> {
+    let id = RestoreId::random();
+    let staged = tokio::select! {
+        staged = stage(client, old, id, terminal) => staged,
+        () = interrupts.next() => Err(CliError::ImportInterrupted),
+    };
+    let committed = match staged {
+        Ok(staged) => match client.restore_step_with_report(&staged.commit).await {
+            Ok(reply) => Ok((staged, reply.report.unwrap_or_default())),
+            Err(error) if error.is_outcome_unknown() => return Err(error.into()),
             Err(error) => Err(error.into()),
-            Ok(reply) if !reply.succeeded() => Err(CliError::ChangedInBoth),
-            Ok(reply) => {
-                let revision = i64::from(Revision::from(reply.revision));
-                for Change { key, lease, op } in changes {
-                    let lasts = lease == 0 && matches!(op.request, Some(request_op::Request::RequestPut(_)));
-                    self.written.insert(key, Written { revision, lasts });
-                }
-                Ok(())
+        },
+        Err(error) => Err(error),
+    };
+    if committed.is_err() {
+        catalog::give_up(client, id).await;
+    }
+    let (Staged { revision, keys, ttls_s, users, .. }, report) = committed?;
+    terminal.note(&format!("imported {}; leases: {}", key_count(keys), ttls_s.len()));
+    users.explain(terminal, &report);
+    if !report.revisions_kept {
+        terminal.note(RENUMBERED);
+    }
+    ttls_s.into_iter().for_each(|(lease, ttl_s)| leases.adopt(lease, ttl_s));
+    let target = Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
+    Ok(Follower::new(old, client, leases, target, revision))
+}
+
+/// An import that only needs its commit.
+struct Staged {
+    revision: u64,
+    keys: u64,
+    /// The time to live of each lease.
+    ttls_s: BTreeMap<u64, u64>,
+    users: Users,
+    commit: RestoreStep,
+}
+
+async fn stage(
+    client: &KvClient,
+    old: &Old,
+    id: RestoreId,
+    terminal: &mut Terminal<'_>,
+) -> Result<Staged, CliError> {
+    // The revision comes first: a lease that is granted while the others are listed then has no key in the copy.
+    let revision = old.header().await?.revision;
+    let users = Users::read(old).await;
+    let listed = old.lease_ids().await.unwrap_or_else(|error| {
+        terminal.note(&format!("warning: leases without keys are not copied: {error}"));
+        Vec::new()
+    });
+    let mut ttls_s = old.lease_ttls_s(listed).await?;
+    let leases =
+        ttls_s.iter().map(|(id, ttl_s)| BackupLease { id: id.cast_signed(), ttl_s: *ttl_s }).collect();
+    let sent = BackupCatalog { keeps_revisions: true, leases, ..users.catalog() };
+    sent.validate().map_err(|reason| old.failed(reason))?;
+    client.restore_step(&RestoreStep::begin(id, Revision(revision), false)).await?;
+    catalog::send(client, id, &sent).await?;
+    let (mut pages, mut steps) =
+        (Pages::new(old, revision, "import"), ChunkSteps::new(id, Revision(revision)));
+    let mut keys = 0;
+    while let Some(page) = pages.next().await? {
+        for kv in page {
+            if kv.lease != 0 && !ttls_s.contains_key(&kv.lease) {
+                // It has probably ended since that revision.
+                ttls_s.insert(kv.lease, old.lease_ttl_s(kv.lease).await?.unwrap_or(TTL_MIN_S));
             }
+            let row = BackupRow {
+                key: &kv.key,
+                create_revision: Revision(kv.create_revision),
+                mod_revision: Revision(kv.mod_revision),
+                version: kv.version,
+                lease: kv.lease,
+                lease_ttl_s: ttls_s.get(&kv.lease).copied().unwrap_or(0),
+                value: &kv.value,
+            };
+            if let Some(step) = steps.push(&row).map_err(|reason| old.failed(reason))? {
+                client.restore_step(&step).await?;
+            }
+            keys += 1;
         }
     }
-
-    /// Holds if a key is as this import left it. A key with a lease may also be gone.
-    fn unchanged_by_others(&self, key: &Bytes) -> Compare {
-        let Written { revision, lasts } = self.written.get(key).copied().unwrap_or_default();
-        let (result, operand) =
-            if lasts { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
-        Compare::new(key.clone(), result, TargetUnion::ModRevision(operand))
+    let (last, commit) = steps.finish();
+    if let Some(last) = last {
+        client.restore_step(&last).await?;
     }
+    Ok(Staged { revision, keys, ttls_s, users, commit })
+}
 
-    /// Copies keys again that are gone here because their leases ended before they were renewed.
-    async fn mend(&mut self) -> Result<(), CliError> {
-        for _ in 0..MENDS_MAX_COUNT {
-            let lost = self.leases.take_lost();
-            if lost.is_empty() {
-                return Ok(());
-            }
-            // One write sets a key once, and these may be among the collected changes.
-            self.write().await?;
-            for key in lost {
-                let found = self.old.page(&KeyRange::key(key.clone()), self.read_at).await?;
-                match found.kvs.into_iter().next() {
-                    Some(kv) => self.put(kv).await?,
-                    None => self.delete(key).await?,
-                }
-            }
-            self.write().await?;
-        }
-        Err(self.old.failed("the copied leases expire faster than their keys can be imported"))
+/// Copies all keys by ordinary writes.
+async fn copy_plainly<'c>(
+    client: &'c KvClient,
+    old: &'c Old,
+    leases: &'c Leases,
+) -> Result<Follower<'c>, CliError> {
+    let revision = old.header().await?.revision;
+    let mut follower = Follower::new(old, client, leases, Target::Plain(plain::Writer::default()), revision);
+    let mut pages = Pages::new(old, revision, "import");
+    while let Some(page) = pages.next().await? {
+        follower.write(page.into_iter().map(Event::from).collect()).await?;
     }
-
-    /// Copies changes behind a revision as they come, and moves the revision on. When it is interrupted, it goes on to
-    /// the last change that the old store has made by then.
-    async fn follow(&mut self, revision: &mut u64, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
-        let mut watch = self.old.watch(*revision + 1).await?;
-        let (mut stop, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        terminal
-            .note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
-        loop {
-            tokio::select! {
-                events = watch.next(self.old) => *revision = self.take(events?).await?,
-                () = self.leases.some_ended() => self.mend().await?,
-                _ = stop.recv() => break,
-                _ = interrupt.recv() => break,
-            }
-        }
-        let last = self.old.revision().await?;
-        let rest = async {
-            while *revision < last {
-                *revision = self.take(watch.next(self.old).await?).await?;
-            }
-            self.leases.renew_all(self.new).await?;
-            self.mend().await
-        };
-        let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
-        tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| self.old.failed(late()))?
-    }
-
-    /// Copies changes, and returns the revision of the last one.
-    async fn take(&mut self, events: Vec<OldEvent>) -> Result<u64, CliError> {
-        let last = events.iter().map(|event| event.kv.mod_revision).max().unwrap_or_default();
-        let mut written: BTreeSet<Bytes> = BTreeSet::new();
-        for event in events {
-            // Changes of several revisions may come together, and one write sets a key once.
-            if !written.insert(event.kv.key.clone()) {
-                self.write().await?;
-                written = [event.kv.key.clone()].into();
-            }
-            if event.is_deletion() {
-                self.delete(event.kv.key).await?;
-            } else {
-                self.put(event.kv).await?;
-            }
-        }
-        self.write().await?;
-        self.mend().await?;
-        Ok(last)
-    }
+    leases.renew_all(client).await?;
+    follower.mend().await?;
+    Ok(follower)
 }

@@ -1,23 +1,23 @@
-//! `aspen restore`: replaces all keys of a cluster by those of a backup.
+//! `aspen restore`: replaces all keys and leases of a cluster by those of a backup, and adds its users.
 //!
 //! The file is read twice: once to know that it is whole before a byte is sent, and once to send it. What
 //! is sent is staged, and counts only when all of it is there and the cluster has compared the sums.
 
+mod plan;
+
 use std::path::Path;
-use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
-use aspen_model::{Reply, RestoreId, RestoreStep, key_count};
+use aspen_model::json::RestoreReplyForm;
+use aspen_model::{RestoreId, RestoreStep, key_count};
 use aspen_store::backup::{BackupHeader, Decoded};
 
+use self::plan::Plan;
 use super::args::RestoreArgs;
 use super::backup::{BackupReader, KeyBar, Source, Whole, check_file};
+use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
-
-/// Time to tell the cluster that a restore was given up. Without it, the next restore discards what was
-/// restored.
-const ABORT_TIMEOUT_MS: u64 = 5_000;
 
 pub(super) async fn run(
     client: &KvClient,
@@ -25,21 +25,24 @@ pub(super) async fn run(
     json: bool,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let Some(path) = args.file else {
+    let Some(path) = args.file.clone() else {
         return abort(client, terminal, json).await;
     };
     let source = Source::new(&path, &args.source)?;
     let whole = check_file(&source)?;
     let id = begin(client, terminal, &whole, args.replace).await?;
     let staged = tokio::select! {
-        staged = stage(client, &source, &whole.header, id) => staged,
+        staged = stage(client, &source, &whole.header, id, &args) => staged,
         _ = tokio::signal::ctrl_c() => Err(CliError::Interrupted),
     };
-    if let Err(error) = staged {
-        give_up(client, id).await;
-        return Err(error);
-    }
-    let reply = match client.restore_step(&RestoreStep::commit(id, whole.totals)).await {
+    let plan = match staged {
+        Ok(plan) => plan,
+        Err(error) => {
+            give_up(client, id).await;
+            return Err(error);
+        }
+    };
+    let reply = match client.restore_step_with_report(&RestoreStep::commit(id, whole.totals)).await {
         Ok(reply) => reply,
         Err(error) => {
             if !error.is_outcome_unknown() {
@@ -49,6 +52,7 @@ pub(super) async fn run(
         }
     };
     print(terminal, json, &path, &whole, &reply)?;
+    plan.explain(terminal, reply.report.as_ref());
     Ok(Exit::Done)
 }
 
@@ -86,37 +90,32 @@ async fn begin(
     Ok(id)
 }
 
-/// Sends all chunks.
+/// Sends the catalog and all chunks.
 async fn stage(
     client: &KvClient,
     source: &Source,
     checked: &BackupHeader,
     id: RestoreId,
-) -> Result<(), CliError> {
+    args: &RestoreArgs,
+) -> Result<Plan, CliError> {
     let mut reader = BackupReader::open(source)?;
+    if reader.next_part()? != Some(Decoded::Header(*checked)) {
+        return Err(CliError::FileChanged { path: source.path().to_owned() });
+    }
+    let plan = Plan::new(client, checked, reader.catalog(), args).await?;
+    if let Some(sent) = plan.catalog() {
+        catalog::send(client, id, sent).await?;
+    }
     let bar = KeyBar::new("restore");
+    bar.begin(checked.keys);
+    // The commit compares the sums with those of the file that was checked.
     while let Some(part) = reader.next_part()? {
-        match part {
-            Decoded::Header(header) if header != *checked => {
-                return Err(CliError::FileChanged { path: source.path().to_owned() });
-            }
-            Decoded::Header(header) => bar.begin(header.keys),
-            Decoded::Chunk { number, checksum, keys, rows } => {
-                client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;
-                bar.advance(keys);
-            }
-            // The cluster compares the sums with those of the file that was checked.
-            Decoded::End(_) => {}
+        if let Decoded::Chunk { number, checksum, keys, rows } = part {
+            client.restore_step(&RestoreStep::chunk(id, number, checksum, rows)).await?;
+            bar.advance(keys);
         }
     }
-    Ok(())
-}
-
-/// Has the cluster throw away what was sent. If it cannot be told, the next restore does so.
-async fn give_up(client: &KvClient, id: RestoreId) {
-    let bound = Duration::from_millis(ABORT_TIMEOUT_MS);
-    let abort = RestoreStep::abort(Some(id));
-    tokio::time::timeout(bound, client.restore_step(&abort)).await.ok();
+    Ok(plan)
 }
 
 async fn abort(client: &KvClient, terminal: &mut Terminal<'_>, json: bool) -> Result<Exit, CliError> {
@@ -137,16 +136,18 @@ fn print(
     json: bool,
     path: &Path,
     whole: &Whole,
-    reply: &Reply,
+    reply: &RestoreReplyForm,
 ) -> Result<(), CliError> {
     let BackupHeader { keys, revision, .. } = whole.header;
+    let now = reply.write.revision;
     if json {
-        let done = serde_json::json!({
-            "file": path, "keys": keys, "backup_revision": revision, "revision": reply.revision,
-        });
+        let mut done =
+            serde_json::json!({ "file": path, "keys": keys, "backup_revision": revision, "revision": now });
+        if let Some(report) = &reply.report {
+            done["report"] = serde_json::json!(report);
+        }
         return terminal.json(&done);
     }
-    let now = reply.revision;
     terminal.line(&format!(
         "restored {} of revision {revision}; the cluster is now at revision {now}",
         key_count(keys)

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use aspen_model::json::{RestoreForm, StoredBackupForm};
+use aspen_model::json::{RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{Reply, RestoreStep, limits};
+use aspen_model::{Reply, RestoreStep, Revision, limits};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::body::Incoming;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::request::{Call, Deadline, Repeat, with_causes};
 use super::{Address, ClientError, Decoded, Effect, KvClient, to_json};
@@ -34,7 +34,7 @@ impl KvClient {
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupBody, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
-        let call = Call::new(Method::GET, "/backup?format=2", Bytes::new(), Repeat::Freely, deadline);
+        let call = Call::new(Method::GET, "/backup?format=3", Bytes::new(), Repeat::Freely, deadline);
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
     }
@@ -55,17 +55,34 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn restore_step(&self, step: &RestoreStep) -> Result<Reply, ClientError> {
+        let Decoded(reply): Decoded<Reply> = self.send_step(step).await?;
+        self.saw(reply.revision.into());
+        Ok(reply)
+    }
+
+    /// Does one step of a restore, and returns the report that a commit or a mirror step may have.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn restore_step_with_report(
+        &self,
+        step: &RestoreStep,
+    ) -> Result<RestoreReplyForm, ClientError> {
+        let reply: RestoreReplyForm = self.send_step(step).await?;
+        self.saw(Revision(reply.write.revision));
+        Ok(reply)
+    }
+
+    async fn send_step<R: DeserializeOwned>(&self, step: &RestoreStep) -> Result<R, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
         let body = to_json(&RestoreForm::from(step));
         let repeat = if step.is_idempotent() { Repeat::WithSession } else { Repeat::Never };
         let effect = match step.step {
-            Some(Step::Commit(_) | Step::RaiseRevision(_)) => Effect::Write,
+            Some(Step::Commit(_) | Step::RaiseRevision(_) | Step::Mirror(_)) => Effect::Write,
             _ => Effect::Staging,
         };
         let call = Call { effect, ..Call::new(Method::POST, "/restore", body, repeat, deadline) };
-        let Decoded(reply): Decoded<Reply> = self.inner.http.call(&call).await?;
-        self.saw(reply.revision.into());
-        Ok(reply)
+        self.inner.http.call(&call).await
     }
 }
 

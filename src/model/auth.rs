@@ -14,7 +14,7 @@ pub const ROOT: &str = "root";
 const NAME_MAX_BYTES: usize = 256;
 
 /// Longest hash of a password, and longest key for tokens.
-const SECRET_MAX_BYTES: usize = 512;
+pub(crate) const SECRET_MAX_BYTES: usize = 512;
 
 impl From<AuthError> for KvError {
     fn from(error: AuthError) -> Self {
@@ -81,7 +81,7 @@ impl AuthChange {
     }
 }
 
-fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
+pub(crate) fn name(what: AuthNoun, name: &str) -> Result<(), KvError> {
     if name.is_empty() {
         return Err(AuthError::NoName { what }.into());
     }

@@ -32,7 +32,8 @@ pub use error::{ErrorBody, ErrorForm};
 pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WatchForm};
 pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
-    AbortRestoreForm, BeginRestoreForm, CommitRestoreForm, RaiseRevisionForm, RestoreChunkForm, RestoreForm,
+    AbortRestoreForm, BeginRestoreForm, CommitRestoreForm, RaiseRevisionForm, RestoreCatalogForm,
+    RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm, RestoreReportForm,
     StoredBackupForm,
 };
 pub use write::{

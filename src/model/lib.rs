@@ -8,6 +8,7 @@ mod audit;
 mod auth;
 mod auth_error;
 mod bootstrap;
+mod catalog;
 mod client;
 pub mod clock;
 mod cluster;
@@ -49,11 +50,12 @@ pub use cluster_error::ClusterError;
 pub use diagnosis::{Diagnosis, Finding, Loss, MemberCheck, Severity};
 pub use error::{KvError, LeaderHint};
 pub use messages::aspen::{
-    Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupTotals, Client,
-    ClientRedemption, ClientRevocation, HistoryPurge, HistoryPurgeReply, LeaseRevocation, MemberRecord,
-    MemberRecords, Noop, Reply, Request, RestoreAbort, RestoreBegin, RestoreChunk, RestoreReply, RestoreStep,
-    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
-    auth_change, reply, request, restore_step,
+    Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupCatalog, BackupLease,
+    BackupTotals, Client, ClientRedemption, ClientRevocation, HistoryPurge, HistoryPurgeReply,
+    LeaseRevocation, MemberRecord, MemberRecords, Noop, Reply, Request, RestoreAbort, RestoreBegin,
+    RestoreCatalog, RestoreChunk, RestoreMirror, RestoreReply, RestoreReport, RestoreStep, RevisionRaise,
+    Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission, auth_change, reply,
+    request, restore_step,
 };
 pub use messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 pub use messages::etcdserverpb::{

@@ -101,6 +101,9 @@ pub const HISTORY_DEFAULT_REVISIONS: u64 = 100_000;
 /// Longest time to live of a lease, as etcd has it.
 pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
+/// Leases of a cluster. Each member has all of them in memory.
+pub const LEASES_MAX_COUNT: u64 = 500_000;
+
 /// Sessions that are remembered. The least recently used one is forgotten first.
 pub const SESSIONS_MAX_COUNT: u64 = 10_000;
 

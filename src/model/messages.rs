@@ -52,6 +52,7 @@ carried_by_serde!(
     aspen::BackupTotals,
     aspen::Request,
     aspen::Reply,
+    aspen::RestoreReport,
     etcdserverpb::RangeRequest,
     etcdserverpb::RangeResponse,
     etcdserverpb::RequestOp,

@@ -7,8 +7,8 @@ use uuid::Uuid;
 use super::request::Op;
 use super::restore_step::Step;
 use super::{
-    BackupTotals, ClusterId, KvError, NodeId, RestoreAbort, RestoreBegin, RestoreChunk, RestoreStep,
-    Revision, RevisionRaise, limits,
+    BackupCatalog, BackupTotals, ClusterId, Event, EventType, KvError, NodeId, RestoreAbort, RestoreBegin,
+    RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep, Revision, RevisionRaise, limits,
 };
 use crate::error::bad;
 use crate::restore_id::RestoreId;
@@ -21,6 +21,16 @@ impl RestoreStep {
     /// Discards what an earlier restore staged, and begins to stage a backup of this revision.
     pub fn begin(id: RestoreId, revision: Revision, replace: bool) -> Self {
         Self::of(id, Step::Begin(RestoreBegin { revision: revision.into(), replace }))
+    }
+
+    /// Stages one of the [`BackupCatalog::parts`].
+    pub fn catalog(id: RestoreId, part: BackupCatalog) -> Self {
+        Self::of(id, Step::Catalog(RestoreCatalog { part: Some(part), token_key: Bytes::new() }))
+    }
+
+    /// Applies changes of the source whose keys this restore has committed with their revisions.
+    pub fn mirror(id: RestoreId, number: u64, events: Vec<Event>) -> Self {
+        Self::of(id, Step::Mirror(RestoreMirror { number, events }))
     }
 
     /// Stages the keys of one chunk.
@@ -66,9 +76,40 @@ impl RestoreStep {
             Some(Step::Begin(begin)) => {
                 ensure_reached(begin.revision.into()).map_err(|reason| KvError::BadRestore { reason })
             }
+            Some(Step::Catalog(RestoreCatalog { part: None, .. })) => {
+                Err(bad("the restore request has no catalog".to_owned()))
+            }
+            Some(Step::Catalog(RestoreCatalog { part: Some(part), token_key })) => {
+                if token_key.len() != if part.auth_enabled { 32 } else { 0 } {
+                    return Err(bad("the restore request has no valid token key".to_owned()));
+                }
+                part.validate().map_err(|reason| KvError::BadRestore { reason })
+            }
+            Some(Step::Mirror(mirror)) => mirror
+                .events
+                .iter()
+                .try_for_each(check_event)
+                .map_err(|reason| KvError::BadRestore { reason }),
             Some(Step::Chunk(_) | Step::Commit(_) | Step::Abort(_) | Step::RaiseRevision(_)) => Ok(()),
         }
     }
+}
+
+/// Checks that an event is one that a store can have made.
+fn check_event(event: &Event) -> Result<(), String> {
+    let (Ok(kind), Some(kv)) = (EventType::try_from(event.r#type), &event.kv) else {
+        return Err("an event has no key, or an unknown type".to_owned());
+    };
+    let bytes = kv.key.len() + kv.value.len();
+    if kv.key.is_empty() || bytes > limits::REQUEST_CEILING_BYTES {
+        return Err(format!("an event has a key of {} bytes, and {bytes} with its value", kv.key.len()));
+    }
+    let reachable = 1..=limits::BACKUP_REVISION_MAX.cast_signed();
+    let is_history = (1..=kv.mod_revision).contains(&kv.create_revision) && reachable.contains(&kv.version);
+    if reachable.contains(&kv.mod_revision) && (kind == EventType::Delete || is_history) {
+        return Ok(());
+    }
+    Err(format!("the event at revision {} has an invalid revision or version", kv.mod_revision))
 }
 
 impl From<RestoreStep> for Op {
@@ -122,6 +163,17 @@ mod tests {
             (RestoreStep::raise_revision(id), true),
         ] {
             assert_eq!(Request::new(step.clone()).is_idempotent(), is_idempotent, "{step:?}");
+        }
+    }
+
+    #[test]
+    fn catalogs_and_mirrored_changes_need_version_3_under_any_rules() {
+        let id = RestoreId::random();
+        for step in
+            [RestoreStep::catalog(id, BackupCatalog::default()), RestoreStep::mirror(id, 0, Vec::new())]
+        {
+            let request = Request { follows_version_2: true, ..Request::new(step) };
+            assert_eq!((request.validate(), request.needs()), (Ok(()), crate::ClusterVersion::THIRD));
         }
     }
 

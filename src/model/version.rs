@@ -26,8 +26,8 @@ use super::{
     Admission, AuditRecord, AuthChange, AuthEnabling, BackupTotals, Client, ClientRedemption,
     ClientRevocation, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, LeaseGrantRequest,
     LeaseRevokeRequest, MemberRecord, MemberRecords, Noop, PutRequest, RangeRequest, Request, RequestOp,
-    RestoreAbort, RestoreBegin, RestoreChunk, RestoreStep, RevisionRaise, Session, TicketIssue,
-    TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
+    RestoreAbort, RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep, RevisionRaise,
+    Session, TicketIssue, TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
 /// A version of a cluster. It says nothing of formats on disk, and is not the version of a program: many programs
@@ -92,41 +92,50 @@ impl Request {
         if *runs_twice {
             return NEXT;
         }
+        let of_op = of_op(op.as_ref());
         if *follows_version_2
             || *may_defer_keys
             || *cuts_ranges
             || self.ensure_within_first_version().is_err()
             || self.ensure_distinct_keys().is_err()
         {
-            return ClusterVersion::SECOND;
+            return of_op.max(ClusterVersion::SECOND);
         }
-        match op {
-            None => V1,
-            Some(Op::Put(put)) => of_put(put),
-            Some(Op::DeleteRange(delete)) => of_delete(delete),
-            Some(Op::Txn(txn)) => of_txn(txn),
-            Some(
-                Op::Compaction(CompactionRequest { revision: _, physical: _ })
-                | Op::HistoryPurge(HistoryPurge {})
-                | Op::Noop(Noop {}),
+        of_op
+    }
+}
+
+fn of_op(op: Option<&Op>) -> ClusterVersion {
+    match op {
+        None => V1,
+        Some(Op::Put(put)) => of_put(put),
+        Some(Op::DeleteRange(delete)) => of_delete(delete),
+        Some(Op::Txn(txn)) => of_txn(txn),
+        Some(
+            Op::Compaction(CompactionRequest { revision: _, physical: _ })
+            | Op::HistoryPurge(HistoryPurge {})
+            | Op::Noop(Noop {}),
+        ) => V1,
+        Some(Op::Restore(RestoreStep { id: _, step })) => match step {
+            None
+            | Some(
+                Step::Begin(RestoreBegin { revision: _, replace: _ })
+                | Step::Chunk(RestoreChunk { number: _, checksum: _, rows: _ })
+                | Step::Commit(BackupTotals { keys: _, chunks: _, checksum: _ })
+                | Step::Abort(RestoreAbort {})
+                | Step::RaiseRevision(RevisionRaise {}),
             ) => V1,
-            Some(Op::Restore(RestoreStep { id: _, step })) => match step {
-                None
-                | Some(
-                    Step::Begin(RestoreBegin { revision: _, replace: _ })
-                    | Step::Chunk(RestoreChunk { number: _, checksum: _, rows: _ })
-                    | Step::Commit(BackupTotals { keys: _, chunks: _, checksum: _ })
-                    | Step::Abort(RestoreAbort {})
-                    | Step::RaiseRevision(RevisionRaise {}),
-                ) => V1,
-            },
             Some(
-                Op::LeaseGrant(LeaseGrantRequest { ttl: _, id: _ })
-                | Op::LeaseRevoke(LeaseRevokeRequest { id: _ }),
-            ) => V1,
-            Some(Op::Auth(AuthChange { change })) => change.as_ref().map_or(V1, of_auth),
-            Some(Op::Admission(Admission { op })) => op.as_ref().map_or(V1, of_admission),
-        }
+                Step::Catalog(RestoreCatalog { part: _, token_key: _ })
+                | Step::Mirror(RestoreMirror { number: _, events: _ }),
+            ) => ClusterVersion::THIRD,
+        },
+        Some(
+            Op::LeaseGrant(LeaseGrantRequest { ttl: _, id: _ })
+            | Op::LeaseRevoke(LeaseRevokeRequest { id: _ }),
+        ) => V1,
+        Some(Op::Auth(AuthChange { change })) => change.as_ref().map_or(V1, of_auth),
+        Some(Op::Admission(Admission { op })) => op.as_ref().map_or(V1, of_admission),
     }
 }
 

@@ -16,7 +16,6 @@ use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
 
 use self::lease_clock::LeaseChange;
-use super::backup::RowLimits;
 use crate::mvcc::audit;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
@@ -156,7 +155,7 @@ impl<'t> Applier<'t> {
             }
             // Tables that are replaced cannot be put back once a later step finds that it needs the disk.
             Op::Restore(_) if !self.tables.has_disk() => return Err(StateError::NotInMemory),
-            Op::Restore(step) => return self.restore(step, RowLimits::of(request)),
+            Op::Restore(step) => return self.restore(step, request),
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),
             Op::LeaseRevoke(revoke) => self.revoke_lease(revoke.id, request).map(reply::Outcome::LeaseRevoke),
             Op::Auth(change) => self.change_auth(change, request.accepted_at_ms).map(reply::Outcome::Auth),

@@ -1,17 +1,26 @@
-//! Backups: the live keys of one revision, in a file that outlives the cluster.
+//! Backups: the keys, leases, users, roles and clients of one revision, in a file that outlives the cluster.
 //!
 //! A snapshot is what one member needs to go on, and changes with the state's tables; a backup is what
 //! people keep, so it holds what they put in and nothing else: no history, no sessions, no membership. A
 //! backup is written to a temporary file and sent from there, so that a slow receiver holds no old view of
 //! the state open, and it is read piece by piece, never as a whole.
 
+mod catalog;
 mod format;
 pub(crate) mod stream;
+mod writer;
 
+#[cfg(test)]
+pub(crate) use self::catalog::of as catalog;
+pub use self::catalog::to_format_2;
 pub use self::stream::BackupPieces;
 pub(crate) use self::stream::growing;
 pub use crate::format::legacy_backup::{is_old_chunk, to_format_1};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use format::take_row;
-pub use format::{BackupDecoder, BackupError, BackupHeader, Decoded, VERSION, etcd_padding};
-pub(crate) use format::{BackupRow, RowLimits, take_rows, write};
+pub use format::{
+    BackupDecoder, BackupError, BackupHeader, BackupRow, Decoded, VERSION, etcd_padding, rows_of,
+};
+pub(crate) use format::{RowLimits, take_rows};
+pub(crate) use writer::write;
+pub use writer::{BackupWriter, ChunkSteps};

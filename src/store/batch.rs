@@ -50,7 +50,10 @@ impl BatchEntry {
     pub(crate) fn may_admit(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
-            BatchPayload::Request(request) => matches!(request.op(), Op::Admission(_) | Op::Auth(_)),
+            BatchPayload::Request(request) => match request.op() {
+                Op::Restore(step) => matches!(step.step, Some(aspen_model::restore_step::Step::Commit(_))),
+                op => matches!(op, Op::Admission(_) | Op::Auth(_)),
+            },
             BatchPayload::Legacy(_) | BatchPayload::Membership(_) => true,
         }
     }

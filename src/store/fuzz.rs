@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use aspen_model::{
     Admitted, BackupOrigin, BackupTotals, ClusterId, ClusterVersion, DeleteRangeRequest, Founding, KeyRange,
-    KvError, NodeId, NodeInfo, PublicKey, RangeRequest, RangeResponse, Reply, Request, RestoreId,
-    RestoreStep, Revision, Session,
+    KvError, LeaseGrantRequest, NodeId, NodeInfo, PublicKey, PutRequest, RangeRequest, RangeResponse, Reply,
+    Request, RestoreId, RestoreStep, Revision, Session,
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -26,6 +26,7 @@ use super::batch::{self, BatchEntry, BatchPayload};
 use super::disk::SimulatedDisk;
 use super::snapshot::files::SnapshotDir;
 use super::snapshot::{SnapshotInbox, format};
+use crate::etcd_snapshot::{self, Export};
 use crate::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
 use crate::format::record;
 use crate::mvcc::admissions::{FormerMember, IssuedTicket};
@@ -62,7 +63,7 @@ pub fn comes_back<T: Serialize + DeserializeOwned>(value: &T) {
 
 /// A state that is whatever requests make of it.
 pub struct Store {
-    tables: TableWriter,
+    pub(crate) tables: TableWriter,
     index: u64,
 }
 
@@ -233,7 +234,31 @@ pub fn backup_file(input: &[u8]) -> bool {
         }
         count
     }));
+    restore_catalog(input);
     is_taken
+}
+
+/// Takes the bytes for a catalog, behind its checksum. One that is valid can be restored, and backed up again.
+fn restore_catalog(input: &[u8]) {
+    let encoded = input.get(START_BYTES + blocks::BLOCK_HEAD_BYTES..).unwrap_or_default();
+    let Ok(catalog) = <aspen_model::BackupCatalog as prost::Message>::decode(encoded) else { return };
+    let (mut store, id) = (Store::seeded(), RestoreId(Uuid::from_u128(12)));
+    let mut step = RestoreStep::catalog(id, catalog.clone());
+    if let (Some(aspen_model::restore_step::Step::Catalog(step)), true) =
+        (&mut step.step, catalog.auth_enabled)
+    {
+        step.token_key = vec![7; 32].into();
+    }
+    if catalog.validate().is_err() {
+        return;
+    }
+    for step in
+        [RestoreStep::begin(id, Revision(5), true), step, RestoreStep::commit(id, BackupTotals::default())]
+    {
+        store.apply(Request::new(step)).expect("a valid catalog can be restored");
+    }
+    store.check();
+    assert_eq!(decode_backup(&store.backup(), usize::MAX).1, None, "a restored catalog can be backed up");
 }
 
 fn take_backup(input: &[u8]) -> bool {
@@ -303,6 +328,37 @@ fn restore(parts: &[Decoded]) {
 pub fn backup_seeds() -> Seeds {
     let empty = Store { tables: TableWriter::default(), index: 0 };
     vec![("some", Store::seeded().backup()), ("empty", empty.backup())]
+}
+
+/// A snapshot of etcd. It is refused, or becomes a backup that can be restored.
+pub fn etcd_snapshot(input: &[u8]) -> bool {
+    let take = |input: &[u8]| {
+        let Ok((backup, _)) = etcd_snapshot::fuzz::convert(input) else { return false };
+        assert!(take_backup(&backup), "a snapshot is converted into an invalid backup");
+        true
+    };
+    take(&etcd_snapshot::fuzz::mend(input));
+    take(input)
+}
+
+pub fn etcd_snapshot_seeds() -> Seeds {
+    let origin =
+        BackupOrigin { cluster_id: Some(a_cluster()), node_id: NodeId(1), created_ms: 1_700_000_000_000 };
+    let export = Export { origin, root_password: Some("hash".into()) };
+    let mut store = Store::seeded();
+    let grant = LeaseGrantRequest { id: 7, ttl: 60 };
+    store.apply(Request::new(grant)).expect("the lease is new");
+    // With these, the bucket of keys needs a branch.
+    for number in 0..8 {
+        let put = PutRequest {
+            key: vec![b'k', number].into(),
+            value: vec![number; 300].into(),
+            lease: 7,
+            ..PutRequest::default()
+        };
+        store.apply(Request::new(put)).expect("the lease exists");
+    }
+    vec![("some", etcd_snapshot::fuzz::export(&export, &store.tables))]
 }
 
 /// A file of blocks with every length, checksum and total set right, as far as there are bytes. `mend_rows`

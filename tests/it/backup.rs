@@ -213,7 +213,8 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
     let whole = fs::read(&good).unwrap();
     // Wherever a chunk ends, too: its head tells how long it is.
     let at = |from: usize| u32::from_le_bytes(whole[from..from + 4].try_into().unwrap()) as usize;
-    let header_end = 12 + 8 + at(12);
+    let catalog_end = 12 + 8 + at(12);
+    let header_end = catalog_end + 8 + at(catalog_end);
     let first_chunk_end = header_end + 8 + at(header_end);
     let trailer = whole.len() - 28;
     let altered = |at: usize, by: u8| {
@@ -227,9 +228,9 @@ async fn backup_that_is_cut_altered_newer_or_none_is_refused_and_nothing_is_sent
             .map(|length| (whole[..length].to_vec(), "is truncated"))
             .collect();
     let step = whole.len() / 12;
-    cases.extend((21..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup's ")));
+    cases.extend((catalog_end + 9..whole.len()).step_by(step).map(|at| (altered(at, 0x40), "the backup's ")));
     cases.push((altered(header_end + 9, 1), "fails its checksum: it is corrupt or was modified"));
-    cases.push((altered(8, 1), "has format 3, but this build reads only formats 1 to 2"));
+    cases.push((altered(8, 7), "has format 4, but this build reads only formats 1 to 3"));
     cases.push((altered(0, 1), "this is not an Aspen backup"));
     cases.push((b"#!/bin/sh\n".to_vec(), "this is not an Aspen backup"));
     cases.push(([&whole[..], b"x"].concat(), "unexpected data follows"));
@@ -429,12 +430,12 @@ async fn backup_of_9a7cb37_is_checked_and_restored_also_in_a_cluster_of_version_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_has_format_2_unless_the_client_names_none() {
+async fn backup_has_format_3_unless_the_client_names_an_older_one() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("backup"));
     node.put("key", "value");
     assert_ends(&run(&cluster, &["backup", path(&file)]).await, 0, &[]);
-    assert_eq!(fs::read(&file).unwrap()[..12], *b"ASPENBAK\x02\0\0\0");
+    assert_eq!(fs::read(&file).unwrap()[..12], *b"ASPENBAK\x03\0\0\0");
 
     // HTTP/1.0 has the body sent as it is, without chunks.
     let (mut stream, mut answer) = (crate::support::http::connect(node.http()), Vec::new());
@@ -445,6 +446,75 @@ async fn backup_has_format_2_unless_the_client_names_none() {
     fs::write(&file, body).unwrap();
     assert_ends(&run(&cluster, &["backup", "--check", path(&file)]).await, 0, &["1 key at"]);
 
-    let refused = node.get("/backup?format=3");
-    assert!(refused.status == 400 && refused.body.contains("from 1 to 2"), "{refused:?}");
+    let restored = run(&cluster, &["restore", path(&file), "--replace"]).await;
+    assert_ends(&restored, 0, &["older format without users"]);
+
+    let refused = node.get("/backup?format=4");
+    assert!(refused.status == 400 && refused.body.contains("from 1 to 3"), "{refused:?}");
+}
+
+/// Adds the user root and enables authentication. Returns a file with a token of root.
+pub(crate) fn close(node: &Node, password: &str) -> PathBuf {
+    node.post("/v3/auth/user/add", &json!({"name": "root", "password": password})).ok();
+    node.post("/v3/auth/user/grant", &json!({"user": "root", "role": "root"})).ok();
+    node.post("/v3/auth/enable", &json!({})).ok();
+    log_in(node, "root", password).expect("root can log in")
+}
+
+/// A file with a token of a user, if the password is right.
+fn log_in(node: &Node, name: &str, password: &str) -> Option<PathBuf> {
+    let answer = node.post("/v3/auth/authenticate", &json!({"name": name, "password": password})).json();
+    let file = node.dir.with_extension(name);
+    fs::write(&file, answer["token"].as_str()?).unwrap();
+    Some(file)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_brings_users_clients_and_leases_and_locks_nobody_out() {
+    let (old, new, used) =
+        tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let (node, file, token) = (&old.nodes[0], old.dir().join("backup"), old.dir().join("client"));
+    let run_as = async |cluster: &Cluster, token: &Path, words: &[&str]| {
+        run(cluster, &[&["--token-file", path(token)], words].concat()).await
+    };
+    node.put("secret", "value");
+    old.client().grant_lease(600, Some(0x77)).await.unwrap();
+    node.post("/v3/auth/user/add", &json!({"name": "ann", "password": "of ann"})).ok();
+    let added = run(&old, &["client", "add", "laptop", "--token", "--role", "root"]).await;
+    fs::write(&token, added.stdout).unwrap();
+    let root = close(node, "old");
+
+    println!("only administrators get the password hashes");
+    let ann = log_in(node, "ann", "of ann").unwrap();
+    assert_ends(&run_as(&old, &ann, &["backup", path(&file)]).await, 4, &[]);
+    assert_ends(&run(&old, &["backup", path(&file)]).await, 4, &[]);
+    assert_ends(&run_as(&old, &root, &["backup", path(&file)]).await, 0, &[]);
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap()) & 0o777, 0o600);
+
+    println!("a new cluster is as closed as the old one");
+    let restored = run(&new, &["restore", path(&file)]).await;
+    assert_ends(&restored, 0, &["added 2 users, 1 client", "authentication is enabled"]);
+    assert_ends(&run(&new, &["get", "secret"]).await, 4, &[]);
+    assert_ends(&run_as(&new, &root, &["get", "secret"]).await, 4, &[]);
+    for token in [&log_in(&new.nodes[0], "root", "old").unwrap(), &token] {
+        assert_ends(&run_as(&new, token, &["get", "secret"]).await, 0, &["value"]);
+    }
+    assert_ends(&run_as(&new, &token, &["--json", "lease", "list"]).await, 0, &["119"]);
+
+    println!("a cluster with users keeps them, and their tokens");
+    let own_root = close(&used.nodes[0], "own");
+    let restored = run_as(&used, &own_root, &["restore", path(&file)]).await;
+    assert_ends(&restored, 0, &["added 1 user, 1 client", "keeps its own", "user root"]);
+    assert_ends(&run_as(&used, &own_root, &["get", "secret"]).await, 0, &["value"]);
+    assert!(
+        log_in(&used.nodes[0], "root", "old").is_none() && log_in(&used.nodes[0], "ann", "of ann").is_some()
+    );
+
+    println!("a cluster's own backup brings a revoked client back only if asked");
+    assert_ends(&run_as(&old, &root, &["client", "revoke", "laptop"]).await, 0, &[]);
+    let restore = ["restore", path(&file), "--replace", "--users", "add"];
+    assert_ends(&run_as(&old, &root, &restore[..3]).await, 0, &["are unchanged", "--users add"]);
+    assert_ends(&run_as(&old, &token, &["get", "secret"]).await, 4, &[]);
+    assert_ends(&run_as(&old, &root, &restore).await, 0, &["added 1 client"]);
+    assert_ends(&run_as(&old, &token, &["get", "secret"]).await, 0, &["value"]);
 }

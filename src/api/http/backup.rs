@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use aspen_model::json::{Encoding, RestoreForm, StoredBackupForm, WriteReplyForm};
+use aspen_model::json::{RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{AuthError, BackupOrigin, Request, WriteReply, key_count};
-use aspen_store::backup::{VERSION, is_old_chunk, to_format_1};
+use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
@@ -48,7 +48,11 @@ pub(crate) async fn backup(
         created_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
     };
     let pieces = audit.run("backup", "", shared.api.kv.backup(origin)).await?;
-    let pieces = if format == VERSION { pieces } else { pieces.map_ok(to_format_1()).boxed() };
+    let pieces = match format {
+        1 => pieces.map_ok(to_format_2()).map_ok(to_format_1()).boxed(),
+        2 => pieces.map_ok(to_format_2()).boxed(),
+        _ => pieces,
+    };
     let revoked = shared.revocation(&sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked))))
 }
@@ -68,9 +72,14 @@ pub(crate) async fn restore(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
     body: JsonBody<RestoreForm>,
-) -> Result<Json<WriteReplyForm>, ApiError> {
+) -> Result<Json<RestoreReplyForm>, ApiError> {
     let JsonBody { value: form, held } = body;
-    let step = form.into_step()?;
+    let mut step = form.into_step()?;
+    if let Some(Step::Catalog(catalog)) = &mut step.step
+        && catalog.part.as_ref().is_some_and(|part| part.auth_enabled)
+    {
+        catalog.token_key = rand::random::<[u8; 32]>().to_vec().into();
+    }
     let described = match &step.step {
         Some(Step::Begin(begin)) => {
             let replaces = if begin.replace { ", to replace all keys" } else { "" };
@@ -79,7 +88,7 @@ pub(crate) async fn restore(
         Some(Step::Commit(totals)) => Some(("restore commit", key_count(totals.keys))),
         Some(Step::Abort(_)) => Some(("restore abort", String::new())),
         Some(Step::RaiseRevision(_)) => Some(("restore raise-revision", String::new())),
-        Some(Step::Chunk(_)) | None => None,
+        Some(Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_)) | None => None,
     };
     // Members of cluster version 1 cannot apply rows of 9a7cb37, so such a chunk must not enter their log.
     let follows_version_2 = matches!(&step.step, Some(Step::Chunk(chunk)) if is_old_chunk(&chunk.rows));
@@ -89,5 +98,5 @@ pub(crate) async fn restore(
         None => written.await?,
     };
     drop(held);
-    Ok(Json(WriteReplyForm::new(&reply, Encoding::Utf8)?))
+    Ok(Json(RestoreReplyForm::new(&reply)?))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use aspen_client::Address;
 use aspen_model::{NodeId, TicketId, limits};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::backup::{SourceArgs, backup_file};
 
@@ -25,12 +25,27 @@ pub struct RestoreArgs {
     /// Replace the cluster's existing keys; without this flag, the cluster must be empty
     #[arg(long)]
     pub replace: bool,
+    /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster, otherwise add]
+    #[arg(long, value_name = "ACTION")]
+    pub users: Option<RestoreUsers>,
+    /// Jump past the revision of an etcd snapshot instead of continuing it; needed if etcd took writes after the snapshot
+    #[arg(long)]
+    pub bump_revision: bool,
     /// Discard the data that an interrupted restore has uploaded
-    #[arg(long, conflicts_with_all = ["file", "replace"])]
+    #[arg(long, conflicts_with_all = ["file", "replace", "users", "bump_revision"])]
     pub abort: bool,
     /// How to read the backup.
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+/// What a restore does with the users, roles and clients of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum RestoreUsers {
+    /// Add those whose names are free, and enable authentication if the backup has it enabled
+    Add,
+    /// Restore only keys and leases
+    Skip,
 }
 
 /// Arguments of `aspen import`.
@@ -42,6 +57,12 @@ pub struct ImportArgs {
     /// Exit after the initial copy; the copied leases then expire unless applications renew them
     #[arg(long)]
     pub once: bool,
+    /// Log in to the source as this user; only root can read its users and roles
+    #[arg(long, value_name = "NAME", requires = "source_password_file")]
+    pub source_user: Option<String>,
+    /// File that contains the password of --source-user
+    #[arg(long, value_name = "FILE", requires = "source_user")]
+    pub source_password_file: Option<PathBuf>,
 }
 
 /// A command about tickets.

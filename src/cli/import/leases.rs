@@ -1,15 +1,14 @@
-//! Leases that an import has granted, and their keys.
+//! The leases that an import has brought into the cluster.
 //!
 //! # Invariants
-//! A lease lives on here as long as keys are attached to it in the old store. Nobody else renews it before the programs
-//! have switched over. If it ends here all the same, its keys are copied again.
+//! A lease lives on here as long as it does in the source. No program renews it before the switch, so the import does. If
+//! it ends here all the same, it is reported as lost, and its keys are copied again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aspen_client::{ClientError, KvClient};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -23,32 +22,29 @@ const RENEWALS_MAX_COUNT: usize = 64;
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// Shortest time to live of a lease, in seconds.
-const TTL_MIN_S: u64 = 2;
+pub(super) const TTL_MIN_S: u64 = 2;
 
 /// Pause between two looks at which leases are due.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 const _: () = assert!(LOOK_INTERVAL.as_millis() * 4 < TTL_MIN_S as u128 * 1_000 / RENEWALS_PER_TTL as u128);
 
-/// The leases of the copied keys.
 #[derive(Default)]
 pub(super) struct Leases {
     state: RefCell<State>,
-    some_ended: Notify,
+    some_lost: Notify,
 }
 
 #[derive(Default)]
 struct State {
     leases: BTreeMap<u64, Lease>,
-    lease_of: BTreeMap<Bytes, u64>,
-    /// Keys that were deleted here with their lease.
-    lost: BTreeSet<Bytes>,
+    /// Leases that have ended here without the import's doing.
+    lost: BTreeSet<u64>,
 }
 
 struct Lease {
     ttl: Duration,
     renew_at: Instant,
-    keys: BTreeSet<Bytes>,
 }
 
 impl Leases {
@@ -56,36 +52,44 @@ impl Leases {
         self.state.borrow().leases.contains_key(&lease)
     }
 
-    /// Grants a lease with the id that it has in the old store. Its time starts anew, as after a change of the leader.
-    pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
-        let ttl_s = ttl_s.max(TTL_MIN_S);
-        let ttl = Duration::from_secs(ttl_s);
-        let asked_at = Instant::now();
-        let renew_at = match client.grant_lease(ttl_s, Some(lease)).await {
-            Ok(_) => asked_at + ttl / RENEWALS_PER_TTL,
-            // It may have little time left.
-            Err(error) if error.code() == "lease_exists" => asked_at,
-            Err(error) => return Err(error),
-        };
-        self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at, keys: BTreeSet::new() });
-        Ok(())
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.state.borrow().leases.keys().copied().collect()
     }
 
-    /// Notes to which lease a key is attached now; 0 stands for none. A lease without keys is renewed no more.
-    pub(super) fn attach(&self, key: &Bytes, lease: u64) {
-        let State { leases, lease_of, .. } = &mut *self.state.borrow_mut();
-        if let Some(before) = lease_of.remove(key)
-            && let Some(known) = leases.get_mut(&before)
-        {
-            known.keys.remove(key);
-            if known.keys.is_empty() && before != lease {
-                leases.remove(&before);
+    /// Keeps a lease whose time has just started here.
+    pub(super) fn adopt(&self, lease: u64, ttl_s: u64) {
+        let ttl = Duration::from_secs(ttl_s.max(TTL_MIN_S));
+        let renew_at = Instant::now() + ttl / RENEWALS_PER_TTL;
+        self.state.borrow_mut().leases.insert(lease, Lease { ttl, renew_at });
+    }
+
+    /// Grants a lease with the id that it has in the old store. Its time starts anew, as after a change of the leader.
+    pub(super) async fn grant(&self, client: &KvClient, lease: u64, ttl_s: u64) -> Result<(), ClientError> {
+        let existed = match client.grant_lease(ttl_s.max(TTL_MIN_S), Some(lease)).await {
+            Ok(_) => false,
+            Err(error) if error.code() == "lease_exists" => true,
+            Err(error) => return Err(error),
+        };
+        self.adopt(lease, ttl_s);
+        // It may have little time left.
+        if existed { self.renew(client, lease).await } else { Ok(()) }
+    }
+
+    /// Revokes those of some leases that have no keys here.
+    pub(super) async fn revoke_unused(&self, client: &KvClient, leases: &[u64]) -> Result<(), ClientError> {
+        let revoke = async |lease: u64| {
+            if client.lease(lease).await?.keys.is_empty() {
+                self.state.borrow_mut().leases.remove(&lease);
+                client.revoke_lease(lease).await?;
             }
-        }
-        if let Some(known) = leases.get_mut(&lease) {
-            known.keys.insert(key.clone());
-            lease_of.insert(key.clone(), lease);
-        }
+            Ok::<_, ClientError>(())
+        };
+        let revoke_if_there = async |lease| match revoke(lease).await {
+            Err(error) if error.code() == "lease_not_found" => Ok(()),
+            revoked => revoked,
+        };
+        let leases = stream::iter(leases.iter().copied()).map(Ok);
+        leases.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| revoke_if_there(lease)).await
     }
 
     /// Does some work, and renews all leases meanwhile.
@@ -122,46 +126,41 @@ impl Leases {
         .collect()
     }
 
-    /// Renews all leases now. Afterwards it is known which have ended, and all others have their whole time left.
+    /// Renews all leases now. Afterwards it is known which are lost, and all others have their whole time left.
     pub(super) async fn renew_all(&self, client: &KvClient) -> Result<(), ClientError> {
-        let all: Vec<u64> = self.state.borrow().leases.keys().copied().collect();
-        let all = stream::iter(all).map(Ok);
-        all.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| self.renew(client, lease)).await
+        self.renew_each(client, self.ids()).await
+    }
+
+    pub(super) async fn renew_each(
+        &self,
+        client: &KvClient,
+        leases: impl IntoIterator<Item = u64>,
+    ) -> Result<(), ClientError> {
+        let leases = stream::iter(leases).map(Ok);
+        leases.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| self.renew(client, lease)).await
     }
 
     async fn renew(&self, client: &KvClient, lease: u64) -> Result<(), ClientError> {
         match client.renew_lease(lease).await {
             Err(error) if error.code() == "lease_not_found" => {
-                self.note_end(lease);
+                let State { leases, lost } = &mut *self.state.borrow_mut();
+                if leases.remove(&lease).is_some() {
+                    lost.insert(lease);
+                    self.some_lost.notify_one();
+                }
                 Ok(())
             }
             renewed => renewed.map(drop),
         }
     }
 
-    /// Notes that a lease has ended here, and its keys with it.
-    pub(super) fn note_end(&self, lease: u64) {
-        let State { leases, lease_of, lost } = &mut *self.state.borrow_mut();
-        let keys = leases.remove(&lease).map(|lease| lease.keys).unwrap_or_default();
-        for key in &keys {
-            lease_of.remove(key);
-        }
-        lost.extend(keys);
-        self.some_ended.notify_one();
+    /// Waits until a lease is lost.
+    pub(super) async fn some_lost(&self) {
+        self.some_lost.notified().await;
     }
 
-    /// Notes that a key was not written here.
-    pub(super) fn note_lost(&self, key: Bytes) {
-        self.state.borrow_mut().lost.insert(key);
-    }
-
-    /// Waits until a lease has ended here.
-    pub(super) async fn some_ended(&self) {
-        self.some_ended.notified().await;
-    }
-
-    /// The keys that are to be copied again. They are given once.
-    pub(super) fn take_lost(&self) -> BTreeSet<Bytes> {
+    /// The lost leases. Each is given once.
+    pub(super) fn take_lost(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.borrow_mut().lost)
     }
 }

@@ -1,11 +1,13 @@
-//! `POST /restore`: the steps of a restore. Rows are base64, whatever they hold.
+//! `POST /restore`: the steps of a restore. Rows, catalogs and events are base64, whatever they hold.
 
 use data_encoding::BASE64;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{Encoding, FormError};
+use super::{Encoding, FormError, WriteReplyForm};
+use crate::reply::Outcome;
 use crate::restore_step::Step;
-use crate::{BackupTotals, RestoreId, RestoreStep, Revision, signed};
+use crate::{BackupTotals, Reply, RestoreId, RestoreMirror, RestoreReport, RestoreStep, Revision, signed};
 
 /// `POST /backup/stored`: a backup that has reached its destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,98 @@ pub struct RestoreForm {
     /// Keep the keys, and raise the revision. It may also be sent as `move_on`.
     #[serde(default, alias = "move_on", skip_serializing_if = "Option::is_none")]
     pub raise_revision: Option<RaiseRevisionForm>,
+    /// Stage a part of the catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<RestoreCatalogForm>,
+    /// Apply changes of an import's source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<RestoreMirrorForm>,
+}
+
+/// A part of a backup's catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreCatalogForm {
+    /// The restore.
+    pub id: RestoreId,
+    /// The message `aspen.BackupCatalog`, in base64.
+    pub part: String,
+}
+
+/// Changes of an import's source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreMirrorForm {
+    /// The restore, which is committed.
+    pub id: RestoreId,
+    /// The message `aspen.RestoreMirror`, in base64.
+    pub changes: String,
+}
+
+/// The answer to a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreReplyForm {
+    /// What every write answers.
+    #[serde(flatten)]
+    pub write: WriteReplyForm,
+    /// Present for the commit of a restore with a catalog, and for a mirror step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<RestoreReportForm>,
+}
+
+/// What a step did with the revisions, users, roles and clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreReportForm {
+    /// The store continues the revisions of the source.
+    pub revisions_kept: bool,
+    /// Users that were added.
+    pub added_users: u64,
+    /// Roles that were added.
+    pub added_roles: u64,
+    /// Clients that were added.
+    pub added_clients: u64,
+    /// Users, roles and clients of the backup that were left out, because they conflict with the store's own.
+    pub skipped: u64,
+    /// The first of them, such as "user root".
+    pub skipped_names: Vec<String>,
+    /// Authentication is on after the commit.
+    pub auth_enabled: bool,
+    /// The mirror step had no effect, because a client has changed one of its keys in this store.
+    pub changed_in_both: bool,
+}
+
+impl RestoreReplyForm {
+    /// The form of `reply`.
+    ///
+    /// # Errors
+    /// Those of [`WriteReplyForm::new`].
+    pub fn new(reply: &Reply) -> Result<Self, FormError> {
+        let report = match &reply.outcome {
+            Some(Outcome::Restore(restore)) => restore.report.clone().map(RestoreReportForm::from),
+            _ => None,
+        };
+        Ok(Self { write: WriteReplyForm::new(reply, Encoding::Utf8)?, report })
+    }
+}
+
+impl From<RestoreReport> for RestoreReportForm {
+    fn from(report: RestoreReport) -> Self {
+        Self {
+            revisions_kept: report.revisions_kept,
+            added_users: report.added_users,
+            added_roles: report.added_roles,
+            added_clients: report.added_clients,
+            skipped: report.skipped,
+            skipped_names: report.skipped_names,
+            auth_enabled: report.auth_enabled,
+            changed_in_both: report.changed_in_both,
+        }
+    }
+}
+
+fn decode<M: Message + Default>(text: String, field: &'static str) -> Result<M, FormError> {
+    let bytes = Encoding::Base64.decode(text, &field)?;
+    M::decode(bytes).map_err(|_| FormError::field(field, "is not a valid protobuf message"))
 }
 
 /// The begin of a restore.
@@ -102,13 +196,15 @@ impl RestoreForm {
     pub fn into_step(self) -> Result<RestoreStep, FormError> {
         FormError::exactly_one(
             "the request",
-            "begin, chunk, commit, abort, raise_revision",
+            "begin, catalog, chunk, commit, mirror, abort, raise_revision",
             &[
                 ("begin", self.begin.is_some()),
                 ("chunk", self.chunk.is_some()),
                 ("commit", self.commit.is_some()),
                 ("abort", self.abort.is_some()),
                 ("raise_revision", self.raise_revision.is_some()),
+                ("catalog", self.catalog.is_some()),
+                ("mirror", self.mirror.is_some()),
             ],
         )?;
         Ok(if let Some(BeginRestoreForm { id, revision, replace }) = self.begin {
@@ -117,6 +213,11 @@ impl RestoreForm {
             RestoreStep::chunk(id, number, checksum, Encoding::Base64.decode(rows, &"chunk.rows")?)
         } else if let Some(CommitRestoreForm { id, keys, chunks, checksum }) = self.commit {
             RestoreStep::commit(id, BackupTotals { keys, chunks, checksum })
+        } else if let Some(RestoreCatalogForm { id, part }) = self.catalog {
+            RestoreStep::catalog(id, decode(part, "catalog.part")?)
+        } else if let Some(RestoreMirrorForm { id, changes }) = self.mirror {
+            let RestoreMirror { number, events } = decode(changes, "mirror.changes")?;
+            RestoreStep::mirror(id, number, events)
         } else if let Some(AbortRestoreForm { id }) = self.abort {
             RestoreStep::abort(id)
         } else {
@@ -145,6 +246,15 @@ impl From<&RestoreStep> for RestoreForm {
                 let (keys, chunks, checksum) = (*keys, *chunks, *checksum);
                 Self { commit: Some(CommitRestoreForm { id: named(), keys, chunks, checksum }), ..form }
             }
+            Step::Catalog(catalog) => {
+                let part =
+                    BASE64.encode(&catalog.part.as_ref().map(Message::encode_to_vec).unwrap_or_default());
+                Self { catalog: Some(RestoreCatalogForm { id: named(), part }), ..form }
+            }
+            Step::Mirror(mirror) => {
+                let changes = BASE64.encode(&mirror.encode_to_vec());
+                Self { mirror: Some(RestoreMirrorForm { id: named(), changes }), ..form }
+            }
             Step::Abort(_) => Self { abort: Some(AbortRestoreForm { id }), ..form },
             Step::RaiseRevision(_) => {
                 Self { raise_revision: Some(RaiseRevisionForm { id: named() }), ..form }
@@ -167,6 +277,8 @@ mod tests {
             RestoreStep::abort(Some(id)),
             RestoreStep::abort(None),
             RestoreStep::raise_revision(id),
+            RestoreStep::catalog(id, crate::BackupCatalog { auth_enabled: true, ..Default::default() }),
+            RestoreStep::mirror(id, 4, vec![crate::Event::default()]),
         ] {
             let text = serde_json::to_string(&RestoreForm::from(&step)).unwrap();
             let form: RestoreForm = serde_json::from_str(&text).unwrap();

@@ -294,17 +294,17 @@ impl ::prost::Name for HistoryPurge {
     }
 }
 /// One step of replacing all keys by those of a backup.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreStep {
     /// A UUID that names the restore. An abort without it ends whichever restore is under way.
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
-    #[prost(oneof = "restore_step::Step", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "restore_step::Step", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub step: ::core::option::Option<restore_step::Step>,
 }
 /// Nested message and enum types in `RestoreStep`.
 pub mod restore_step {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Step {
         /// Discards what an earlier restore staged, and begins this one.
         #[prost(message, tag = "2")]
@@ -322,6 +322,12 @@ pub mod restore_step {
         /// revisions must not be used again for others.
         #[prost(message, tag = "6")]
         RaiseRevision(super::RevisionRaise),
+        /// Stages a part of the backup's catalog. All parts come before the first chunk.
+        #[prost(message, tag = "7")]
+        Catalog(super::RestoreCatalog),
+        /// Applies changes that the source of an import has made since the committed keys were read.
+        #[prost(message, tag = "8")]
+        Mirror(super::RestoreMirror),
     }
 }
 impl ::prost::Name for RestoreStep {
@@ -394,6 +400,89 @@ impl ::prost::Name for BackupTotals {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/aspen.BackupTotals".into()
+    }
+}
+/// What a backup holds besides its keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupCatalog {
+    /// The source has stopped at the backup's revision, or is mirrored from there on, so its revisions may be continued.
+    #[prost(bool, tag = "1")]
+    pub keeps_revisions: bool,
+    /// All leases, with and without keys.
+    #[prost(message, repeated, tag = "2")]
+    pub leases: ::prost::alloc::vec::Vec<BackupLease>,
+    #[prost(message, repeated, tag = "3")]
+    pub users: ::prost::alloc::vec::Vec<super::authpb::User>,
+    #[prost(message, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<super::authpb::Role>,
+    #[prost(message, repeated, tag = "5")]
+    pub clients: ::prost::alloc::vec::Vec<Client>,
+    #[prost(bool, tag = "6")]
+    pub auth_enabled: bool,
+}
+impl ::prost::Name for BackupCatalog {
+    const NAME: &'static str = "BackupCatalog";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.BackupCatalog".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.BackupCatalog".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupLease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// The time to live with which it was granted, in seconds.
+    #[prost(uint64, tag = "2")]
+    pub ttl_s: u64,
+}
+impl ::prost::Name for BackupLease {
+    const NAME: &'static str = "BackupLease";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.BackupLease".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.BackupLease".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreCatalog {
+    #[prost(message, optional, tag = "1")]
+    pub part: ::core::option::Option<BackupCatalog>,
+    /// The key for tokens, if the part enables authentication. The member that accepts the request generates it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token_key: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for RestoreCatalog {
+    const NAME: &'static str = "RestoreCatalog";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.RestoreCatalog".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.RestoreCatalog".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreMirror {
+    /// The step's number, from 0 on.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Changes in the source's order, with its revisions.
+    #[prost(message, repeated, tag = "2")]
+    pub events: ::prost::alloc::vec::Vec<super::mvccpb::Event>,
+}
+impl ::prost::Name for RestoreMirror {
+    const NAME: &'static str = "RestoreMirror";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.RestoreMirror".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.RestoreMirror".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -666,8 +755,12 @@ impl ::prost::Name for HistoryPurgeReply {
         "/aspen.HistoryPurgeReply".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RestoreReply {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreReply {
+    /// Present for the commit of a restore with a catalog, and for a mirror step.
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<RestoreReport>,
+}
 impl ::prost::Name for RestoreReply {
     const NAME: &'static str = "RestoreReply";
     const PACKAGE: &'static str = "aspen";
@@ -676,6 +769,40 @@ impl ::prost::Name for RestoreReply {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/aspen.RestoreReply".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreReport {
+    /// The store continues the revisions of the source.
+    #[prost(bool, tag = "1")]
+    pub revisions_kept: bool,
+    #[prost(uint64, tag = "2")]
+    pub added_users: u64,
+    #[prost(uint64, tag = "3")]
+    pub added_roles: u64,
+    #[prost(uint64, tag = "4")]
+    pub added_clients: u64,
+    /// Users, roles and clients of the backup that were left out, because they conflict with the store's own.
+    #[prost(uint64, tag = "5")]
+    pub skipped: u64,
+    /// The first of them, such as "user root".
+    #[prost(string, repeated, tag = "6")]
+    pub skipped_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Authentication is on after the commit.
+    #[prost(bool, tag = "7")]
+    pub auth_enabled: bool,
+    /// The mirror step had no effect, because a client has changed one of its keys in this store.
+    #[prost(bool, tag = "8")]
+    pub changed_in_both: bool,
+}
+impl ::prost::Name for RestoreReport {
+    const NAME: &'static str = "RestoreReport";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.RestoreReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.RestoreReport".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

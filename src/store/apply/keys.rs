@@ -156,22 +156,36 @@ impl Applier<'_> {
             Some(before) => before.lease,
             None => self.living_lease(put.lease)?,
         };
-        self.attach(key, before.map_or(0, |before| before.lease), lease);
-        let (create_revision, version, previous) = match before {
-            Some(before) => (before.create_revision, before.version + 1, Previous::Put(before.changed)),
-            None => (change.revision, 1, self.take_tombstone(key)?),
+        let (create_revision, version) =
+            before.map_or((change.revision, 1), |before| (before.create_revision, before.version + 1));
+        self.set_key(key, before, Live { create_revision, changed: change, version, lease }, &value, run)?;
+        Ok(response)
+    }
+
+    /// Makes a key `live` by the next change of a write.
+    pub(super) fn set_key(
+        &mut self,
+        key: &[u8],
+        before: Option<Live>,
+        live: Live,
+        value: &[u8],
+        run: &mut Run,
+    ) -> Result<(), StateError> {
+        self.attach(key, before.map_or(0, |before| before.lease), live.lease);
+        let previous = match before {
+            Some(before) => Previous::Put(before.changed),
+            None => self.take_tombstone(key)?,
         };
-        let live = Live { create_revision, changed: change, version, lease };
         if run.stores_value_lengths && value.len() >= encoding::LARGE_VALUE_MIN_BYTES {
             self.tables.put_header(Table::Keys, key, &(live, value.len() as u64));
         } else {
             self.tables.put_header(Table::Keys, key, &live);
         }
         self.head.keys += u64::from(before.is_none());
-        let (row, changed) = (change.to_key(), Changed { key, live: Some(live), previous });
-        self.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &changed, &value));
+        let (row, changed) = (live.changed.to_key(), Changed { key, live: Some(live), previous });
+        self.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &changed, value));
         run.next.sub += 1;
-        Ok(response)
+        Ok(())
     }
 
     /// Removes the tombstone of a key that is set again, and returns the change that it stands for.

@@ -8,6 +8,7 @@
 //! - A lease that ends takes its keys along at one revision, unless they are more than one request deletes. Then further
 //!   requests delete the rest, and no key is attached to the lease any more.
 
+use aspen_model::limits::LEASES_MAX_COUNT;
 use aspen_model::{KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
 
 use super::keys::Run;
@@ -20,9 +21,6 @@ use crate::mvcc::{encoding, read};
 
 /// Shortest time to live, as etcd has it. A leader that fails is replaced within it.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
-
-/// Leases of a cluster. Each member has all of them in memory.
-pub(super) const LEASES_MAX_COUNT: u64 = 500_000;
 
 impl Applier<'_> {
     pub(super) fn grant_lease(&mut self, grant: &LeaseGrantRequest) -> Result<LeaseGrantResponse, Failure> {

@@ -13,18 +13,25 @@
 //!   the retry of a write to the backup's cluster, whose effect the backup may hold: below that revision it
 //!   is refused as forgotten.
 //!
+//! From cluster version 3 on a restore may have a [`catalog`]. That brings leases without keys, users, roles and clients,
+//! and can ask for another store's revisions to be continued ([`import`]). Only then do the first two guarantees differ.
+//!
 //! Until the commit reads and writes go on as if there were no restore; what they write is replaced.
 //!
 //! # Invariants
 //! - No restore brings the revision, or a key's version, near the end of its 64 bits.
-//! - A step has no more rows than one request holds. The commit takes the same time whatever is staged.
+//! - A step has no more rows than one request holds. The commit takes the same time however many keys are staged.
 //! - Each step has the same effect however often, and however late, it is applied: a chunk that is staged is
 //!   not staged again, a restore that is committed is not committed again, and a step of a restore that
 //!   another one has superseded has none.
 
+mod catalog;
+mod import;
+
 use aspen_model::restore_step::Step;
 use aspen_model::{
-    BackupTotals, KvError, Reply, RestoreChunk, RestoreId, RestoreReply, RestoreStep, Revision, limits, reply,
+    BackupTotals, KvError, Reply, Request, RestoreChunk, RestoreId, RestoreReply, RestoreReport, RestoreStep,
+    Revision, limits, reply,
 };
 
 use bytes::Bytes;
@@ -53,11 +60,13 @@ type Outcome = Result<Answer, StateError>;
 
 impl Applier<'_> {
     /// Does one step.
-    pub(super) fn restore(&mut self, step: &RestoreStep, limits: RowLimits) -> Outcome {
+    pub(super) fn restore(&mut self, step: &RestoreStep, request: &Request) -> Outcome {
         let id = || step.restore_id().expect("a request is validated before it is logged");
         match step.step.as_ref().expect("a request is validated before it is logged") {
             Step::Begin(begin) => self.begin_restore(id(), begin.revision.into(), begin.replace),
-            Step::Chunk(chunk) => self.stage_chunk(id(), chunk, limits),
+            Step::Chunk(chunk) => self.stage_chunk(id(), chunk, RowLimits::of(request)),
+            Step::Catalog(catalog) => self.stage_catalog(id(), catalog),
+            Step::Mirror(mirror) => self.mirror(id(), mirror, request),
             Step::Commit(totals) => self.commit_restore(id(), *totals),
             Step::Abort(_) => self.abort_restore(step.restore_id()),
             Step::RaiseRevision(_) => self.raise_revision(id()),
@@ -123,9 +132,20 @@ impl Applier<'_> {
             return Ok(Err(bad(format!("it has more than {} keys", u32::MAX))));
         };
         let first = first - u32::try_from(taken.len()).expect("the sum fits");
+        let mut catalog = head::load_staged_catalog(self.tables)?;
         for (sub, row) in (first..).zip(&taken) {
-            self.stage(row, Change { revision: restoring.revision, sub });
-            restoring.staged_leases += u64::from(self.stage_lease(row)?);
+            let mut revision = restoring.revision;
+            if let Some(catalog) = catalog.as_mut().filter(|catalog| catalog.keeps_after.is_some()) {
+                match self.may_keep_revision(row)? {
+                    true => revision = row.mod_revision,
+                    false => catalog.has_renumbered = true,
+                }
+            }
+            self.stage(row, Change { revision, sub });
+            restoring.staged_leases += u64::from(self.stage_lease_of(row)?);
+        }
+        if catalog.is_some() {
+            head::store_staged_catalog(self.tables, catalog.as_ref());
         }
         let last = taken.last().expect("a chunk has rows");
         restoring.last_key = Bytes::copy_from_slice(last.key);
@@ -149,7 +169,7 @@ impl Applier<'_> {
     }
 
     /// Stages the lease of a key, unless that is done. Returns whether it did.
-    fn stage_lease(&mut self, row: &BackupRow<'_>) -> Result<bool, StateError> {
+    fn stage_lease_of(&mut self, row: &BackupRow<'_>) -> Result<bool, StateError> {
         if row.lease == 0 {
             return Ok(false);
         }
@@ -160,17 +180,25 @@ impl Applier<'_> {
             &attached,
             encoding::seal(Table::LeaseKeys, &attached, &(), &[]),
         );
+        self.stage_lease(row.lease, row.lease_ttl_s)
+    }
+
+    /// Stages a lease, unless that is done. Returns whether it did.
+    fn stage_lease(&mut self, id: u64, ttl_s: u64) -> Result<bool, StateError> {
+        let id = lease_key(id);
         if self.tables.get(Table::StagedLeases, &id)?.is_some() {
             return Ok(false);
         }
-        let lease = Lease { ttl_s: row.lease_ttl_s, is_ending: false };
+        let lease = Lease { ttl_s, is_ending: false };
         self.tables.put(Table::StagedLeases, &id, encoding::seal(Table::Leases, &id, &lease, &[]));
         Ok(true)
     }
 
     pub(crate) fn commit_restore(&mut self, id: RestoreId, totals: BackupTotals) -> Outcome {
         if let Some(revision) = self.restored_at(id)? {
-            return Ok(Ok(Reply { revision: revision.into(), ..self.restore_reply(true) }));
+            let restored = head::load_restored_catalog(self.tables)?.filter(|restored| restored.id == id);
+            let reply = self.report(restored.map(|restored| restored.report));
+            return Ok(Ok(Reply { revision: revision.into(), replayed: true, ..reply }));
         }
         let Some(restoring) = self.restoring(id)? else {
             return Ok(Err(KvError::NoSuchRestore { id }));
@@ -186,7 +214,9 @@ impl Applier<'_> {
             return Ok(Err(refused));
         }
         let current = self.head.revisions.current;
-        if current >= restoring.revision {
+        let catalog = head::load_staged_catalog(self.tables)?;
+        let keeps_after = catalog.as_ref().and_then(|catalog| catalog.keeps_after);
+        if current >= restoring.revision || keeps_after.is_some_and(|decided_at| decided_at != current) {
             return Ok(Err(bad(format!("the store has reached revision {current} meanwhile: begin anew"))));
         }
         self.tables.replace(&[
@@ -199,11 +229,14 @@ impl Applier<'_> {
         self.leases.push(LeaseChange::Restored);
         self.head.keys = restoring.staged.keys;
         self.head.leases = restoring.staged_leases;
+        let continues = catalog.as_ref().is_some_and(|catalog| import::may_continue(&restoring, catalog));
+        let revision = if continues { restoring.backup_revision } else { restoring.revision };
         // None of the restored changes has one before it.
-        head::store_purged(self.tables, Change { revision: restoring.revision, sub: u32::MAX });
+        head::store_purged(self.tables, Change { revision, sub: u32::MAX });
         head::store_restoring(self.tables, None);
-        self.begin_anew_at(restoring.revision, id);
-        Ok(Ok(self.restore_reply(false)))
+        self.begin_anew_at(revision, id);
+        let report = catalog.map(|catalog| self.commit_catalog(&restoring, &catalog)).transpose()?;
+        Ok(Ok(self.report(report)))
     }
 
     pub(crate) fn raise_revision(&mut self, id: RestoreId) -> Outcome {
@@ -228,7 +261,8 @@ impl Applier<'_> {
     }
 
     fn discard_staged(&mut self) -> Result<(), StateError> {
-        if self.tables.all_rows(Table::StagedKeys)?.next().is_some() {
+        let had_catalog = self.discard_catalog()?;
+        if had_catalog || self.tables.all_rows(Table::StagedKeys)?.next().is_some() {
             self.tables.replace(&[
                 (Table::StagedKeys, None),
                 (Table::StagedChanges, None),
@@ -269,7 +303,11 @@ impl Applier<'_> {
     }
 
     fn restore_reply(&self, replayed: bool) -> Reply {
-        Reply { replayed, ..self.reply(reply::Outcome::Restore(RestoreReply {})) }
+        Reply { replayed, ..self.report(None) }
+    }
+
+    fn report(&self, report: Option<RestoreReport>) -> Reply {
+        self.reply(reply::Outcome::Restore(RestoreReply { report }))
     }
 }
 

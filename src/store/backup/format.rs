@@ -1,31 +1,28 @@
-//! The form of a backup: a header that says what it is a backup of, and rows in [blocks].
+//! The format of a backup: a [catalog], a header that says what it is a backup of, and rows in [blocks].
+//!
+//! ```text
+//! "ASPENBAK" | 03 00 00 00 | catalog | header | chunk | ... | trailer
+//! ```
 //!
 //! The header is a [`BackupHeader`] in postcard. A row is key length (u32), key, revision of creation
 //! (u64), revision of the last change (u64), version (u64), lease (u64) and its time to live in seconds (u64), value
-//! length (u32) and value; numbers are little-endian. The decoder also reads format 1 (`legacy/backup.rs`), and returns
-//! its rows in this layout.
+//! length (u32) and value; numbers are little-endian. Format 2 is the same without the catalog. The decoder also reads
+//! format 1 ([`legacy_backup`]), and returns its rows in this layout.
 //!
 //! # Invariants
-//! Keys grow strictly, so none is there twice. Of a file that is decoded no more than one block and one
-//! piece of input are in memory.
+//! Keys grow strictly, so none is there twice. Of a file that is decoded no more than the catalog, one block
+//! and one piece of input are in memory.
 
-use std::io::{self, Write};
-
-use aspen_model::{BackupOrigin, BackupTotals, Request, Revision, ensure_reached, limits};
+use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, Request, Revision, ensure_reached, limits};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::catalog;
 use crate::format::blocks::{
-    self, BLOCK_HEAD_BYTES, BlockError, ChunkWriter, Magic, Part, SNAPSHOT_CHUNK_MAX_BYTES,
-    SNAPSHOT_CHUNK_READ_MAX_BYTES, Totals,
+    self, BLOCK_HEAD_BYTES, BlockError, Magic, Part, SNAPSHOT_CHUNK_MAX_BYTES, SNAPSHOT_CHUNK_READ_MAX_BYTES,
+    Totals,
 };
 use crate::format::legacy_backup;
-use crate::mvcc::encoding::{self, Live};
-use crate::mvcc::error::StateError;
-use crate::mvcc::head::Head;
-use crate::mvcc::read;
-use crate::mvcc::table::Table;
-use crate::mvcc::tables::Tables;
 
 /// Bytes of a step of a restore beside the rows of its chunk: ids, numbers, framing.
 const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
@@ -33,10 +30,10 @@ const RESTORE_STEP_OVERHEAD_BYTES: usize = 1024;
 const _: () = assert!(SNAPSHOT_CHUNK_MAX_BYTES + RESTORE_STEP_OVERHEAD_BYTES <= limits::REQUEST_MAX_BYTES);
 
 // On people's disks: it must stay stable.
-const MAGIC: Magic = *b"ASPENBAK";
+pub(super) const MAGIC: Magic = *b"ASPENBAK";
 
 /// The format that is written. A change of the layout needs a new number.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 
 /// Bytes of the numbers in a row: two lengths, and five of the key and its lease.
 const ROW_NUMBERS_BYTES: usize = 2 * size_of::<u32>() + 5 * size_of::<u64>();
@@ -108,49 +105,22 @@ impl From<BlockError> for BackupError {
     }
 }
 
-/// Writes the live keys of a state.
-pub(crate) fn write(tables: &Tables, origin: BackupOrigin, out: &mut impl Write) -> io::Result<()> {
-    let Head { revisions, keys, .. } = Head::load(tables)?;
-    let header = BackupHeader { origin, revision: revisions.current, keys };
-    let encoded = postcard::to_stdvec(&header).expect("a header has only types that postcard can encode");
-    let mut chunks = ChunkWriter::begin(out, MAGIC, VERSION, &encoded)?;
-    for row in tables.all_rows(Table::Keys)? {
-        let (key, sealed) = row?;
-        let (live, _): (Live, _) = encoding::unseal_open(Table::Keys, &key, &sealed)?;
-        let value = read::value(tables, &key, &live)?;
-        let row = BackupRow {
-            key: &key,
-            create_revision: live.create_revision,
-            mod_revision: live.changed.revision,
-            version: live.version,
-            lease: live.lease,
-            lease_ttl_s: crate::mvcc::leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s),
-            value: &value,
-        };
-        chunks.push(row.bytes(), |chunk| row.encode(chunk))?;
-    }
-    let written = chunks.finish()?;
-    if written.rows != header.keys {
-        let (expected, found) = (header.keys, written.rows);
-        return Err(StateError::Rows { table: Table::Keys, expected, found }.into());
-    }
-    Ok(())
-}
-
 /// A key in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BackupRow<'c> {
-    pub(crate) key: &'c [u8],
-    pub(crate) create_revision: Revision,
-    pub(crate) mod_revision: Revision,
-    pub(crate) version: u64,
-    pub(crate) lease: u64,
-    pub(crate) lease_ttl_s: u64,
-    pub(crate) value: &'c [u8],
+pub struct BackupRow<'c> {
+    pub key: &'c [u8],
+    pub create_revision: Revision,
+    pub mod_revision: Revision,
+    pub version: u64,
+    /// 0 for none.
+    pub lease: u64,
+    /// The time to live with which the lease was granted; 0 without a lease.
+    pub lease_ttl_s: u64,
+    pub value: &'c [u8],
 }
 
 impl<'c> BackupRow<'c> {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         ROW_NUMBERS_BYTES + self.key.len() + self.value.len()
     }
 
@@ -177,7 +147,7 @@ impl<'c> BackupRow<'c> {
     }
 
     /// Checks what must hold for a key of a store at `revision`, behind the key `last`.
-    fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
+    pub(super) fn check(&self, last: &[u8], revision: Revision, most: RowLimits) -> Result<(), String> {
         let key = self.key.escape_ascii();
         if self.key.is_empty() || self.key.len() > most.key_max_bytes {
             return Err(format!("it holds a key of {} bytes", self.key.len()));
@@ -209,6 +179,11 @@ impl<'c> BackupRow<'c> {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn take_row<'c>(rows: &mut &'c [u8]) -> Result<BackupRow<'c>, String> {
     BackupRow::take(rows)
+}
+
+/// The rows of a [`Decoded::Chunk`], which the decoder has checked.
+pub fn rows_of(mut rows: &[u8]) -> impl Iterator<Item = BackupRow<'_>> {
+    std::iter::from_fn(move || BackupRow::take(&mut rows).ok())
 }
 
 /// The rows of a chunk, which come behind the key `last` in a backup of `revision`. It takes all or says
@@ -253,6 +228,7 @@ pub enum Decoded {
 pub struct BackupDecoder {
     input: BytesMut,
     header: Option<BackupHeader>,
+    catalog: Option<BackupCatalog>,
     /// Whether all rows have the layout of 9a7cb37. In format 1 it is unknown until the first chunk.
     has_old_rows: Option<bool>,
     /// Of the chunks in the file.
@@ -294,12 +270,19 @@ impl BackupDecoder {
         let part = self.input.split_to(length);
         self.length += length;
         let Some(header) = self.header else {
-            let header = read_header(&part)?;
-            self.has_old_rows = (read_version(&part)? == VERSION).then_some(false);
+            let (version, mut rest) = (read_version(&part)?, &part[blocks::START_BYTES..]);
+            self.catalog = (version == VERSION).then(|| catalog::take(&mut rest)).transpose()?;
+            let header = read_header(rest)?;
+            self.has_old_rows = (version != legacy_backup::VERSION).then_some(false);
             self.header = Some(header);
             return Ok(Some(Decoded::Header(header)));
         };
         self.decode_block(header, &part).map(Some)
+    }
+
+    /// The catalog, once the header was returned. Backups of formats 1 and 2 have none.
+    pub fn catalog(&self) -> Option<&BackupCatalog> {
+        self.catalog.as_ref()
     }
 
     /// Says that no bytes follow.
@@ -328,14 +311,15 @@ impl BackupDecoder {
     /// Length of the next part, once it is there as a whole.
     fn next_length(&self) -> Result<Option<usize>, BackupError> {
         let (part, before) = match self.header {
-            None => (Part::Header, blocks::START_BYTES),
             Some(_) => (Part::Chunk(self.totals.chunks), 0),
+            None if self.input.len() < blocks::START_BYTES + size_of::<u32>() => return Ok(None),
+            None if read_version(&self.input)? == VERSION => {
+                (Part::Header, blocks::START_BYTES + catalog::length(&self.input[blocks::START_BYTES..])?)
+            }
+            None => (Part::Header, blocks::START_BYTES),
         };
         if self.input.len() < before + size_of::<u32>() {
             return Ok(None);
-        }
-        if before > 0 {
-            read_version(&self.input)?;
         }
         let length = *self.input[before..].first_chunk().expect("its length was looked at");
         let length = match u32::from_le_bytes(length) as usize {
@@ -386,14 +370,14 @@ impl BackupDecoder {
 fn read_version(mut start: &[u8]) -> Result<u32, BlockError> {
     match blocks::read_start(&mut start, MAGIC, VERSION) {
         Ok(()) => Ok(VERSION),
-        Err(BlockError::Version { found: legacy_backup::VERSION, .. }) => Ok(legacy_backup::VERSION),
+        Err(BlockError::Version { found: found @ legacy_backup::VERSION..VERSION, .. }) => Ok(found),
         Err(error) => Err(error),
     }
 }
 
 fn read_header(mut part: &[u8]) -> Result<BackupHeader, BackupError> {
-    let version = read_version(part)?;
-    let encoded = blocks::read_header(&mut part, MAGIC, version)?;
+    let block = blocks::read_block(&mut part, Part::Header)?;
+    let (_, encoded) = block.ok_or_else(|| BlockError::malformed(Part::Header, "it is empty"))?;
     match postcard::take_from_bytes::<BackupHeader>(&encoded) {
         Ok((header, [])) => match ensure_reached(header.revision) {
             Ok(()) => Ok(header),

@@ -52,6 +52,8 @@ pub(crate) const BLOCK_HEAD_BYTES: usize = 2 * size_of::<u32>();
 /// A part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
+    /// The leases, users, roles and clients of a backup.
+    Catalog,
     /// The block in front.
     Header,
     /// A chunk, counted from 0.
@@ -63,6 +65,7 @@ pub enum Part {
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Self::Catalog => f.write_str("catalog"),
             Self::Header => f.write_str("header"),
             Self::Chunk(number) => write!(f, "chunk {number}"),
             Self::Trailer => f.write_str("trailer"),
@@ -140,20 +143,29 @@ impl Totals {
 }
 
 /// Writes such a file row by row.
-pub(crate) struct ChunkWriter<'o, W> {
-    out: &'o mut W,
+pub(crate) struct ChunkWriter<W> {
+    out: W,
     chunk: Vec<u8>,
     totals: Totals,
 }
 
-impl<'o, W: Write> ChunkWriter<'o, W> {
+impl<W: Write> ChunkWriter<W> {
     /// Writes the start and the header.
-    pub(crate) fn begin(out: &'o mut W, magic: Magic, version: u32, header: &[u8]) -> io::Result<Self> {
+    pub(crate) fn begin(mut out: W, magic: Magic, version: u32, header: &[u8]) -> io::Result<Self> {
         out.write_all(&magic)?;
         out.write_all(&version.to_le_bytes())?;
-        write_block(out, header)?;
+        Self::after_start(out, header)
+    }
+
+    /// Writes the header, after a start that the caller has written.
+    pub(crate) fn after_start(mut out: W, header: &[u8]) -> io::Result<Self> {
+        write_block(&mut out, header)?;
         let chunk = Vec::with_capacity(SNAPSHOT_CHUNK_MAX_BYTES);
         Ok(Self { out, chunk, totals: Totals::default() })
+    }
+
+    pub(crate) fn get_mut(&mut self) -> &mut W {
+        &mut self.out
     }
 
     /// Adds a row of so many bytes, which `encode` appends.
@@ -170,14 +182,14 @@ impl<'o, W: Write> ChunkWriter<'o, W> {
 
     fn end_chunk(&mut self) -> io::Result<()> {
         if !self.chunk.is_empty() {
-            self.totals.add_chunk(write_block(self.out, &self.chunk)?);
+            self.totals.add_chunk(write_block(&mut self.out, &self.chunk)?);
             self.chunk.clear();
         }
         Ok(())
     }
 
     /// Writes what is left, and the trailer.
-    pub(crate) fn finish(mut self) -> io::Result<Totals> {
+    pub(crate) fn finish(&mut self) -> io::Result<Totals> {
         self.end_chunk()?;
         let content = self.totals.encode();
         self.out.write_all(&0_u32.to_le_bytes())?;
@@ -230,13 +242,6 @@ pub(crate) fn read_start(input: &mut impl Read, magic: Magic, version: u32) -> R
         found if found == version => Ok(()),
         found => Err(BlockError::Version { found, known: version }),
     }
-}
-
-/// Reads the start and the header.
-pub(crate) fn read_header(input: &mut impl Read, magic: Magic, version: u32) -> Result<Vec<u8>, BlockError> {
-    read_start(input, magic, version)?;
-    let header = read_block(input, Part::Header)?;
-    header.map(|(_, header)| header).ok_or_else(|| BlockError::malformed(Part::Header, "it is empty"))
 }
 
 /// A block with its checksum, which holds; none where the length is 0: the trailer is next.

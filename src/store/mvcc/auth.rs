@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use aspen_model::messages::authpb::permission::Type;
 use aspen_model::messages::authpb::{Permission, Role, User};
-use aspen_model::{Client, KeyRange, ROOT};
+use aspen_model::{AuthNoun, Client, KeyRange, ROOT};
 use bytes::Bytes;
 use prost::Message;
 
@@ -202,6 +202,18 @@ pub(crate) fn role_key(name: &str) -> Vec<u8> {
     [&[ROLE], name.as_bytes()].concat()
 }
 
+/// The kind and the name in the key of a row; none for the key for tokens.
+pub(crate) fn name_in(key: &[u8]) -> Option<(AuthNoun, String)> {
+    let (kind, name) = key.split_first()?;
+    let what = match *kind {
+        USER => AuthNoun::User,
+        ROLE => AuthNoun::Role,
+        CLIENT => AuthNoun::Client,
+        _ => return None,
+    };
+    Some((what, String::from_utf8_lossy(name).into_owned()))
+}
+
 pub(crate) fn user(tables: &Tables, name: &str) -> Result<Option<User>, StateError> {
     load(tables, &user_key(name))
 }
@@ -231,6 +243,10 @@ pub(crate) fn names(tables: &Tables, kind: u8) -> Result<Vec<String>, StateError
 /// All users.
 pub(crate) fn all_users(tables: &Tables) -> Result<Vec<User>, StateError> {
     all(tables, USER)
+}
+
+pub(crate) fn all_roles(tables: &Tables) -> Result<Vec<Role>, StateError> {
+    all(tables, ROLE)
 }
 
 pub(crate) fn all_clients(tables: &Tables) -> Result<Vec<Client>, StateError> {

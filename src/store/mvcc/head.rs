@@ -4,7 +4,7 @@
 //! They are read once before a batch of requests and written once behind it, so that how entries are
 //! batched leaves no trace in the tables.
 
-use aspen_model::{BackupTotals, NodeId, RestoreId, Revision};
+use aspen_model::{BackupTotals, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ const APPLIED: &[u8] = b"applied";
 pub(crate) const PURGED: &[u8] = b"purged";
 pub(crate) const RESTORING: &[u8] = b"restoring";
 const RESTORED: &[u8] = b"restored";
+const STAGED_CATALOG: &[u8] = b"restoring_catalog";
+const RESTORED_CATALOG: &[u8] = b"restored_catalog";
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 const HIGHEST_ID: &[u8] = b"highest_node_id";
 
@@ -111,6 +113,63 @@ pub(crate) struct Restored {
     pub(crate) id: RestoreId,
     /// The revision at which its keys came.
     pub(crate) revision: Revision,
+}
+
+/// What the catalog of the restore in progress asks for. Its leases, users, roles and clients are staged as rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StagedCatalog {
+    /// Present if keys keep their revisions: the store's revision when that was decided.
+    pub(crate) keeps_after: Option<Revision>,
+    /// A key could not keep its revision.
+    pub(crate) has_renumbered: bool,
+    /// The key for tokens; empty unless authentication is to be enabled.
+    pub(crate) token_key: Bytes,
+}
+
+/// The last restore that had a catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoredCatalog {
+    pub(crate) id: RestoreId,
+    /// The reply to its commit.
+    pub(crate) report: RestoreReport,
+    /// Present if it was to keep revisions.
+    pub(crate) import: Option<Import>,
+}
+
+/// How far the changes of a source are mirrored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Import {
+    /// The revision of the commit. The store has the keys of that revision, but not its deletions.
+    pub(crate) committed_at: Revision,
+    /// Mirror steps that were applied.
+    pub(crate) steps: u64,
+    /// The last revision of the source that was applied, as long as each got the same number here.
+    pub(crate) kept_up_to: Option<Revision>,
+}
+
+pub(crate) fn load_staged_catalog(tables: &Tables) -> Result<Option<StagedCatalog>, StateError> {
+    load(tables, STAGED_CATALOG)
+}
+
+pub(crate) fn store_staged_catalog(tables: &mut TableWriter, staged: Option<&StagedCatalog>) {
+    match staged {
+        Some(_) => store(tables, STAGED_CATALOG, &staged),
+        None => tables.remove(Table::Meta, STAGED_CATALOG),
+    }
+}
+
+pub(crate) fn load_restored_catalog(tables: &Tables) -> Result<Option<RestoredCatalog>, StateError> {
+    load(tables, RESTORED_CATALOG)
+}
+
+pub(crate) fn store_restored_catalog(tables: &mut TableWriter, restored: &RestoredCatalog) {
+    store(tables, RESTORED_CATALOG, &Some(restored));
+}
+
+/// Whether a revision is one at which another store's keys were imported, so that its changes are not all known.
+pub(crate) fn is_imported_at(tables: &Tables, revision: Revision) -> Result<bool, StateError> {
+    let import = load_restored_catalog(tables)?.and_then(|restored| restored.import);
+    Ok(import.is_some_and(|import| import.committed_at == revision))
 }
 
 /// The restore that is under way, if one is.

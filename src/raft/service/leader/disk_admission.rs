@@ -161,7 +161,10 @@ impl DiskAdmission {
                 return Ok((Growth::Frees, bytes.sum::<usize>() as u64));
             }
             Op::Restore(step) => {
-                let adds = matches!(step.step, Some(Step::Begin(_) | Step::Chunk(_)));
+                let adds = matches!(
+                    step.step,
+                    Some(Step::Begin(_) | Step::Catalog(_) | Step::Chunk(_) | Step::Mirror(_))
+                );
                 return Ok((if adds { Growth::Adds } else { Growth::Frees }, 0));
             }
             Op::Put(put) => return Ok((Growth::Adds, self.copied_bytes(put.ignore_value.into()))),

@@ -15,6 +15,9 @@ use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::{TableWriter, Tables, dump};
 
+mod catalogs;
+mod imports;
+
 const GAP: u64 = RESTORE_REVISION_GAP;
 
 /// A revision behind the gap, as messages have it.

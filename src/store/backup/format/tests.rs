@@ -1,12 +1,13 @@
 //! What stands in a backup comes back, and nothing else is taken for one.
 
-use aspen_model::{ClusterId, NodeId, limits};
+use aspen_model::{BackupLease, ClusterId, LeaseGrantRequest, NodeId, limits};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
 use crate::apply::tests::{apply, put};
-use crate::format::blocks::SNAPSHOT_CHUNK_MAX_BYTES;
+use crate::backup::{BackupWriter, to_format_2, write};
+use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES};
 use crate::mvcc::tables::TableWriter;
 
 const ORIGIN: BackupOrigin =
@@ -18,9 +19,10 @@ fn written(tables: &TableWriter) -> Vec<u8> {
     bytes
 }
 
-/// A backup of a few small keys.
+/// A backup of a few small keys, and of a lease without keys.
 fn small() -> Vec<u8> {
     let mut tables = TableWriter::default();
+    apply(&mut tables, &Request::new(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
     for number in 0..10 {
         apply(&mut tables, &put(&format!("key-{number}"), &"v".repeat(number))).unwrap();
     }
@@ -47,7 +49,9 @@ fn error(bytes: &[u8]) -> BackupError {
 #[test]
 fn start_and_rows_of_the_form_are_stable() {
     let whole = small();
-    assert_eq!(&whole[..12], b"ASPENBAK\x02\0\0\0");
+    assert_eq!(&whole[..12], b"ASPENBAK\x03\0\0\0");
+    // The catalog's length, and after its checksum field 2 with the lease.
+    assert_eq!((&whole[12..16], &whole[20..26]), (&[6, 0, 0, 0][..], &[0x12, 4, 8, 7, 0x10, 60][..]));
     let parts = decode([&whole[..]]).unwrap();
     let header = BackupHeader { origin: ORIGIN, revision: Revision(11), keys: 10 };
     assert_eq!(parts[0], Decoded::Header(header));
@@ -56,6 +60,42 @@ fn start_and_rows_of_the_form_are_stable() {
         b"\x05\0\0\0key-0\x02\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
     assert_eq!(&rows[..first.len()], first);
     assert!(matches!(parts[2], Decoded::End(BackupTotals { keys: 10, chunks: 1, .. })), "{parts:?}");
+}
+
+#[test]
+fn format_2_is_a_backup_without_its_catalog_in_pieces_of_any_size() {
+    let catalog_of = |bytes: &[u8]| {
+        let mut decoder = BackupDecoder::default();
+        decoder.feed(bytes);
+        assert!(matches!(decoder.next_part(), Ok(Some(Decoded::Header(_)))));
+        decoder.catalog().cloned()
+    };
+    let whole = small();
+    assert_eq!(catalog_of(&whole).unwrap().leases, [BackupLease { id: 7, ttl_s: 60 }]);
+    for size in 1..40 {
+        let older: Vec<u8> = whole.chunks(size).map(Bytes::copy_from_slice).flat_map(to_format_2()).collect();
+        assert_eq!((older[8], catalog_of(&older)), (2, None));
+        assert_eq!(decode([&older[..]]).unwrap(), decode([&whole[..]]).unwrap(), "pieces of {size}");
+    }
+}
+
+#[test]
+fn the_writer_refuses_what_the_decoder_would() {
+    let header = BackupHeader { origin: ORIGIN, revision: Revision(5), keys: 2 };
+    let (create_revision, mod_revision) = (Revision(2), Revision(3));
+    let row = BackupRow {
+        key: b"k",
+        create_revision,
+        mod_revision,
+        version: 2,
+        lease: 0,
+        lease_ttl_s: 0,
+        value: b"",
+    };
+    let mut writer = BackupWriter::begin(Vec::new(), header, &BackupCatalog::default()).unwrap();
+    writer.push(&row).unwrap();
+    assert!(writer.push(&row).unwrap_err().to_string().contains("does not come after"));
+    assert!(writer.finish().unwrap_err().to_string().contains("declares 2 keys"));
 }
 
 #[test]
@@ -100,9 +140,9 @@ fn what_etcdctl_adds_to_a_backup_is_no_part_of_it() {
 #[test]
 fn newer_version_and_foreign_bytes_say_what_they_are() {
     let mut newer = small();
-    newer[8] = 3;
+    newer[8] = 4;
     let newer = error(&newer);
-    assert!(matches!(newer, BackupError(BlockError::Version { found: 3, known: 2 })), "{newer}");
+    assert!(matches!(newer, BackupError(BlockError::Version { found: 4, known: 3 })), "{newer}");
     for foreign in [&b"ASPENSNP\x01\0\0\0and more"[..], b"hi", b"SQLite format 3\0"] {
         let error = error(foreign);
         assert!(matches!(error, BackupError(BlockError::Foreign)), "{error}");
@@ -199,7 +239,7 @@ fn header_of_a_revision_that_no_store_comes_to_is_refused() {
     let of_revision = |revision| {
         let header = BackupHeader { origin: ORIGIN, revision: Revision(revision), keys: 0 };
         let (mut bytes, encoded) = (Vec::new(), postcard::to_stdvec(&header).unwrap());
-        ChunkWriter::begin(&mut bytes, MAGIC, VERSION, &encoded).unwrap().finish().unwrap();
+        ChunkWriter::begin(&mut bytes, MAGIC, 2, &encoded).unwrap().finish().unwrap();
         decode([&bytes[..]])
     };
     assert!(of_revision(limits::BACKUP_REVISION_MAX).is_ok());

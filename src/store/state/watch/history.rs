@@ -150,6 +150,9 @@ impl History<'_> {
         if span.first.revision < compacted && span.first.revision <= purged {
             return Ok(None);
         }
+        if span.first.revision == compacted && head::is_imported_at(self.tables, compacted)? {
+            return Ok(None);
+        }
         let (first, last) = (span.first.to_key(), span.last.to_key());
         let rows = self.tables.rows(Table::Changes, (Bound::Included(&first), Bound::Included(&last)))?;
         let (mut changes, mut bytes) = (Vec::<Changed>::new(), 0);

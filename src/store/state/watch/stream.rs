@@ -197,8 +197,10 @@ impl WatchStream {
                 (Some(News::Large { id, large }), revision)
             }
             Read::Compacted => {
+                // After an import, a watch cannot begin at the compacted revision either.
+                let oldest = self.state.marks().compacted().max(self.known[&id].from.next());
                 self.remove(id);
-                return Some(News::Compacted { id, oldest: self.state.marks().compacted() });
+                return Some(News::Compacted { id, oldest });
             }
         };
         if self.known[&id].number.is_none() {

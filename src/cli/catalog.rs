@@ -1,0 +1,78 @@
+//! Sends the catalog of a backup or an import to a cluster, and says what became of it.
+
+use std::time::Duration;
+
+use aspen_client::KvClient;
+use aspen_model::json::RestoreReportForm;
+use aspen_model::{BackupCatalog, ClusterVersion, RestoreId, RestoreStep};
+use tokio::time::Instant;
+
+use crate::error::CliError;
+use crate::output::Terminal;
+
+/// Wait for a new cluster to get its version, which takes a moment after its first election.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time to tell the cluster that a restore was given up. Without it, the next restore discards what was staged.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a cluster takes catalogs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Support {
+    Ready,
+    /// All members support them, but the cluster's version has not risen yet.
+    Soon,
+    /// A member has an older build, or the backend has no restores.
+    Lacking,
+}
+
+pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
+    let until = Instant::now() + VERSION_TIMEOUT;
+    loop {
+        let status = client.status().await?;
+        let mut supported = status.members.iter().filter_map(|member| member.supports_version);
+        match status.cluster_version {
+            Some(version) if version >= ClusterVersion::THIRD => return Ok(Support::Ready),
+            None => return Ok(Support::Lacking),
+            _ if supported.any(|version| version < ClusterVersion::THIRD) => return Ok(Support::Lacking),
+            _ if Instant::now() >= until => return Ok(Support::Soon),
+            _ => tokio::time::sleep(VERSION_POLL_INTERVAL).await,
+        }
+    }
+}
+
+pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatalog) -> Result<(), CliError> {
+    for part in catalog.parts() {
+        client.restore_step(&RestoreStep::catalog(id, part)).await?;
+    }
+    Ok(())
+}
+
+/// Has the cluster throw away what was sent. If it cannot be told, the next restore does so.
+pub(super) async fn give_up(client: &KvClient, id: RestoreId) {
+    let abort = RestoreStep::abort(Some(id));
+    tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();
+}
+
+/// Says which users, roles and clients were added, and which were not.
+pub(super) fn note_users(terminal: &mut Terminal<'_>, report: &RestoreReportForm) {
+    let added =
+        [(report.added_users, "user"), (report.added_roles, "role"), (report.added_clients, "client")];
+    let added: Vec<_> = added
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+        .collect();
+    if !added.is_empty() {
+        terminal.note(&format!("added {}; those that the cluster had are unchanged", added.join(", ")));
+    }
+    if report.skipped > 0 {
+        let unnamed = report.skipped.saturating_sub(report.skipped_names.len() as u64);
+        let more = if unnamed > 0 { format!(" and {unnamed} more") } else { String::new() };
+        terminal.note(&format!(
+            "not copied, because the cluster keeps its own with their passwords and permissions: {}{more}",
+            report.skipped_names.join(", ").escape_debug()
+        ));
+    }
+}

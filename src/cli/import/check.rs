@@ -1,0 +1,74 @@
+//! Reads all of the source before anything is written, to find what the cluster cannot hold.
+
+use aspen_client::KvClient;
+use aspen_model::{KvError, Request, limits};
+use bytesize::ByteSize;
+
+use super::pages::Pages;
+use super::source::{Old, OldKey};
+use crate::catalog::Support;
+use crate::error::CliError;
+use crate::output::{Terminal, readable};
+
+/// Bytes of a key that an error shows.
+const SHOWN_KEY_MAX_BYTES: usize = 80;
+
+/// Copies of the data that a member holds: one in its state, and one in its log or its snapshot.
+const COPIES_COUNT: u64 = 2;
+
+/// Refuses a source with a key that is too large, or with more data than a member has disk space for.
+pub(super) async fn fits(
+    client: &KvClient,
+    old: &Old,
+    support: Support,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), CliError> {
+    let (mut bytes, mut largest_bytes) = (0, 0);
+    let mut pages = Pages::new(old, old.header().await?.revision, "check");
+    while let Some(page) = pages.next().await? {
+        for kv in page {
+            ensure_storable(&kv, support).map_err(|source| CliError::Uncopyable {
+                start: readable(&kv.key[..kv.key.len().min(SHOWN_KEY_MAX_BYTES)]),
+                source,
+            })?;
+            // The state has each key twice: in its index, and with its value.
+            bytes += (2 * kv.key.len() + kv.value.len() + limits::KV_OVERHEAD_BYTES) as u64;
+            largest_bytes = largest_bytes.max(kv.key.len() + kv.value.len());
+        }
+    }
+    drop(pages);
+    ensure_disk_space(client, COPIES_COUNT * bytes).await?;
+    if largest_bytes > limits::REQUEST_MAX_BYTES {
+        terminal.note(&format!(
+            "the largest key takes {} with its value. Clients can write it again only if kv.max_request_bytes is set above that",
+            ByteSize(largest_bytes as u64)
+        ));
+    }
+    Ok(())
+}
+
+fn ensure_storable(kv: &OldKey, support: Support) -> Result<(), KvError> {
+    if support == Support::Lacking {
+        return Request::put(kv.key.clone(), kv.value.clone()).ensure_within_first_version();
+    }
+    let (bytes, max_bytes) = (kv.key.len() + kv.value.len(), limits::REQUEST_CEILING_BYTES);
+    if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
+}
+
+/// Checks the members that answer. One that is down takes no part in the import.
+async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
+    let overview = client.overview().await?;
+    let others =
+        overview.nodes.iter().map(|node| (node.node_id, node.report.as_ref().and_then(|it| it.disk)));
+    for (node_id, disk) in others.chain([(overview.status.node_id, overview.status.disk)]) {
+        let Some((free_bytes, reserve_bytes)) = disk.and_then(|disk| disk.free_bytes.zip(disk.reserve_bytes))
+        else {
+            continue;
+        };
+        let available_bytes = free_bytes.saturating_sub(reserve_bytes);
+        if available_bytes < needed_bytes {
+            return Err(CliError::ImportTooLarge { node_id, needed_bytes, available_bytes });
+        }
+    }
+    Ok(())
+}

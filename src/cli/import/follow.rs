@@ -1,0 +1,213 @@
+//! Mirrors the changes of the source, and its leases, until the import is interrupted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aspen_client::KvClient;
+use aspen_model::{Event, RestoreId, RestoreStep};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::leases::{Leases, TTL_MIN_S};
+use super::source::Old;
+use super::watch::{Batch, OldWatch};
+use super::{Interrupts, RENUMBERED, plain};
+use crate::error::CliError;
+use crate::output::Terminal;
+
+/// Time to copy what is left when the command is interrupted. Programs have stopped by then, so it is little.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Pause between two comparisons of the leases, of which no watch reports. They also show that the source still answers.
+const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Attempts to write keys whose leases keep ending here.
+const ATTEMPTS_MAX_COUNT: usize = 10;
+
+const LEASES_TOO_SHORT: &str = "the copied leases expire faster than their keys can be imported";
+
+/// How changes get into the cluster.
+pub(super) enum Target {
+    /// As steps of the restore that brought the keys.
+    Mirror {
+        id: RestoreId,
+        steps: u64,
+        revisions_kept: bool,
+    },
+    Plain(plain::Writer),
+}
+
+pub(super) struct Follower<'c> {
+    old: &'c Old,
+    new: &'c KvClient,
+    leases: &'c Leases,
+    target: Target,
+    /// The source's revision of the last change that was copied.
+    copied: u64,
+    /// That revision has more changes.
+    is_partial: bool,
+}
+
+/// Leases that the source has ended.
+#[derive(Default)]
+struct Ended {
+    leases: Vec<u64>,
+    /// Their keys were deleted at this revision of the source, or before.
+    by_revision: u64,
+}
+
+impl<'c> Follower<'c> {
+    pub(super) fn new(
+        old: &'c Old,
+        new: &'c KvClient,
+        leases: &'c Leases,
+        target: Target,
+        copied: u64,
+    ) -> Self {
+        Self { old, new, leases, target, copied, is_partial: false }
+    }
+
+    /// The source's revision up to which all changes are copied.
+    pub(super) fn revision(&self) -> u64 {
+        self.copied - u64::from(self.is_partial)
+    }
+
+    /// Copies changes as they come. When it is interrupted, it goes on to the last change that the source has made by then.
+    pub(super) async fn follow(
+        &mut self,
+        mut interrupts: Interrupts,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
+        let mut watch = OldWatch::new(self.old, self.copied + 1).await?;
+        terminal
+            .note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
+        let style =
+            ProgressStyle::with_template("mirrored up to revision {pos}").expect("the template is valid");
+        let bar = ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear);
+        let mut syncs = tokio::time::interval_at(Instant::now() + LEASE_SYNC_INTERVAL, LEASE_SYNC_INTERVAL);
+        syncs.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut ended, mut was_kept) = (Ended::default(), self.keeps_revisions());
+        let mut warn_once = |is_kept: bool| {
+            if std::mem::replace(&mut was_kept, is_kept) && !is_kept {
+                bar.suspend(|| terminal.note(RENUMBERED));
+            }
+        };
+        loop {
+            bar.set_position(self.revision());
+            tokio::select! {
+                batch = watch.next(self.old) => self.take(batch?).await?,
+                () = self.leases.some_lost() => self.mend().await?,
+                _ = syncs.tick() => {
+                    if self.revision() >= ended.by_revision {
+                        self.revoke(&ended).await?;
+                        ended = self.compare_leases().await?;
+                    }
+                }
+                () = interrupts.next() => break,
+            }
+            warn_once(self.keeps_revisions());
+        }
+        self.catch_up(&mut watch).await?;
+        warn_once(self.keeps_revisions());
+        Ok(())
+    }
+
+    fn keeps_revisions(&self) -> bool {
+        matches!(self.target, Target::Mirror { revisions_kept: true, .. })
+    }
+
+    async fn catch_up(&mut self, watch: &mut OldWatch) -> Result<(), CliError> {
+        let (old, ended) = (self.old, self.compare_leases().await?);
+        let last = ended.by_revision;
+        let rest = async {
+            while self.revision() < last {
+                self.take(watch.next(old).await?).await?;
+            }
+            Ok::<_, CliError>(())
+        };
+        let late = || format!("the import did not catch up with revision {last} within {CATCH_UP_TIMEOUT:?}");
+        tokio::time::timeout(CATCH_UP_TIMEOUT, rest).await.map_err(|_| old.failed(late()))??;
+        self.revoke(&ended).await?;
+        self.leases.renew_all(self.new).await?;
+        self.mend().await
+    }
+
+    /// Grants the leases that only the source has, and finds those that it has ended.
+    async fn compare_leases(&self) -> Result<Ended, CliError> {
+        // A source that does not list its leases was reported when the keys were copied.
+        let listed = self.old.lease_ids().await.ok().map(BTreeSet::from_iter);
+        let by_revision = self.old.header().await?.revision;
+        let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
+        if matches!(self.target, Target::Mirror { .. }) {
+            let missing = listed.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();
+            for (lease, ttl_s) in self.old.lease_ttls_s(missing).await? {
+                self.leases.grant(self.new, lease, ttl_s).await?;
+            }
+        }
+        let leases = self.leases.ids().into_iter().filter(|lease| !listed.contains(lease)).collect();
+        Ok(Ended { leases, by_revision })
+    }
+
+    async fn revoke(&self, ended: &Ended) -> Result<(), CliError> {
+        Ok(self.leases.revoke_unused(self.new, &ended.leases).await?)
+    }
+
+    async fn take(&mut self, Batch { events, revision, is_partial }: Batch) -> Result<(), CliError> {
+        self.write(events).await?;
+        (self.copied, self.is_partial) = (revision, is_partial);
+        Ok(())
+    }
+
+    /// Writes changes, after granting the leases that they need.
+    pub(super) async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
+        let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
+        let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
+        for _ in 0..ATTEMPTS_MAX_COUNT {
+            for lease in leases.iter().filter(|lease| !self.leases.has(**lease)) {
+                let ttl_s = self.old.lease_ttl_s(*lease).await?.unwrap_or(TTL_MIN_S);
+                self.leases.grant(self.new, *lease, ttl_s).await?;
+            }
+            match self.send(&events).await {
+                Err(CliError::Client(error)) if error.code() == "lease_not_found" => {
+                    self.leases.renew_each(self.new, leases.iter().copied()).await?;
+                }
+                sent => return sent,
+            }
+        }
+        Err(self.old.failed(LEASES_TOO_SHORT))
+    }
+
+    async fn send(&mut self, events: &[Event]) -> Result<(), CliError> {
+        match &mut self.target {
+            Target::Plain(writer) => writer.write(self.new, events).await,
+            Target::Mirror { id, steps, revisions_kept } => {
+                let step = RestoreStep::mirror(*id, *steps, events.to_vec());
+                let report = self.new.restore_step_with_report(&step).await?.report.unwrap_or_default();
+                if report.changed_in_both {
+                    return Err(CliError::ChangedInBoth);
+                }
+                (*steps, *revisions_kept) = (*steps + 1, report.revisions_kept);
+                Ok(())
+            }
+        }
+    }
+
+    /// Copies keys again that are gone here because their leases ended before they were renewed.
+    pub(super) async fn mend(&mut self) -> Result<(), CliError> {
+        for _ in 0..ATTEMPTS_MAX_COUNT {
+            let lost = self.leases.take_lost();
+            if lost.is_empty() {
+                return Ok(());
+            }
+            for lease in lost {
+                // A key that has left the lease since, or has joined it, has a change that is yet to be mirrored.
+                for key in self.old.lease_keys(lease).await? {
+                    if let Some(kv) = self.old.key(key, self.copied).await?.filter(|kv| kv.lease == lease) {
+                        self.write(vec![kv.into()]).await?;
+                    }
+                }
+            }
+        }
+        Err(self.old.failed(LEASES_TOO_SHORT))
+    }
+}

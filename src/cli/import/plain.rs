@@ -1,0 +1,80 @@
+//! Copies changes by ordinary transactions, for a cluster that cannot keep revisions: one with the Hiqlite backend, or
+//! with a member of an older build. It remembers every key that it has written.
+
+use std::collections::{BTreeSet, HashMap};
+
+use aspen_client::KvClient;
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::{
+    Compare, DeleteRangeRequest, Event, EventType, KeyRange, KeyValue, PutRequest, RequestOp, TxnRequest,
+};
+use bytes::Bytes;
+
+use crate::error::CliError;
+
+/// Operations of one write, and bytes of keys and values after which it gets no more.
+const WRITE_MAX_OPS: usize = 100;
+const WRITE_MAX_BYTES: usize = 512 * 1024;
+
+/// Remembers how the import last wrote each key.
+#[derive(Default)]
+pub(super) struct Writer(HashMap<Bytes, Written>);
+
+#[derive(Clone, Copy, Default)]
+struct Written {
+    /// The revision of the new cluster.
+    revision: i64,
+    /// The key was set without a lease, so it cannot disappear by itself.
+    lasts: bool,
+}
+
+impl Writer {
+    /// Writes changes. After an error they can all be written again.
+    pub(super) async fn write(&mut self, client: &KvClient, mut events: &[Event]) -> Result<(), CliError> {
+        while !events.is_empty() {
+            let first = events.split_off(..count_for_one_write(events)).expect("it counts these events");
+            let success = first.iter().map(operation).collect();
+            let compare = first.iter().map(|event| self.unchanged_by_others(&kv(event).key)).collect();
+            let reply = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
+            if !reply.succeeded() {
+                return Err(CliError::ChangedInBoth);
+            }
+            for event in first {
+                let lasts = event.r#type() == EventType::Put && kv(event).lease == 0;
+                self.0.insert(kv(event).key.clone(), Written { revision: reply.revision, lasts });
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds if a key is as this import left it. A key with a lease may also be gone.
+    fn unchanged_by_others(&self, key: &Bytes) -> Compare {
+        let Written { revision, lasts } = self.0.get(key).copied().unwrap_or_default();
+        let (result, operand) =
+            if lasts { (CompareResult::Equal, revision) } else { (CompareResult::Less, revision + 1) };
+        Compare::new(key.clone(), result, TargetUnion::ModRevision(operand))
+    }
+}
+
+/// How many of the first events go into one write, which sets a key once. It is at least one.
+fn count_for_one_write(events: &[Event]) -> usize {
+    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+    let fitting = events.iter().map(kv).take(WRITE_MAX_OPS).take_while(|kv| {
+        // The key is in the comparison too.
+        bytes += 2 * kv.key.len() + kv.value.len();
+        bytes <= WRITE_MAX_BYTES && keys.insert(kv.key.clone())
+    });
+    fitting.count().max(1)
+}
+
+fn operation(event: &Event) -> RequestOp {
+    let KeyValue { key, value, lease, .. } = kv(event).clone();
+    match event.r#type() {
+        EventType::Put => PutRequest { lease, ..PutRequest::new(key, value) }.into(),
+        EventType::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
+    }
+}
+
+fn kv(event: &Event) -> &KeyValue {
+    event.kv.as_ref().expect("each event of the source has a key")
+}

@@ -1,0 +1,93 @@
+//! Decides how much of a backup's catalog is restored, and tells the operator what was left out.
+//!
+//! # Invariants
+//! Keys that were behind authentication never become readable without a warning.
+
+use aspen_client::KvClient;
+use aspen_model::BackupCatalog;
+use aspen_model::json::RestoreReportForm;
+use aspen_store::backup::BackupHeader;
+
+use crate::args::{RestoreArgs, RestoreUsers};
+use crate::catalog::{self, Support};
+use crate::error::CliError;
+use crate::output::Terminal;
+
+const OLD_BACKUP: &str = "warning: this backup has an older format without users, roles and clients. If its cluster had authentication enabled, create them again and run `etcdctl auth enable`: the restore has not changed who can read these keys";
+
+const OWN_BACKUP: &str = "users, roles, clients and authentication are unchanged, because the backup is of this cluster and may hold credentials that were revoked since. To add those that are missing, restore with --users add";
+
+const SKIPPED: &str =
+    "users, roles, clients and authentication are unchanged; those of the backup were skipped";
+
+/// What is sent of a catalog.
+#[derive(Default)]
+pub(super) struct Plan {
+    sent: BackupCatalog,
+    /// What was left out, for the operator.
+    notes: Vec<&'static str>,
+}
+
+impl Plan {
+    pub(super) async fn new(
+        client: &KvClient,
+        header: &BackupHeader,
+        catalog: Option<&BackupCatalog>,
+        args: &RestoreArgs,
+    ) -> Result<Self, CliError> {
+        let Some(catalog) = catalog else { return Ok(Self { notes: vec![OLD_BACKUP], ..Self::default() }) };
+        let mut plan = Self { sent: catalog.clone(), notes: Vec::new() };
+        plan.sent.keeps_revisions &= !args.bump_revision;
+        if catalog.has_auth() {
+            let origin = header.origin.cluster_id;
+            match args.users {
+                Some(RestoreUsers::Skip) => plan.skip_auth(SKIPPED),
+                None if origin.is_some() && origin == client.status().await?.cluster_id => {
+                    plan.skip_auth(OWN_BACKUP)
+                }
+                Some(RestoreUsers::Add) | None => {}
+            }
+        }
+        if plan.catalog().is_none() || catalog::support(client).await? == Support::Ready {
+            return Ok(plan);
+        }
+        if plan.sent.has_auth() {
+            return Err(CliError::CatalogUnsupported { what: "users, roles and clients" });
+        }
+        if plan.sent.keeps_revisions {
+            return Err(CliError::CatalogUnsupported { what: "the revisions of another store" });
+        }
+        plan.sent.leases.clear();
+        plan.notes
+            .push("warning: leases without keys were not restored, because that needs cluster version 3");
+        Ok(plan)
+    }
+
+    fn skip_auth(&mut self, reason: &'static str) {
+        let BackupCatalog { keeps_revisions, leases, .. } = std::mem::take(&mut self.sent);
+        self.sent = BackupCatalog { keeps_revisions, leases, ..BackupCatalog::default() };
+        self.notes.push(reason);
+    }
+
+    /// What to send; none if that would have no effect. Clusters of any version take a restore without a catalog.
+    pub(super) fn catalog(&self) -> Option<&BackupCatalog> {
+        (self.sent != BackupCatalog::default()).then_some(&self.sent)
+    }
+
+    /// Says what the committed restore has done besides replacing the keys.
+    pub(super) fn explain(&self, terminal: &mut Terminal<'_>, report: Option<&RestoreReportForm>) {
+        self.notes.iter().for_each(|note| terminal.note(note));
+        let Some(report) = report else { return };
+        catalog::note_users(terminal, report);
+        if report.auth_enabled {
+            terminal.note("authentication is enabled");
+        } else if self.sent.auth_enabled {
+            terminal.note("warning: authentication was enabled in the backup but is disabled here, because the user root lacks the role root. Grant it, and run `etcdctl auth enable`");
+        }
+        if report.revisions_kept {
+            terminal.note("the cluster continues the source's revisions. If the source took writes after this snapshot, restart its clients, or restore again with --replace --bump-revision");
+        } else if self.sent.keeps_revisions {
+            terminal.note("the source's revisions were not continued, because this cluster has been written to; clients must list again");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Restores the catalog of a backup: leases without keys, users, roles and clients.
+//!
+//! # Invariants
+//! - A restore takes no credential and no permission away. The store's users, roles and clients stay as they are, and
+//!   those of the backup are added if their names are free.
+//! - A restore never disables authentication, and enables it only if the user root has the role root.
+//! - The catalog takes effect with the commit, so the keys are never readable without it.
+
+use std::ops::Bound;
+
+use aspen_model::messages::authpb::User;
+use aspen_model::{
+    AuthNoun, BackupCatalog, CLIENTS_MAX_COUNT, Client, KvError, ROOT, RestoreCatalog, RestoreId,
+    RestoreReport, limits,
+};
+use prost::Message;
+
+use super::{Outcome, bad};
+use crate::apply::Applier;
+use crate::apply::leases::LEASE_TTL_MIN_S;
+use crate::mvcc::auth::{self, AuthView, TOKEN_KEY, client_key, role_key, user_key};
+use crate::mvcc::encoding;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog};
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::RowBounds;
+
+// A staged user, role or client is a row of `Table::Meta`: this prefix, and its key in `Table::Auth`. It must stay stable.
+const STAGED: &[u8] = b"restoring_auth/";
+const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded(b"restoring_auth0"));
+
+/// Names of skipped entries that a report lists. They fill a few lines of a terminal.
+const SKIPPED_NAMES_MAX_COUNT: usize = 20;
+
+impl Applier<'_> {
+    pub(super) fn stage_catalog(&mut self, id: RestoreId, step: &RestoreCatalog) -> Outcome {
+        let part = step.part.as_ref().expect("a request is validated before it is logged");
+        let Some(mut restoring) = self.restoring(id)? else {
+            return Ok(Err(KvError::NoSuchRestore { id }));
+        };
+        if restoring.staged.chunks > 0 {
+            return Ok(Err(bad("its catalog must be sent before its first chunk".to_owned())));
+        }
+        let savepoint = self.tables.savepoint();
+        for lease in &part.leases {
+            let ttl_s = lease.ttl_s.max(LEASE_TTL_MIN_S.cast_unsigned());
+            restoring.staged_leases += u64::from(self.stage_lease(lease.id.cast_unsigned(), ttl_s)?);
+        }
+        if restoring.staged_leases > limits::LEASES_MAX_COUNT {
+            self.tables.take_back(savepoint);
+            return Ok(Err(KvError::TooManyLeases { max_count: limits::LEASES_MAX_COUNT }));
+        }
+        self.stage_auth(part);
+        let mut staged = head::load_staged_catalog(self.tables)?.unwrap_or_default();
+        // Clients may know the keys of a store that has some, under revisions that the backup uses too.
+        if part.keeps_revisions && self.head.keys == 0 {
+            staged.keeps_after.get_or_insert(self.head.revisions.current);
+        }
+        if part.auth_enabled {
+            staged.token_key = step.token_key.clone();
+        }
+        head::store_staged_catalog(self.tables, Some(&staged));
+        head::store_restoring(self.tables, Some(&restoring));
+        Ok(Ok(self.restore_reply(false)))
+    }
+
+    fn stage_auth(&mut self, part: &BackupCatalog) {
+        let users = part.users.iter().map(|user| {
+            let mut user = user.clone();
+            // Changes of a user search its roles by halves.
+            user.roles.sort_unstable();
+            user.roles.dedup();
+            (user_key(&String::from_utf8_lossy(&user.name)), user.encode_to_vec())
+        });
+        let roles = part
+            .roles
+            .iter()
+            .map(|role| (role_key(&String::from_utf8_lossy(&role.name)), role.encode_to_vec()));
+        let clients = part.clients.iter().map(|client| (client_key(&client.name), client.encode_to_vec()));
+        for (key, row) in users.chain(roles).chain(clients) {
+            let key = [STAGED, &key].concat();
+            self.tables.put(Table::Meta, &key, encoding::seal(Table::Meta, &key, &(), &row));
+        }
+    }
+
+    /// Removes the staged users, roles and clients, and returns their keys and rows for [`Table::Auth`].
+    fn take_staged_auth(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+        let mut staged = Vec::new();
+        for row in self.tables.rows(Table::Meta, ALL_STAGED)? {
+            let (key, sealed) = row?;
+            staged
+                .push((key[STAGED.len()..].to_vec(), encoding::unseal(Table::Meta, &key, &sealed)?.to_vec()));
+        }
+        for (key, _) in &staged {
+            self.tables.remove(Table::Meta, &[STAGED, key].concat());
+        }
+        Ok(staged)
+    }
+
+    /// Discards a staged catalog, except for its leases. Returns whether there was one.
+    pub(super) fn discard_catalog(&mut self) -> Result<bool, StateError> {
+        if head::load_staged_catalog(self.tables)?.is_none() {
+            return Ok(false);
+        }
+        head::store_staged_catalog(self.tables, None);
+        self.take_staged_auth().map(|_| true)
+    }
+
+    /// Lets the catalog take effect, once the keys and leases have.
+    pub(super) fn commit_catalog(
+        &mut self,
+        restoring: &Restoring,
+        staged: &StagedCatalog,
+    ) -> Result<RestoreReport, StateError> {
+        let mut report = self.add_staged_auth()?;
+        let has_root = auth::user(self.tables, ROOT)?.is_some_and(|root: User| AuthView::is_root(&root));
+        let enables = !staged.token_key.is_empty() && !self.head.auth.is_enabled && has_root;
+        if enables {
+            self.put_auth(TOKEN_KEY, &staged.token_key);
+            self.head.auth.is_enabled = true;
+        }
+        if enables || report.added_users + report.added_roles + report.added_clients > 0 {
+            self.head.auth.revision += 1;
+        }
+        let committed_at = self.head.revisions.current;
+        report.auth_enabled = self.head.auth.is_enabled;
+        report.revisions_kept = committed_at == restoring.backup_revision;
+        let kept_up_to = report.revisions_kept.then_some(committed_at);
+        let import = staged.keeps_after.map(|_| Import { committed_at, steps: 0, kept_up_to });
+        head::store_staged_catalog(self.tables, None);
+        let restored = RestoredCatalog { id: restoring.id, report, import };
+        head::store_restored_catalog(self.tables, &restored);
+        Ok(restored.report)
+    }
+
+    fn add_staged_auth(&mut self) -> Result<RestoreReport, StateError> {
+        let (mut report, mut clients) = (RestoreReport::default(), auth::all_clients(self.tables)?);
+        for (key, row) in self.take_staged_auth()? {
+            let (what, name) = auth::name_in(&key).expect("only users, roles and clients are staged");
+            let is_added = match self.tables.get(Table::Auth, &key)? {
+                Some(own) if *encoding::unseal(Table::Auth, &key, &own)? == *row => continue,
+                Some(_) => false,
+                None if what == AuthNoun::Client => admit(&mut clients, &row),
+                None => true,
+            };
+            if is_added {
+                self.put_auth(&key, &row);
+            } else if report.skipped_names.len() < SKIPPED_NAMES_MAX_COUNT {
+                report.skipped_names.push(format!("{what} {name}"));
+            }
+            *match (is_added, what) {
+                (false, _) => &mut report.skipped,
+                (true, AuthNoun::User) => &mut report.added_users,
+                (true, AuthNoun::Role) => &mut report.added_roles,
+                (true, AuthNoun::Client) => &mut report.added_clients,
+            } += 1;
+        }
+        Ok(report)
+    }
+}
+
+/// Adds a staged client to a list, unless that is full or another client has its key, token or ticket.
+fn admit(clients: &mut Vec<Client>, row: &[u8]) -> bool {
+    let client = Client::decode(row).expect("a staged row was encoded here and has a checksum");
+    let is_shared = |own: &[u8], other: &[u8]| !own.is_empty() && own == other;
+    let is_taken = clients.iter().any(|other| {
+        is_shared(&client.public_key, &other.public_key)
+            || is_shared(&client.token_hash, &other.token_hash)
+            || is_shared(&client.ticket_hash, &other.ticket_hash)
+    });
+    let is_admitted = !is_taken && clients.len() < CLIENTS_MAX_COUNT;
+    clients.extend(is_admitted.then_some(client));
+    is_admitted
+}

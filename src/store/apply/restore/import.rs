@@ -1,0 +1,155 @@
+//! Continues the revisions of another store: its keys are restored with their revisions, and its later changes are
+//! mirrored at theirs. Its clients can then resume their watches and comparisons here.
+//!
+//! That must not mislead this store's own clients. Where it could, the revision jumps as in any restore and the history
+//! is compacted, so that the clients of both stores read again.
+//!
+//! # Invariants
+//! - The store's revision never falls, and a key never gets a `mod_revision` at or below one that it had here.
+//! - If the store continues the source's revisions, every key has the source's `mod_revision`.
+//! - A key keeps the source's `create_revision` and version in any case, so locks and elections keep their order.
+//! - A mirrored change never overwrites what a client has written here.
+
+use std::collections::BTreeSet;
+
+use aspen_model::{
+    Event, EventType, KeyValue, KvError, Reply, Request, RestoreId, RestoreMirror, RestoreReport, Revision,
+};
+
+use super::{Outcome, beyond};
+use crate::apply::{Applier, Failure, Run};
+use crate::backup::BackupRow;
+use crate::mvcc::encoding::{self, Change, Live};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::{self, Import, RestoredCatalog, Restoring, StagedCatalog};
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
+
+/// The number of the first mirrored change inside its revision. No write of a client has so many changes, so a key's row
+/// shows which of the two set it. It must stay stable.
+const FIRST_MIRRORED_SUB: u32 = 1 << 31;
+
+/// Whether the store may go on from the backup's revision.
+pub(super) fn may_continue(restoring: &Restoring, catalog: &StagedCatalog) -> bool {
+    let is_unused = |own: Revision| {
+        own < restoring.backup_revision || (own == restoring.backup_revision && restoring.staged.keys == 0)
+    };
+    catalog.keeps_after.is_some_and(is_unused) && !catalog.has_renumbered
+}
+
+impl Applier<'_> {
+    /// Whether this store, which has no keys, is known not to have had a key at its revision in the backup, or later.
+    pub(super) fn may_keep_revision(&self, row: &BackupRow<'_>) -> Result<bool, StateError> {
+        if row.mod_revision <= self.head.revisions.compacted {
+            return Ok(false);
+        }
+        let Some(sealed) = self.tables.get(Table::Tombstones, row.key)? else { return Ok(true) };
+        let (deleted, _): (Change, _) = encoding::unseal_open(Table::Tombstones, row.key, &sealed)?;
+        Ok(deleted.revision < row.mod_revision)
+    }
+
+    /// Applies all changes of a step, or none.
+    pub(super) fn mirror(&mut self, id: RestoreId, step: &RestoreMirror, request: &Request) -> Outcome {
+        let restored = head::load_restored_catalog(self.tables)?.filter(|restored| restored.id == id);
+        let (Some(RestoredCatalog { report, import: Some(mut import), .. }), Some(_)) =
+            (restored, self.restored_at(id)?)
+        else {
+            return Ok(Err(KvError::NoSuchRestore { id }));
+        };
+        if step.number < import.steps {
+            return Ok(Ok(Reply { replayed: true, ..self.mirror_reply(import, false) }));
+        }
+        if step.number > import.steps {
+            return Ok(Err(KvError::RestoreOutOfOrder { given: step.number, expected: import.steps }));
+        }
+        let jump = match self.check_mirrored(import, &step.events) {
+            Ok(Some(jump)) => jump,
+            Ok(None) => return Ok(Ok(self.mirror_reply(import, true))),
+            Err(Failure::Refused(refused)) => return Ok(Err(refused)),
+            Err(Failure::Broken(error)) => return Err(error),
+        };
+        for events in step.events.chunk_by(|left, right| kv(left).mod_revision == kv(right).mod_revision) {
+            let (source, current) =
+                (Revision::from(kv(&events[0]).mod_revision), self.head.revisions.current);
+            if import.kept_up_to.is_some_and(|kept| kept != current || source <= current) {
+                import.kept_up_to = None;
+                self.begin_anew_at(jump, id);
+            }
+            let revision = source.max(self.head.revisions.current.next());
+            import.kept_up_to = import.kept_up_to.map(|_| revision);
+            self.mirror_revision(revision, events, request)?;
+        }
+        import.steps += 1;
+        head::store_restored_catalog(self.tables, &RestoredCatalog { id, report, import: Some(import) });
+        Ok(Ok(self.mirror_reply(import, false)))
+    }
+
+    /// Checks events before the first one is applied. Returns the revision to jump to if the source's cannot be kept, or
+    /// none if a client has changed one of the keys here.
+    fn check_mirrored(&self, import: Import, events: &[Event]) -> Result<Option<Revision>, Failure> {
+        let (mut newest, mut seen) = (self.head.revisions.current, BTreeSet::new());
+        for event in events {
+            let kv = kv(event);
+            newest = newest.max(kv.mod_revision.into());
+            let is_put = event.r#type() == EventType::Put;
+            if is_put {
+                self.living_lease(kv.lease)?;
+            }
+            let is_changed_here = seen.insert(&kv.key)
+                && match read::live(self.tables, &kv.key)? {
+                    Some(Live { changed, .. }) => {
+                        changed.revision > import.committed_at && changed.sub < FIRST_MIRRORED_SUB
+                    }
+                    // The source had the key before. One with a lease may have expired here.
+                    None => is_put && kv.version > 1 && kv.lease == 0,
+                };
+            if is_changed_here {
+                return Ok(None);
+            }
+        }
+        Ok(Some(beyond(newest)?))
+    }
+
+    fn mirror_revision(
+        &mut self,
+        revision: Revision,
+        events: &[Event],
+        request: &Request,
+    ) -> Result<(), StateError> {
+        let mut run = Run::new(self.head.revisions.current, request);
+        run.next = Change { revision, sub: FIRST_MIRRORED_SUB };
+        for event in events {
+            let KeyValue { key, create_revision, version, lease, value, .. } = kv(event);
+            match (event.r#type(), read::live(self.tables, key)?) {
+                (EventType::Put, before) => {
+                    let (version, lease) = (version.cast_unsigned(), lease.cast_unsigned());
+                    let live = Live {
+                        create_revision: (*create_revision).into(),
+                        changed: run.next,
+                        version,
+                        lease,
+                    };
+                    self.set_key(key, before, live, value, &mut run)?;
+                }
+                (EventType::Delete, Some(before)) => self.delete_key(key, before, &mut run),
+                (EventType::Delete, None) => {}
+            }
+        }
+        self.head.revisions.current = revision;
+        Ok(())
+    }
+
+    fn mirror_reply(&self, import: Import, changed_in_both: bool) -> Reply {
+        let (revisions_kept, auth_enabled) = (import.kept_up_to.is_some(), self.head.auth.is_enabled);
+        self.report(Some(RestoreReport {
+            revisions_kept,
+            auth_enabled,
+            changed_in_both,
+            ..Default::default()
+        }))
+    }
+}
+
+fn kv(event: &Event) -> &KeyValue {
+    event.kv.as_ref().expect("a request is validated before it is logged")
+}

@@ -1,0 +1,153 @@
+//! Writes a backup key by key: to a file, or as the chunks of a restore. It refuses what the decoder would refuse.
+
+use std::io::{self, Write};
+
+use aspen_model::{BackupCatalog, BackupOrigin, BackupTotals, RestoreId, RestoreStep, Revision};
+
+use super::catalog;
+use super::format::{BackupHeader, BackupRow, MAGIC, RowLimits, VERSION};
+use crate::format::blocks::{ChunkWriter, SNAPSHOT_CHUNK_MAX_BYTES, Totals};
+use crate::mvcc::encoding::{self, Live};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Head;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::{leases, read};
+
+/// Writes the live keys of a state, and its catalog.
+pub(crate) fn write(tables: &Tables, origin: BackupOrigin, out: &mut impl Write) -> io::Result<()> {
+    let Head { revisions, keys, .. } = Head::load(tables)?;
+    let header = BackupHeader { origin, revision: revisions.current, keys };
+    let mut writer = BackupWriter::begin(out, header, &catalog::of(tables)?)?;
+    for row in tables.all_rows(Table::Keys)? {
+        let (key, sealed) = row?;
+        let (live, _): (Live, _) = encoding::unseal_open(Table::Keys, &key, &sealed)?;
+        writer.push(&BackupRow {
+            key: &key,
+            create_revision: live.create_revision,
+            mod_revision: live.changed.revision,
+            version: live.version,
+            lease: live.lease,
+            lease_ttl_s: leases::lease(tables, live.lease)?.map_or(0, |lease| lease.ttl_s),
+            value: &read::value(tables, &key, &live)?,
+        })?;
+    }
+    if writer.rows.count != keys {
+        return Err(StateError::Rows { table: Table::Keys, expected: keys, found: writer.rows.count }.into());
+    }
+    writer.finish()
+}
+
+/// The rows so far.
+struct Rows {
+    revision: Revision,
+    last_key: Vec<u8>,
+    count: u64,
+}
+
+impl Rows {
+    fn at(revision: Revision) -> Self {
+        Self { revision, last_key: Vec::new(), count: 0 }
+    }
+
+    fn add(&mut self, row: &BackupRow<'_>) -> Result<(), String> {
+        row.check(&self.last_key, self.revision, RowLimits::SECOND_VERSION)?;
+        row.key.clone_into(&mut self.last_key);
+        self.count += 1;
+        Ok(())
+    }
+}
+
+/// Writes a backup file. It holds one chunk in memory.
+pub struct BackupWriter<W> {
+    chunks: ChunkWriter<W>,
+    rows: Rows,
+    declared_keys: u64,
+}
+
+impl<W: Write> BackupWriter<W> {
+    /// Writes all that comes before the keys.
+    ///
+    /// # Errors
+    /// Those of `out`, and `InvalidData` for a catalog that no store can hold.
+    pub fn begin(mut out: W, header: BackupHeader, catalog: &BackupCatalog) -> io::Result<Self> {
+        out.write_all(&MAGIC)?;
+        out.write_all(&VERSION.to_le_bytes())?;
+        catalog::write(&mut out, catalog)?;
+        let encoded = postcard::to_stdvec(&header).expect("a header has only types that postcard can encode");
+        let chunks = ChunkWriter::after_start(out, &encoded)?;
+        Ok(Self { chunks, rows: Rows::at(header.revision), declared_keys: header.keys })
+    }
+
+    /// Adds a key, which must be above the last one.
+    ///
+    /// # Errors
+    /// Those of the output, and `InvalidData` for a key that no store can hold.
+    pub fn push(&mut self, row: &BackupRow<'_>) -> io::Result<()> {
+        self.rows.add(row).map_err(invalid)?;
+        self.chunks.push(row.bytes(), |chunk| row.encode(chunk))
+    }
+
+    /// The output.
+    pub fn get_mut(&mut self) -> &mut W {
+        self.chunks.get_mut()
+    }
+
+    /// Writes the last chunk and the trailer. Nothing may be written afterwards.
+    ///
+    /// # Errors
+    /// Those of the output, and `InvalidData` if the header declares another number of keys.
+    pub fn finish(&mut self) -> io::Result<()> {
+        let (declared, count) = (self.declared_keys, self.rows.count);
+        if declared != count {
+            return Err(invalid(format!("the header declares {declared} keys, but the backup has {count}")));
+        }
+        self.chunks.finish().map(drop)
+    }
+}
+
+fn invalid(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+/// Turns keys into the steps of a restore, without a file in between.
+pub struct ChunkSteps {
+    id: RestoreId,
+    rows: Rows,
+    chunk: Vec<u8>,
+    totals: Totals,
+}
+
+impl ChunkSteps {
+    /// For a restore that has begun with this revision.
+    pub fn new(id: RestoreId, revision: Revision) -> Self {
+        Self { id, rows: Rows::at(revision), chunk: Vec::new(), totals: Totals::default() }
+    }
+
+    /// Adds a key, which must be above the last one. Returns the step for the keys before it if their chunk is full.
+    ///
+    /// # Errors
+    /// A message, if no store can hold the key.
+    pub fn push(&mut self, row: &BackupRow<'_>) -> Result<Option<RestoreStep>, String> {
+        self.rows.add(row)?;
+        let full = if self.chunk.len() + row.bytes() > SNAPSHOT_CHUNK_MAX_BYTES { self.take() } else { None };
+        row.encode(&mut self.chunk);
+        Ok(full)
+    }
+
+    /// The step for the remaining keys, if there are any, and the commit.
+    pub fn finish(mut self) -> (Option<RestoreStep>, RestoreStep) {
+        let last = self.take();
+        let Totals { chunks, checksum, .. } = self.totals;
+        (last, RestoreStep::commit(self.id, BackupTotals { keys: self.rows.count, chunks, checksum }))
+    }
+
+    fn take(&mut self) -> Option<RestoreStep> {
+        if self.chunk.is_empty() {
+            return None;
+        }
+        let (number, checksum) = (self.totals.chunks, crc32c::crc32c(&self.chunk));
+        self.totals.add_chunk(checksum);
+        Some(RestoreStep::chunk(self.id, number, checksum, std::mem::take(&mut self.chunk).into()))
+    }
+}
