@@ -78,6 +78,12 @@ impl AccessList {
         self.0.needs_token
     }
 
+    /// The node's first token. It must not be logged or sent.
+    pub fn node_token(&self) -> Option<String> {
+        let header = lock(&self.0.configured).tokens.first()?.header();
+        header.strip_prefix("Bearer ").map(str::to_owned)
+    }
+
     pub fn is_node_token(&self, sent: &[u8]) -> bool {
         lock(&self.0.configured).tokens.iter().any(|token| token.matches(sent))
     }

@@ -2,5 +2,6 @@
 
 pub(crate) mod audit;
 pub(crate) mod authenticate;
+pub(crate) mod password;
 mod permissions;
 pub(crate) mod user_token;

@@ -21,6 +21,7 @@ mod messages_in;
 mod method;
 mod outgoing;
 mod routes;
+mod snapshot;
 mod waiters;
 mod watch;
 mod wildcard;
@@ -166,7 +167,7 @@ pub(crate) fn methods() -> Methods {
         )
         .unary("etcdserverpb.Maintenance/Hash", &["maintenance/hash"], maintenance::hash)
         .unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"], maintenance::hash_kv)
-        .stream("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", maintenance::snapshot)
+        .stream("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", snapshot::snapshot)
         .unary(
             "etcdserverpb.Maintenance/MoveLeader",
             &["maintenance/transfer-leadership"],

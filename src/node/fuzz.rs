@@ -25,6 +25,7 @@ const fn target(name: &'static str, feed: fn(&[u8]) -> bool, seeds: fn() -> Seed
 pub const TARGETS: &[Target] = &[
     target("backup_file", aspen_store::fuzz::backup_file, aspen_store::fuzz::backup_seeds),
     target("config_file", config::fuzz::config_file, config::fuzz::config_seeds),
+    target("etcd_snapshot", aspen_store::fuzz::etcd_snapshot, aspen_store::fuzz::etcd_snapshot_seeds),
     target("http_body", aspen_raft::fuzz::http_body, aspen_raft::fuzz::body_seeds),
     target("http_request", aspen_api::fuzz::http_request, aspen_api::fuzz::request_seeds),
     target("record", aspen_store::fuzz::records, aspen_store::fuzz::record_seeds),

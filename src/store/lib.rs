@@ -16,6 +16,7 @@ pub mod db;
 pub mod disk;
 pub mod disk_space;
 pub mod durability;
+pub mod etcd_snapshot;
 pub mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -23,6 +23,7 @@ mod disk_pressure;
 mod doctor;
 mod documents;
 mod etcd;
+mod etcd_snapshot;
 mod examples;
 mod exhaustion;
 mod failover;

@@ -3,9 +3,6 @@
 //! # Invariants
 //! No password leaves this module, and none is logged: members log its hash.
 
-use argon2::Argon2;
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use aspen_model::auth_change::Change;
 use aspen_model::messages::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
@@ -21,18 +18,13 @@ use aspen_model::messages::etcdserverpb::{
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthEnabling, AuthError, AuthNoun, KvError, ROOT};
 use aspen_store::mvcc::auth::AuthView;
-use aspen_store::runtime;
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::{Caller, Etcd};
-use crate::auth::user_token;
+use crate::auth::{password, user_token};
 use crate::middleware;
 use crate::refusal::Refusal;
 use aspen_access::looks_like_client_token;
-
-/// Passwords that are hashed at a time. Each takes 19 MiB and a processor for a moment, and strangers may ask for it.
-static HASHINGS: Semaphore = Semaphore::const_new(2);
 
 /// Longest password.
 const PASSWORD_MAX_BYTES: usize = 1024;
@@ -47,14 +39,8 @@ impl Etcd {
     }
 }
 
-/// Does work with a password where it holds up nobody.
-async fn hashing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
-    let _turn = HASHINGS.acquire().await.expect("nobody closes the semaphore");
-    Ok(runtime::blocking(work).await.map_err(|error| Status::internal(error.to_string()))?)
-}
-
 /// The hash of a new password. Clients may not send one: it could be of a kind that is easily guessed.
-async fn hash(password: String, hashed: &str) -> Result<String, Refusal> {
+async fn hash(etcd: &Etcd, password: String, hashed: &str) -> Result<String, Refusal> {
     if !hashed.is_empty() {
         return Err(
             Status::invalid_argument("hashed passwords are not supported: send the plain password").into()
@@ -66,9 +52,7 @@ async fn hash(password: String, hashed: &str) -> Result<String, Refusal> {
         ))
         .into());
     }
-    let hashed =
-        hashing(move || Argon2::default().hash_password(password.as_bytes()).map(|hash| hash.to_string()));
-    Ok(hashed.await?.map_err(|error| Status::internal(error.to_string()))?)
+    Ok(password::hash(password, etcd.service()?.replica.reader().cluster_version()?).await?)
 }
 
 pub(super) async fn authenticate(
@@ -105,15 +89,8 @@ pub(super) async fn authenticate(
         view = reader.auth();
     }
     let user = known(&view)?;
-    let hash = user.as_ref().map(|user| String::from_utf8_lossy(&user.password).into_owned());
-    let is_right = hashing(move || match hash.as_deref().map(PasswordHash::new) {
-        Some(Ok(hash)) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
-        _ => {
-            // As long as for a user that exists, so that nobody learns which ones do.
-            Argon2::default().hash_password(password.as_bytes()).ok();
-            false
-        }
-    });
+    let hash = user.as_ref().map(|user| user.password.clone()).unwrap_or_default();
+    let is_right = password::verify(password, hash, reader.cluster_version()?);
     let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };
     let key = view.token_key()?;
     let key = key.ok_or(AuthError::NotEnabled)?;
@@ -160,7 +137,7 @@ pub(super) async fn add_user(
     caller.ensure_root()?;
     let password = std::mem::take(&mut request.password);
     if !request.options.is_some_and(|options| options.no_password) {
-        request.hashed_password = hash(password, &request.hashed_password).await?;
+        request.hashed_password = hash(&etcd, password, &request.hashed_password).await?;
     }
     let revision = etcd.change(&caller, Change::AddUser(request)).await?;
     Ok(AuthUserAddResponse { header: etcd.header(revision)? })
@@ -173,7 +150,7 @@ pub(super) async fn change_password(
 ) -> Result<AuthUserChangePasswordResponse, Refusal> {
     caller.ensure_root()?;
     let password = std::mem::take(&mut request.password);
-    request.hashed_password = hash(password, &request.hashed_password).await?;
+    request.hashed_password = hash(&etcd, password, &request.hashed_password).await?;
     let revision = etcd.change(&caller, Change::ChangePassword(request)).await?;
     Ok(AuthUserChangePasswordResponse { header: etcd.header(revision)? })
 }

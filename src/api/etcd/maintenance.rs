@@ -2,29 +2,22 @@
 
 use std::io::ErrorKind;
 
-use aspen_model::clock::now_ms;
 use aspen_model::messages::etcdserverpb::alarm_request::AlarmAction;
 use aspen_model::messages::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    StatusRequest, StatusResponse,
 };
 use aspen_model::{
-    BackupOrigin, ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision,
-    Role, next_key,
+    ClusterError, DiskState, KeyRange, KvError, NodeId, NodeState, RangeRequest, Revision, Role, next_key,
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::service::disk::defragment::DefragmentError;
-use aspen_store::backup::etcd_padding;
 use aspen_store::mvcc::auth::Access;
 use aspen_store::state::store::ShrinkError;
-use bytes::Bytes;
-use futures::{StreamExt, stream};
 use prost::Message;
-use sha2::{Digest, Sha256};
 use tonic::{Code, Status};
 
-use super::framing::Messages;
 use super::{Caller, ETCD_VERSION, Etcd};
 use crate::refusal::Refusal;
 
@@ -131,50 +124,6 @@ pub(super) async fn hash_kv(
     }
     let header = etcd.header_applied()?;
     Ok(HashKvResponse { header, hash, compact_revision: compacted.into(), hash_revision: at.into() })
-}
-
-/// A backup, as `aspen backup` makes it, in the form in which `etcdctl snapshot save` takes one.
-pub(super) async fn snapshot(
-    etcd: Etcd,
-    caller: Caller,
-    _: Messages<SnapshotRequest>,
-) -> Result<Messages<SnapshotResponse>, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
-    let status = etcd.api.cluster.status();
-    let origin =
-        BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
-    let pieces = etcd.audit(&caller).run("backup", "", etcd.service()?.kv.backup(origin)).await?;
-    let header = etcd.header_applied()?;
-    let version = ETCD_VERSION.to_owned();
-    let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
-        header,
-        remaining_bytes,
-        blob,
-        version: version.clone(),
-    };
-    let begun = (Some(pieces), Sha256::new(), 0_usize);
-    let blobs = stream::try_unfold(begun, move |(pieces, mut hash, length)| {
-        let response = response.clone();
-        async move {
-            let Some(mut pieces) = pieces else { return Ok(None) };
-            match pieces.next().await {
-                Some(piece) => {
-                    let piece: Bytes = piece.map_err(|error| Status::unavailable(error.to_string()))?;
-                    hash.update(&piece);
-                    let length = length + piece.len();
-                    // What follows is not known yet, but for the hash.
-                    Ok(Some((response(piece, Sha256::output_size() as u64), (Some(pieces), hash, length))))
-                }
-                None => {
-                    let mut end = vec![0; etcd_padding(length)];
-                    hash.update(&end);
-                    end.extend_from_slice(&hash.finalize_reset());
-                    Ok(Some((response(end.into(), 0), (None, hash, length))))
-                }
-            }
-        }
-    });
-    Ok(blobs.boxed())
 }
 
 pub(super) async fn move_leader(

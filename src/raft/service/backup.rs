@@ -9,8 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{BackupOrigin, KvError, limits};
+use aspen_store::backup::BackupPieces;
+use aspen_store::etcd_snapshot::Export;
 use aspen_store::runtime;
 use aspen_store::snapshot::SNAPSHOT_MEASURE_MAX_BYTES;
+use aspen_store::state::StateReader;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
@@ -37,17 +40,34 @@ impl Backups {
     }
 
     pub(super) async fn begin(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
+        self.run(move |reader| reader.measure_backup(origin), self.replica.reader.backup(origin)).await
+    }
+
+    pub(super) async fn begin_export(&self, export: Export) -> Result<BackupStream, KvError> {
+        let write = self.replica.reader.export(export.clone());
+        self.run(move |reader| reader.measure_export(&export), write).await
+    }
+
+    /// Awaits `write` once the state is recent enough, and the disk has space for what `measure` returns.
+    async fn run(
+        &self,
+        measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
+        write: impl Future<Output = io::Result<BackupPieces>>,
+    ) -> Result<BackupStream, KvError> {
         let permit = self.running.clone().try_acquire_owned();
         let permit = permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?;
         self.state.await_linearizable(deadline()).await?;
-        self.ensure_room_for_backup(origin).await?;
-        let pieces = self.replica.reader.backup(origin).await.map_err(failed)?;
+        self.ensure_room_for_backup(measure).await?;
+        let pieces = write.await.map_err(failed)?;
         let bound = Duration::from_millis(limits::BACKUP_PIECE_TIMEOUT_MS);
         Ok(hand_over(pieces.stream(), permit, bound))
     }
 
     /// Refuses a backup that would use up what the log needs to go on.
-    async fn ensure_room_for_backup(&self, origin: BackupOrigin) -> Result<(), KvError> {
+    async fn ensure_room_for_backup(
+        &self,
+        measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
+    ) -> Result<(), KvError> {
         let reader = self.replica.reader.clone();
         let space = self.replica.disk.space().clone();
         let checked = runtime::blocking(move || {
@@ -57,7 +77,7 @@ impl Backups {
             }
             // The file may be mostly empty, after deletes. To read it all takes a while.
             let bytes = match most <= SNAPSHOT_MEASURE_MAX_BYTES {
-                true => reader.measure_backup(origin)?,
+                true => measure(&reader)?,
                 false => most,
             };
             Ok::<_, io::Error>(space.fits_now(bytes))

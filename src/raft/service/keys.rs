@@ -11,6 +11,7 @@ use aspen_model::{
     BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Staleness,
     WriteReply, limits,
 };
+use aspen_store::etcd_snapshot::Export;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
 use tokio::time::Instant;
@@ -49,6 +50,14 @@ pub struct KvService {
 }
 
 impl KvService {
+    /// Begins a [backup](KeyValueStore::backup) in the format of etcd's database.
+    ///
+    /// # Errors
+    /// Those of a backup.
+    pub async fn etcd_snapshot(&self, export: Export) -> Result<BackupStream, KvError> {
+        self.backups.begin_export(export).await
+    }
+
     pub(super) fn new(
         state: Arc<ReplicatedState>,
         leader_reads: Arc<LeaderReads>,

@@ -19,6 +19,7 @@ use crate::apply::lease_clock::LeaseClock;
 use crate::backup::BackupPieces;
 use crate::batch::PublishedMarks;
 use crate::disk_space::Space;
+use crate::etcd_snapshot::Export;
 use crate::format::blocks::BlockError;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
@@ -303,6 +304,25 @@ impl StateReader {
     /// Where the state cannot be read.
     pub fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
         self.state.measure_backup(origin)
+    }
+
+    /// [`Self::backup`] in the format of etcd's database.
+    ///
+    /// # Errors
+    /// Those of [`Self::backup`].
+    pub async fn export(&self, export: Export) -> io::Result<BackupPieces> {
+        let state = self.state.clone();
+        let (write, pieces) = runtime::blocking(move || state.begin_export(export)).await??;
+        tokio::spawn(runtime::blocking(write));
+        Ok(pieces)
+    }
+
+    /// [`Self::measure_backup`] in that format.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn measure_export(&self, export: &Export) -> io::Result<u64> {
+        self.state.measure_export(export)
     }
 
     /// Checks a snapshot of this state before it is sent, every byte of it. One that is damaged is made anew

@@ -1,4 +1,4 @@
-//! A backup of the state on disk, written while entries are applied.
+//! A backup of the state on disk, or a snapshot of it for etcd, written while entries are applied.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -10,6 +10,8 @@ use super::snapshots::Counted;
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
 use crate::backup::{self, BackupPieces};
+use crate::etcd_snapshot::Export;
+use crate::mvcc::tables::Tables;
 
 impl Store {
     /// Takes a view of the newest state. The first result writes the backup of it, which takes as long as
@@ -18,6 +20,21 @@ impl Store {
         self: &Arc<Self>,
         origin: BackupOrigin,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
+        self.begin_copy(move |tables, mut out| backup::write(tables, origin, &mut out))
+    }
+
+    /// The same for a snapshot in etcd's format.
+    pub(crate) fn begin_export(
+        self: &Arc<Self>,
+        export: Export,
+    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
+        self.begin_copy(move |tables, out| export.write(tables, out))
+    }
+
+    fn begin_copy<C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Send>(
+        self: &Arc<Self>,
+        copy: C,
+    ) -> io::Result<(impl FnOnce() + Send + use<C>, BackupPieces)> {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
@@ -25,8 +42,7 @@ impl Store {
         let (published, pieces) = growing(temporary, paced);
         let write = move || {
             let mut out = BufWriter::new(published);
-            let written =
-                store.watched_io(|| backup::write(&tables, origin, &mut out).and_then(|()| out.flush()));
+            let written = store.watched_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));
             drop(tables);
             out.into_parts().0.end(written);
         };
@@ -40,5 +56,10 @@ impl Store {
             backup::write(&self.tables(), origin, &mut out)?;
             Ok(out.0)
         })
+    }
+
+    /// The same for a snapshot in etcd's format.
+    pub(crate) fn measure_export(&self, export: &Export) -> io::Result<u64> {
+        self.watched_io(|| export.measure(&self.tables()))
     }
 }

@@ -1,0 +1,113 @@
+//! Hashes and verifies passwords.
+//!
+//! etcd verifies only bcrypt, so a new password gets bcrypt where it can: it then also works in an etcd that is restored
+//! from this cluster. Argon2 is for passwords that bcrypt would truncate, and for clusters with a member that verifies
+//! nothing else.
+
+use argon2::Argon2;
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{PasswordHasher, PasswordVerifier};
+use aspen_model::ClusterVersion;
+use aspen_store::runtime;
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+/// Passwords that are hashed at a time. Each takes a core for a moment, and 19 MiB with Argon2, and unauthenticated
+/// clients may ask for it.
+static HASHINGS: Semaphore = Semaphore::const_new(2);
+
+/// etcd's default.
+const BCRYPT_COST: u32 = 10;
+
+/// Highest cost of a hash that is verified. It takes several seconds, and each step doubles that, while other logins wait.
+const BCRYPT_MAX_COST: u32 = 16;
+
+/// bcrypt ignores what follows, and counts the password's terminating zero.
+const BCRYPT_INPUT_MAX_BYTES: usize = 72;
+
+/// The hash of a new password in a cluster of this version.
+pub(crate) async fn hash(password: String, version: ClusterVersion) -> Result<String, Status> {
+    off_thread(move || hash_now(&password, version)).await?.map_err(Status::internal)
+}
+
+/// A hash that etcd verifies. Like etcd, it uses only the start of a long password.
+pub(crate) async fn hash_for_etcd(password: String) -> Result<String, Status> {
+    let hashed = off_thread(move || bcrypt::hash(password, BCRYPT_COST)).await?;
+    hashed.map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Whether a password matches a hash. The hash is empty if the user has no password, or does not exist.
+pub(crate) async fn verify(password: String, hash: Bytes, version: ClusterVersion) -> Result<bool, Status> {
+    off_thread(move || verify_now(&password, &hash, version)).await
+}
+
+/// Whether etcd can verify a hash.
+pub(crate) fn is_bcrypt(hash: &[u8]) -> bool {
+    hash.starts_with(b"$2")
+}
+
+async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    let permit = HASHINGS.acquire().await.expect("the semaphore is never closed");
+    // The work goes on if the client gives up, so it holds the permit.
+    let done = runtime::blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    done.await.map_err(|error| Status::internal(error.to_string()))
+}
+
+fn hash_now(password: &str, version: ClusterVersion) -> Result<String, String> {
+    if version >= ClusterVersion::THIRD && password.len() < BCRYPT_INPUT_MAX_BYTES {
+        return bcrypt::hash(password, BCRYPT_COST).map_err(|error| error.to_string());
+    }
+    let hashed = Argon2::default().hash_password(password.as_bytes());
+    hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+}
+
+fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
+    let hash = str::from_utf8(hash).unwrap_or_default();
+    if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
+        let cost = parts.get_cost();
+        if cost <= BCRYPT_MAX_COST {
+            return bcrypt::verify(password, hash).unwrap_or(false);
+        }
+        tracing::warn!(
+            "refused a login: the user's password has bcrypt cost {cost}, and the limit is {BCRYPT_MAX_COST}. Set the password again"
+        );
+    } else if let Ok(hash) = PasswordHash::new(hash) {
+        return Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
+    }
+    // It takes as long as for a user that exists, so that the time does not reveal which ones do.
+    hash_now(password, version).ok();
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEW: ClusterVersion = ClusterVersion::THIRD;
+
+    #[test]
+    fn new_password_gets_bcrypt_unless_a_member_or_its_length_rules_that_out() {
+        let long = "x".repeat(BCRYPT_INPUT_MAX_BYTES);
+        for (password, version, bcrypt) in
+            [("pw", NEW, true), ("pw", ClusterVersion::SECOND, false), (&long, NEW, false)]
+        {
+            let hash = hash_now(password, version).unwrap().into_bytes();
+            assert_eq!(is_bcrypt(&hash), bcrypt, "{password} in version {version}");
+            assert!(verify_now(password, &hash, NEW));
+            assert!(!verify_now(&format!("{password}x"), &hash, NEW));
+        }
+    }
+
+    #[test]
+    fn hash_that_is_missing_invalid_or_too_costly_matches_nothing() {
+        let cheap = bcrypt::hash("", 4).unwrap();
+        assert!(verify_now("", cheap.as_bytes(), NEW));
+        for hash in [b"", &b"\xff"[..], &cheap.as_bytes()[..59], cheap.replace("$04$", "$31$").as_bytes()] {
+            assert!(!verify_now("", hash, NEW), "{}", hash.escape_ascii());
+        }
+    }
+}

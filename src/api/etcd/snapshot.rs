@@ -1,0 +1,88 @@
+//! `etcdctl snapshot save`: the state as etcd's database, followed by its SHA-256.
+
+use aspen_model::BackupOrigin;
+use aspen_model::clock::now_ms;
+use aspen_model::messages::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use aspen_store::etcd_snapshot::Export;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use sha2::{Digest, Sha256};
+use tonic::Status;
+
+use super::framing::Messages;
+use super::{Caller, ETCD_VERSION, Etcd};
+use crate::auth::password;
+use crate::refusal::Refusal;
+
+/// Users that one warning names.
+const NAMES_MAX_COUNT: usize = 10;
+
+pub(super) async fn snapshot(
+    etcd: Etcd,
+    caller: Caller,
+    _: Messages<SnapshotRequest>,
+) -> Result<Messages<SnapshotResponse>, Refusal> {
+    etcd.ensure_administrator(&caller).await?;
+    let status = etcd.api.cluster.status();
+    let origin =
+        BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
+    let root_password = match etcd.api.access.node_token() {
+        Some(token) => Some(password::hash_for_etcd(token).await?.into()),
+        None => None,
+    };
+    let begun = etcd.service()?.kv.etcd_snapshot(Export { origin, root_password });
+    let chunks = etcd.audit(&caller).run("backup", "", begun).await?;
+    log_differences(&etcd)?;
+    let header = etcd.header_applied()?;
+    let response = move |blob: Bytes, remaining_bytes| SnapshotResponse {
+        header,
+        remaining_bytes,
+        blob,
+        version: ETCD_VERSION.to_owned(),
+    };
+    let blobs = stream::try_unfold(Some((chunks, Sha256::new())), move |state| async move {
+        let Some((mut chunks, mut hash)) = state else { return Ok(None) };
+        let Some(chunk) = chunks.next().await else {
+            return Ok(Some((response(Bytes::copy_from_slice(&hash.finalize()), 0), None)));
+        };
+        let chunk = chunk.map_err(|error| Status::unavailable(error.to_string()))?;
+        hash.update(&chunk);
+        // Of what follows, only the hash is known.
+        Ok(Some((response(chunk, Sha256::output_size() as u64), Some((chunks, hash)))))
+    });
+    Ok(blobs.boxed())
+}
+
+/// Logs how an etcd that is restored from the snapshot would admit others than this node does. `etcdctl` shows no
+/// message of a server but an error.
+fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
+    let (reader, access) = (etcd.service()?.replica.reader(), &etcd.api.access);
+    if access.needs_token() && !reader.auth_mark().is_enabled {
+        tracing::info!(
+            "an etcd that is restored from this snapshot requires the user root, with this node's token as the password"
+        );
+    }
+    if !access.replicated().is_empty() || !access.configured().is_empty() {
+        tracing::warn!(
+            "an etcd that is restored from this snapshot does not know Aspen's clients. Create users for them"
+        );
+    }
+    let (auth, mut locked_out) = (reader.auth(), Vec::new());
+    for name in auth.users()? {
+        if auth
+            .user(&name)?
+            .is_some_and(|user| !user.password.is_empty() && !password::is_bcrypt(&user.password))
+        {
+            locked_out.push(name);
+        }
+    }
+    if !locked_out.is_empty() {
+        let more = if locked_out.len() > NAMES_MAX_COUNT { " and others" } else { "" };
+        locked_out.truncate(NAMES_MAX_COUNT);
+        tracing::warn!(
+            "an etcd that is restored from this snapshot cannot verify the passwords of {locked_out:?}{more}. \
+             Before a move to etcd, set them again with `etcdctl user passwd`, with at most 71 bytes"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Converts a snapshot of etcd into a backup in a temporary file, which `restore` and `backup --check` read like any other.
+//!
+//! The temporary files have no names, so they go away however the command ends.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+use aspen_store::etcd_snapshot::{ReadError, to_backup};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::error::CliError;
+
+/// The place for large temporary files. `/tmp` is often in memory.
+const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
+
+/// A snapshot that was checked and converted.
+pub(crate) struct Converted {
+    backup: File,
+    /// What was changed or left out.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Converted {
+    /// Converts a regular file. `path` is its name in errors.
+    pub(crate) fn of_file(path: &Path, snapshot: File) -> Result<Self, CliError> {
+        let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
+        let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");
+        let bar = ProgressBar::new(100).with_style(style.expect("the template is valid"));
+        let mut out = BufWriter::new(&backup);
+        let converted = to_backup(snapshot, index, &mut out, |percent| {
+            if percent != bar.position() {
+                bar.set_position(percent);
+            }
+        });
+        bar.finish_and_clear();
+        let converted =
+            converted.and_then(|converted| out.flush().map(|()| converted).map_err(ReadError::Scratch));
+        drop(out);
+        match converted {
+            Ok(converted) => Ok(Self { backup, warnings: converted.warnings }),
+            Err(ReadError::Scratch(source)) => Err(CliError::TemporaryFile { directory, source }),
+            Err(ReadError::Io(source)) => Err(CliError::BackupInput { path: path.to_owned(), source }),
+            Err(source) => Err(CliError::BadEtcdSnapshot { path: path.to_owned(), source }),
+        }
+    }
+
+    /// Converts a snapshot that can only be read from start to end. It is copied to disk first.
+    pub(crate) fn of_stream(
+        path: &Path,
+        mut snapshot: impl Read,
+        read_error: impl Fn(io::Error) -> CliError,
+    ) -> Result<Self, CliError> {
+        let (directory, mut copy) = temporary_file()?;
+        match io::copy(&mut snapshot, &mut copy) {
+            Ok(_) => Self::of_file(path, copy),
+            Err(source)
+                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                Err(CliError::TemporaryFile { directory, source })
+            }
+            Err(error) => Err(read_error(error)),
+        }
+    }
+
+    /// The backup, at its start. The handles share their position, so only the newest may be read.
+    pub(crate) fn open(&self) -> io::Result<File> {
+        let mut backup = self.backup.try_clone()?;
+        backup.rewind()?;
+        Ok(backup)
+    }
+}
+
+/// A new file that only this process can reach, and its directory.
+fn temporary_file() -> Result<(PathBuf, File), CliError> {
+    if std::env::var_os("TMPDIR").is_none()
+        && let Ok(file) = tempfile::tempfile_in(LARGE_TEMPORARY_DIRECTORY)
+    {
+        return Ok((LARGE_TEMPORARY_DIRECTORY.into(), file));
+    }
+    let directory = std::env::temp_dir();
+    match tempfile::tempfile_in(&directory) {
+        Ok(file) => Ok((directory, file)),
+        Err(source) => Err(CliError::TemporaryFile { directory, source }),
+    }
+}

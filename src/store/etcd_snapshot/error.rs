@@ -1,0 +1,61 @@
+//! Why a snapshot of etcd cannot be restored.
+
+use std::io;
+
+/// Why a snapshot cannot be converted into a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The operating system refused.
+    #[error("cannot read the etcd snapshot: {0}")]
+    Io(#[from] io::Error),
+    /// The file is shorter than its database.
+    #[error("the etcd snapshot is truncated: it has {found} of {expected} bytes")]
+    Truncated {
+        /// The file's length.
+        found: u64,
+        /// The length of the database and its checksum.
+        expected: u64,
+    },
+    /// The database is not followed by a checksum.
+    #[error(
+        "the etcd snapshot does not end with a checksum, so it is truncated or is the file member/snap/db of a data directory"
+    )]
+    NoChecksum,
+    /// The checksum does not match.
+    #[error("the etcd snapshot is corrupt: it fails its SHA-256 checksum")]
+    Checksum,
+    /// The bytes are not those of a bbolt database of etcd.
+    #[error("the etcd snapshot is corrupt: {reason}")]
+    Corrupt {
+        /// What is wrong.
+        reason: String,
+    },
+    /// It is intact, but has something that Aspen cannot hold.
+    #[error("the etcd snapshot does not fit into Aspen: {reason}")]
+    Unfit {
+        /// What it is.
+        reason: String,
+    },
+    /// The index or the backup could not be written.
+    #[error("cannot write a temporary file to convert the etcd snapshot: {0}")]
+    Scratch(io::Error),
+}
+
+impl ReadError {
+    /// What the operator can do.
+    pub fn hint(&self) -> &'static str {
+        match self {
+            Self::Io(_) | Self::Truncated { .. } | Self::Checksum => "copy or save the snapshot again",
+            Self::NoChecksum => {
+                "use a file from `etcdctl snapshot save`; to get one from member/snap/db, start an etcd after `etcdutl snapshot restore --skip-hash-check`"
+            }
+            Self::Corrupt { .. } => "use another snapshot, or `aspen import` on a running etcd",
+            Self::Unfit { .. } => "change that in etcd, and save a new snapshot",
+            Self::Scratch(_) => "free some disk space",
+        }
+    }
+
+    pub(super) fn corrupt(reason: impl Into<String>) -> Self {
+        Self::Corrupt { reason: reason.into() }
+    }
+}

@@ -1,0 +1,46 @@
+//! What must hold of any bytes that are taken for a snapshot of etcd.
+
+use std::io::Cursor;
+
+use redb::backends::InMemoryBackend;
+use sha2::{Digest, Sha256};
+
+use super::bolt::Meta;
+use super::error::ReadError;
+use super::reader::{self, CHECKSUM_BYTES, Converted};
+use super::writer::Export;
+use crate::mvcc::tables::Tables;
+
+/// Small pages make small files with deep trees.
+const PAGE_BYTES: usize = 512;
+
+/// The backup that a snapshot is converted into.
+pub(crate) fn convert(snapshot: &[u8]) -> Result<(Vec<u8>, Converted), ReadError> {
+    let mut backup = Vec::new();
+    let converted =
+        reader::convert(Cursor::new(snapshot), 0, InMemoryBackend::new(), &mut backup, &mut |_| ())?;
+    Ok((backup, converted))
+}
+
+/// A snapshot of a state, with its checksum.
+pub(crate) fn export(export: &Export, tables: &Tables) -> Vec<u8> {
+    let mut database = Vec::new();
+    let page_bytes = u32::try_from(PAGE_BYTES).expect("it is small");
+    export.write_with(tables, page_bytes, &mut database).expect("the state is intact");
+    with_checksum(database)
+}
+
+pub(super) fn with_checksum(mut database: Vec<u8>) -> Vec<u8> {
+    let checksum = Sha256::digest(&database);
+    database.extend_from_slice(&checksum);
+    database
+}
+
+/// The input with its length and its checksums set right.
+pub(crate) fn mend(input: &[u8]) -> Vec<u8> {
+    let mut database = input[..input.len().saturating_sub(CHECKSUM_BYTES)].to_vec();
+    database.resize(database.len().next_multiple_of(PAGE_BYTES), 0);
+    // The second meta page is here if the pages are those of the seeds.
+    database.chunks_mut(PAGE_BYTES).take(2).for_each(Meta::set_checksum);
+    with_checksum(database)
+}
