@@ -19,7 +19,9 @@ use clap::{Parser, Subcommand};
 pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
-pub use self::cluster::{ImportArgs, MemberCommand, NodeCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs};
+pub use self::cluster::{
+    ImportArgs, MemberCommand, NodeCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs,
+};
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };

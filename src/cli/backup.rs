@@ -72,10 +72,19 @@ impl Whole {
         }
     }
 
+    /// Whether an etcd wrote it. Aspen's nodes are numbered from 1.
+    fn is_of_etcd(&self) -> bool {
+        self.header.origin.node_id.0 == 0
+    }
+
     /// Says how much the backup holds, and of which cluster.
     pub(super) fn describe(&self) -> String {
         let BackupHeader { origin, revision, keys } = self.header;
-        let cluster = origin.cluster_id.map_or("no cluster".to_owned(), |id| format!("cluster {id}"));
+        let cluster = match origin.cluster_id {
+            Some(id) => format!("cluster {id}"),
+            None if self.is_of_etcd() => "etcd".to_owned(),
+            None => "no cluster".to_owned(),
+        };
         format!("{} at revision {revision} of {cluster}, {}", key_count(keys), ByteSize(self.bytes))
     }
 }
@@ -229,12 +238,15 @@ pub(super) async fn list(
 /// Checks a backup and says what it is one of.
 pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
     let path = &args.file;
-    let whole = check_file(&Source::new(path, &args.source)?)?;
+    let whole = check_file(terminal, &Source::new(path, &args.source)?)?;
     if json {
         terminal.json(&whole.form(path))?;
         return Ok(Exit::Done);
     }
     terminal.line(&format!("{} is intact: {}", path.display(), whole.describe()))?;
+    if whole.is_of_etcd() {
+        return Ok(Exit::Done);
+    }
     let created = UNIX_EPOCH + Duration::from_millis(whole.header.origin.created_ms);
     let age = match SystemTime::now().duration_since(created) {
         Ok(age) => format!("{} ago", HumanDuration(age)),
@@ -244,15 +256,18 @@ pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) 
     Ok(Exit::Done)
 }
 
-/// Reads a backup to its end.
-pub(super) fn check_file(source: &Source) -> Result<Whole, CliError> {
+/// Reads a backup to its end, and warns of what its conversion left out.
+pub(super) fn check_file(terminal: &mut Terminal<'_>, source: &Source) -> Result<Whole, CliError> {
     let (path, mut reader) = (source.path(), BackupReader::open(source)?);
     let bar = KeyBar::new("check");
     while let Some(part) = reader.next_part()? {
         reader.check.note(&part, &bar);
     }
     let bad = |source| CliError::BadBackup { path: path.to_owned(), source };
-    reader.check.finish().map_err(bad)
+    let whole = reader.check.finish().map_err(bad)?;
+    let Some(converted) = source.converted() else { return Ok(whole) };
+    converted.warnings.iter().for_each(|warning| terminal.note(&format!("warning: {warning}")));
+    Ok(Whole { bytes: converted.bytes, ..whole })
 }
 
 /// A backup that is decoded, and what was found in it so far.

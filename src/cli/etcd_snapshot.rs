@@ -4,9 +4,10 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use aspen_store::etcd_snapshot::{ReadError, to_backup};
+use aspen_store::etcd_snapshot::{ReadError, START_BYTES, is_snapshot, to_backup};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::error::CliError;
@@ -17,13 +18,41 @@ const LARGE_TEMPORARY_DIRECTORY: &str = "/var/tmp";
 /// A snapshot that was checked and converted.
 pub(crate) struct Converted {
     backup: File,
+    /// The length of the snapshot.
+    pub(crate) bytes: u64,
     /// What was changed or left out.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Converted {
-    /// Converts a regular file. `path` is its name in errors.
-    pub(crate) fn of_file(path: &Path, snapshot: File) -> Result<Self, CliError> {
+    /// Converts the snapshot at `path`, whose bytes `plain` returns. Unless they are stored as they are in a regular file,
+    /// they are copied to one first.
+    pub(crate) fn new(
+        path: &Path,
+        mut plain: impl Read,
+        read_error: impl Fn(io::Error) -> CliError,
+    ) -> Result<Self, CliError> {
+        let mut start = [0; START_BYTES];
+        if path.is_file()
+            && let Ok(file) = File::open(path)
+            && file.read_exact_at(&mut start, 0).is_ok()
+            && is_snapshot(&start)
+        {
+            return Self::of_file(path, file);
+        }
+        let (directory, mut copy) = temporary_file()?;
+        match io::copy(&mut plain, &mut copy) {
+            Ok(_) => Self::of_file(path, copy),
+            Err(source)
+                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                Err(CliError::TemporaryFile { directory, source })
+            }
+            Err(error) => Err(read_error(error)),
+        }
+    }
+
+    fn of_file(path: &Path, snapshot: File) -> Result<Self, CliError> {
         let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
         let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");
         let bar = ProgressBar::new(100).with_style(style.expect("the template is valid"));
@@ -38,28 +67,10 @@ impl Converted {
             converted.and_then(|converted| out.flush().map(|()| converted).map_err(ReadError::Scratch));
         drop(out);
         match converted {
-            Ok(converted) => Ok(Self { backup, warnings: converted.warnings }),
+            Ok(converted) => Ok(Self { backup, bytes: converted.bytes, warnings: converted.warnings }),
             Err(ReadError::Scratch(source)) => Err(CliError::TemporaryFile { directory, source }),
             Err(ReadError::Io(source)) => Err(CliError::BackupInput { path: path.to_owned(), source }),
             Err(source) => Err(CliError::BadEtcdSnapshot { path: path.to_owned(), source }),
-        }
-    }
-
-    /// Converts a snapshot that can only be read from start to end. It is copied to disk first.
-    pub(crate) fn of_stream(
-        path: &Path,
-        mut snapshot: impl Read,
-        read_error: impl Fn(io::Error) -> CliError,
-    ) -> Result<Self, CliError> {
-        let (directory, mut copy) = temporary_file()?;
-        match io::copy(&mut snapshot, &mut copy) {
-            Ok(_) => Self::of_file(path, copy),
-            Err(source)
-                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-            {
-                Err(CliError::TemporaryFile { directory, source })
-            }
-            Err(error) => Err(read_error(error)),
         }
     }
 

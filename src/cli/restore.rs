@@ -29,7 +29,7 @@ pub(super) async fn run(
         return abort(client, terminal, json).await;
     };
     let source = Source::new(&path, &args.source)?;
-    let whole = check_file(&source)?;
+    let whole = check_file(terminal, &source)?;
     let id = begin(client, terminal, &whole, args.replace).await?;
     let staged = tokio::select! {
         staged = stage(client, &source, &whole.header, id, &args) => staged,

@@ -33,8 +33,7 @@ pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, Le
 pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
     AbortRestoreForm, BeginRestoreForm, CommitRestoreForm, RaiseRevisionForm, RestoreCatalogForm,
-    RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm, RestoreReportForm,
-    StoredBackupForm,
+    RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm, RestoreReportForm, StoredBackupForm,
 };
 pub use write::{
     CompactForm, CompareForm, CompareOp, CompareWith, DeleteRangeForm, OpForm, PrefixForm, PutForm,

@@ -17,7 +17,7 @@ mod reader;
 mod writer;
 
 pub use self::error::ReadError;
-pub use self::reader::{Converted, is_snapshot, to_backup};
+pub use self::reader::{Converted, START_BYTES, is_snapshot, to_backup};
 pub use self::writer::Export;
 
 #[cfg(test)]

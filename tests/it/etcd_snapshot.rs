@@ -121,7 +121,7 @@ async fn snapshot_that_is_cut_or_corrupt_changes_nothing() {
     }
     assert_eq!(all_keys(node, ""), before);
     let checked = aspen(node, &["backup", "--check"], fixture("etcd/3.5.30.db"));
-    assert!(printed(&checked).contains("at revision 1129"), "{}", printed(&checked));
+    assert!(printed(&checked).contains("44 keys at revision 1129 of etcd"), "{}", printed(&checked));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ pub struct UiArgs {
 /// Arguments of `aspen restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup: a file, or s3://BUCKET/KEY
+    /// The backup or etcd snapshot: a file, or s3://BUCKET/KEY
     #[arg(required_unless_present = "abort", value_parser = backup_file())]
     pub file: Option<PathBuf>,
     /// Replace the cluster's existing keys; without this flag, the cluster must be empty

@@ -28,6 +28,9 @@ use super::error::ReadError;
 use super::index::{self, Index};
 use crate::backup::{BackupHeader, BackupRow, BackupWriter};
 
+/// The bytes at the start of a file that [`is_snapshot`] needs.
+pub const START_BYTES: usize = HEADER_BYTES + MAGIC.len();
+
 /// The length of the SHA-256 at the end.
 pub(super) const CHECKSUM_BYTES: usize = 32;
 
@@ -43,11 +46,13 @@ const BUCKET_MAX_BYTES: u64 = 32 * 1024 * 1024;
 /// What a conversion found.
 #[derive(Clone, Debug, Default)]
 pub struct Converted {
+    /// The length of the snapshot.
+    pub bytes: u64,
     /// What was changed or left out on the way, as sentences for the operator.
     pub warnings: Vec<String>,
 }
 
-/// Whether a file with these first bytes is meant to be a snapshot of etcd. It takes 20 bytes to tell.
+/// Whether a file with these first bytes is meant to be a snapshot of etcd.
 pub fn is_snapshot(start: &[u8]) -> bool {
     start.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC))
 }
@@ -90,7 +95,7 @@ pub(super) fn convert(
         ensure_reached(revision).map_err(ReadError::corrupt)?;
         conversion.copy_keys(index, BackupHeader { origin, revision, keys: index.count()? }, &catalog, out)
     })?;
-    Ok(Converted { warnings: conversion.warnings })
+    Ok(Converted { bytes: length, warnings: conversion.warnings })
 }
 
 /// Checks the length and the checksum of a file.
