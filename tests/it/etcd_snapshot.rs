@@ -156,6 +156,8 @@ impl<'d> Tools<'d> {
         let mut words = line.split(' ');
         let mut command = Command::new(words.next().unwrap());
         command.args(words).current_dir(self.dir).stdin(Stdio::null());
+        // The login counts toward these, and takes seconds on a busy machine.
+        command.envs([("ETCDCTL_DIAL_TIMEOUT", "30s"), ("ETCDCTL_COMMAND_TIMEOUT", "30s")]);
         command
     }
 
