@@ -484,10 +484,14 @@ async fn restore_brings_users_clients_and_leases_and_locks_nobody_out() {
     fs::write(&token, added.stdout).unwrap();
     let root = close(node, "old");
 
-    println!("only administrators get the password hashes");
-    let ann = log_in(node, "ann", "of ann").unwrap();
-    assert_ends(&run_as(&old, &ann, &["backup", path(&file)]).await, 4, &[]);
-    assert_ends(&run(&old, &["backup", path(&file)]).await, 4, &[]);
+    println!("only administrators and the machine's operators get the password hashes");
+    let ann = fs::read_to_string(log_in(node, "ann", "of ann").unwrap()).unwrap();
+    for token in [String::new(), format!("authorization: {ann}\r\n")] {
+        // The sender of a forwarded request is not the operator who runs this test.
+        let headers = format!("via: 1.1 proxy\r\n{token}");
+        let refused = crate::support::http::request(node.http(), "GET", "/backup?format=3", &headers, b"");
+        assert_eq!(refused.status, 403, "{refused:?}");
+    }
     assert_ends(&run_as(&old, &root, &["backup", path(&file)]).await, 0, &[]);
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap()) & 0o777, 0o600);
 
