@@ -3,6 +3,7 @@
 use aspen_model::auth_change::Change as AuthOp;
 use aspen_model::messages::authpb::{Role, User};
 use aspen_model::messages::etcdserverpb::AuthUserAddRequest;
+use aspen_model::request::Op;
 use aspen_model::{AuthChange, BackupCatalog, BackupLease, Client};
 
 use super::*;
@@ -90,7 +91,8 @@ fn authentication_stays_off_if_no_user_could_administer_the_store() {
     let mut tables = TableWriter::default();
     let root =
         AuthUserAddRequest { name: "root".into(), hashed_password: "own".into(), ..Default::default() };
-    apply(&mut tables, &Request::new(AuthChange::new(AuthOp::AddUser(root)))).unwrap();
+    apply(&mut tables, &Request::new(aspen_model::request::Op::Auth(AuthChange::new(AuthOp::AddUser(root)))))
+        .unwrap();
     assert!(!restore(&mut tables, &store(&[]), &closed(), id(1)).auth_enabled);
 }
 
