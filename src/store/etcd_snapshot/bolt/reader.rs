@@ -24,11 +24,11 @@ const PAGE_BYTES: RangeInclusive<u32> = 512..=1024 * 1024;
 const DEPTH_MAX_COUNT: usize = 48;
 
 /// bbolt's own limit.
-const KEY_MAX_BYTES: u32 = 32 * 1024;
+const ROW_KEY_MAX_BYTES: u32 = 32 * 1024;
 
 /// Longest value that is read. It is above Aspen's limit, so that the error for a larger key can name the key, and so
 /// that such a key does no harm once it is deleted.
-const VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
+const ROW_VALUE_MAX_BYTES: usize = 4 * limits::REQUEST_CEILING_BYTES;
 
 /// Some bytes of the file.
 #[derive(Clone, Copy, Debug)]
@@ -148,7 +148,7 @@ impl<R: Read + Seek> Database<R> {
             let start = at + u64::from(distance);
             let value = Span { offset: start + u64::from(key_length), length };
             let end = value.offset + u64::from(length);
-            if start < level.unused.start || end > level.unused.end || key_length > KEY_MAX_BYTES {
+            if start < level.unused.start || end > level.unused.end || key_length > ROW_KEY_MAX_BYTES {
                 return Err(ReadError::corrupt(format!("the element at byte {at} is out of bounds")));
             }
             level.unused.start = end;
@@ -163,7 +163,7 @@ impl<R: Read + Seek> Database<R> {
 
     /// The value of a row.
     pub(crate) fn value(&mut self, Span { offset, length }: Span) -> Result<Bytes, ReadError> {
-        if length as usize > VALUE_MAX_BYTES {
+        if length as usize > ROW_VALUE_MAX_BYTES {
             let reason = format!("a key or an old revision of it has a value of {length} bytes");
             return Err(ReadError::Unfit { reason });
         }
