@@ -8,3 +8,4 @@ pub(crate) mod hello;
 pub mod left_on_relay;
 pub(crate) mod links;
 pub(crate) mod rate_limit;
+pub mod standby;

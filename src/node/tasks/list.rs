@@ -12,6 +12,7 @@ use aspen_raft::service::disk::{monitor, reclaim};
 use aspen_raft::service::membership::{RaftCluster, promotion, removal};
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_transport::connection::left_on_relay::move_off_relay;
+use aspen_transport::connection::standby;
 use aspen_transport::discovery::announce::Announcer;
 use aspen_transport::discovery::dns::resolve_host_names;
 use aspen_transport::discovery::gossip::Gossip;
@@ -93,6 +94,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         peers::follow_membership(started.raft, started.dialer)
     });
     tasks.keep("elections", &services.replica, timers::campaign);
+    tasks.keep("standby-connections", *started, |started| standby::keep_open(started.raft, started.dialer));
     tasks.keep("promotion", *services, promotion::promote);
     let placing = (started.raft.clone(), (*services).clone(), member.api.agents.clone());
     tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
