@@ -292,6 +292,8 @@ fn describe(request: &ForwardRequest) -> Option<String> {
         | ForwardRequest::RenewLeases(_)
         | ForwardRequest::RenewLeasesWithVote(..)
         | ForwardRequest::LeaseTime(_)
+        | ForwardRequest::IdleLeases
+        | ForwardRequest::LeaderFlushed(_)
         | ForwardRequest::ReportDisk { .. }
         | ForwardRequest::Read(_)
         | ForwardRequest::LeaderView => return None,

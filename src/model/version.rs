@@ -82,6 +82,8 @@ impl Request {
             follows_version_2,
             may_defer_keys,
             cuts_ranges,
+            renewed_leases,
+            nonce,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -91,6 +93,9 @@ impl Request {
         #[cfg(feature = "next-version")]
         if *runs_twice {
             return NEXT;
+        }
+        if *nonce != 0 || !renewed_leases.is_empty() {
+            return ClusterVersion::THIRD;
         }
         let of_op = of_op(op.as_ref());
         if *follows_version_2

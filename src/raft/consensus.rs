@@ -4,6 +4,7 @@ mod catching_up;
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;
 pub mod disk_reports;
+pub mod follower_commit;
 mod heartbeat_gaps;
 pub mod install_snapshot;
 pub mod membership;

@@ -7,14 +7,14 @@ use aspen_model::{
     ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
     NodeId, Peer, Reply, SecretHash, TicketId,
 };
-use aspen_store::apply::lease_clock::LeaseTime;
-use aspen_store::types::{Proposal, Vote};
+use aspen_store::apply::lease_clock::{IdleLeases, LeaseTime};
+use aspen_store::types::{LogId, Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::leader_read::{LeaderRead, LeaderReadReply};
 
-/// A request that only the leader can serve.
+/// A request that only the leader can serve, or the one that it sends to its followers.
 ///
 /// The order of the variants must stay stable. So must the names in control calls and their replies, which travel as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,6 +63,11 @@ pub enum ForwardRequest {
     RenewLeasesWithVote(Vec<i64>, (NodeId, Vote)),
     /// Read for a member that lags. Release 7a7473f drops the stream that carries it, so it needs its own.
     Read(LeaderRead),
+    /// Say how long leases have been idle. It needs cluster version 3.
+    IdleLeases,
+    /// From the leader of three voters to the other two: it has flushed its log up to this entry of its own term. It needs
+    /// cluster version 3.
+    LeaderFlushed(LogId),
 }
 
 impl ForwardRequest {
@@ -82,6 +87,8 @@ impl ForwardRequest {
             | Self::RenewLeasesWithVote(..)
             | Self::LeaseTime(_)
             | Self::Read(_)
+            | Self::IdleLeases
+            | Self::LeaderFlushed(_)
             | Self::ReportDisk { .. }
             | Self::LeaderView => false,
         }
@@ -129,6 +136,8 @@ pub enum ForwardReply {
     LeaderView(LeaderView),
     /// What the leader has read.
     Read(Box<LeaderReadReply>),
+    /// How long leases have been idle.
+    IdleLeases(IdleLeases),
 }
 
 impl ForwardReply {
@@ -144,7 +153,10 @@ impl ForwardReply {
             ForwardRequest::AddLearner(_) | ForwardRequest::ChangeMembership(_) => {
                 matches!(self, Self::Membership(_))
             }
-            ForwardRequest::ReportDisk { .. } => matches!(self, Self::Noted),
+            ForwardRequest::IdleLeases => matches!(self, Self::IdleLeases(_)),
+            ForwardRequest::ReportDisk { .. } | ForwardRequest::LeaderFlushed(_) => {
+                matches!(self, Self::Noted)
+            }
             ForwardRequest::IssueTicket { .. } => matches!(self, Self::TicketIssued { .. }),
             ForwardRequest::Join(_) => matches!(self, Self::Joined { .. }),
             ForwardRequest::TransferLeader(_) => matches!(self, Self::Leads { .. }),

@@ -17,6 +17,7 @@ mod backup;
 mod coalesce;
 pub mod compactor;
 pub mod disk;
+mod distant_writes;
 pub mod forwarded;
 pub mod keys;
 mod lag;
@@ -47,6 +48,7 @@ use tokio::time::Instant;
 
 use self::audit::AuditLog;
 use self::disk::defragment::Defragmenter;
+use self::distant_writes::DistantWrites;
 use self::forwarded::ForwardedRequests;
 use self::keys::KvService;
 use self::leader::Leader;
@@ -167,10 +169,12 @@ impl Services {
             lease_keeper: lease_keeper.clone(),
             reconfiguration: reconfiguration.clone(),
             views: LeaderViews::new(replica.clone()),
+            distant_writes: DistantWrites::start(replica.clone(), forwarder.clone()),
             forwarder,
             control,
         });
         tokio::spawn(router::follow_leader(Arc::downgrade(&router)));
+        tokio::spawn(leases::learn_idle_times(Arc::downgrade(&router)));
         let state = Arc::new(ReplicatedState::start(router));
         let (replies, audit) = (Arc::new(ReplyMemory::default()), AuditLog::new(state.clone()));
         let leader_reads = LeaderReads::start(state.clone());

@@ -159,7 +159,10 @@ impl<'t> Applier<'t> {
             Op::LeaseGrant(grant) => self.grant_lease(grant).map(reply::Outcome::LeaseGrant),
             Op::LeaseRevoke(revoke) => self.revoke_lease(revoke.id, request).map(reply::Outcome::LeaseRevoke),
             Op::Auth(change) => self.change_auth(change, request.accepted_at_ms).map(reply::Outcome::Auth),
-            Op::Noop(noop) => Ok(reply::Outcome::Noop(*noop)),
+            Op::Noop(noop) => {
+                self.renew_leases(&request.renewed_leases);
+                Ok(reply::Outcome::Noop(*noop))
+            }
             Op::Admission(admission) => {
                 self.admit(admission, request.accepted_at_ms).map(reply::Outcome::Admission)
             }

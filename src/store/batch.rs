@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use super::apply::Applier;
 use super::legacy;
 use crate::apply::lease_clock::LeaseChange;
+use crate::awaited_writes::{AwaitedWrites, Responder};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
@@ -79,7 +80,7 @@ pub(crate) enum BatchPayload {
 pub(crate) struct Batch {
     pub(crate) entries: Vec<BatchEntry>,
     /// Who waits for each entry, if anyone.
-    pub(crate) responders: VecDeque<Option<ApplyResponder<TypeConfig>>>,
+    pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
 }
@@ -114,6 +115,16 @@ impl Batch {
         Ok(batch)
     }
 
+    /// Has the replies to the writes that this node has forwarded passed to those who wait for them.
+    pub(crate) fn respond_to(&mut self, awaited: &AwaitedWrites) {
+        for (entry, responder) in self.entries.iter_mut().zip(&mut self.responders) {
+            if let (BatchPayload::Request(request), None) = (&entry.payload, &responder) {
+                *responder = awaited.responder(request.nonce, entry.log_id.index);
+                entry.is_awaited = responder.is_some();
+            }
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.entries.len() >= APPLY_BATCH_MAX_ENTRIES || self.bytes >= APPLY_BATCH_MAX_BYTES
     }
@@ -138,7 +149,7 @@ impl Batch {
             }
         };
         self.entries.push(BatchEntry { log_id, payload, is_awaited: responder.is_some() });
-        self.responders.push_back(responder);
+        self.responders.push_back(responder.map(Responder::Raft));
         Ok(())
     }
 }
@@ -169,7 +180,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         );
         let before = applier.before();
         let result = match &entry.payload {
-            BatchPayload::Blank => Ok(Applied::Nothing),
+            BatchPayload::Blank => applier.begin_term().map(|()| Applied::Nothing),
             BatchPayload::Request(request) => applier.apply(request).map(Applied::Request),
             BatchPayload::Legacy(command) => legacy::apply(&mut applier, command).map(Applied::Request),
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),

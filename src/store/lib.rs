@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub mod apply;
+pub mod awaited_writes;
 mod background;
 pub mod backup;
 mod batch;

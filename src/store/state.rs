@@ -18,6 +18,7 @@ use self::store::OpenStore;
 use self::watch::WatchedState;
 use super::batch::Batch;
 use super::snapshot::{SnapshotData, SnapshotInbox};
+use crate::awaited_writes::AwaitedWrites;
 use crate::disk_space::Space;
 use crate::mvcc::error::StateError;
 use crate::runtime;
@@ -51,6 +52,7 @@ pub struct StateMachine {
     watched: Arc<WatchedState>,
     space: Arc<Space>,
     newer_auth: Arc<NewerAuth>,
+    awaited: Arc<AwaitedWrites>,
     /// The newest cluster version whose requests may be applied here.
     supports: ClusterVersion,
 }
@@ -64,6 +66,7 @@ impl StateMachine {
             watched,
             space: Arc::new(Space::endless()),
             newer_auth: Arc::default(),
+            awaited: Arc::default(),
             supports: ClusterVersion::NEWEST,
         }
     }
@@ -96,6 +99,7 @@ impl StateMachine {
             watched: self.watched.clone(),
             space: self.space.clone(),
             newer_auth: self.newer_auth.clone(),
+            awaited: self.awaited.clone(),
         }
     }
 
@@ -159,7 +163,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        while let Some(batch) = Batch::next(&mut entries).await? {
+        while let Some(mut batch) = Batch::next(&mut entries).await? {
+            batch.respond_to(&self.awaited);
             self.apply_batch(batch).await?;
             self.ensure_supported()?;
         }

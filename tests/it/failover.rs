@@ -91,3 +91,19 @@ async fn the_only_survivor_that_is_started_again_says_that_it_waits_for_a_majori
     let found = cluster.nodes[1].client().get("key").await.unwrap();
     assert_eq!(found.expect("the key is there").value, "value");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_lease_expires_while_leaders_keep_changing_and_a_renewed_one_does_not() {
+    let cluster = Cluster::start(3, &[]).await;
+    let (client, node) = (cluster.client(), &cluster.nodes[0]);
+    for (lease, ttl_s) in [(1, 4), (2, 20)] {
+        node.post("/leases", &json!({ "ttl_s": ttl_s, "lease": lease })).ok();
+    }
+    eventually("the abandoned lease expires", async || {
+        client.transfer_leader(None).await.expect("another voter takes over");
+        node.post("/leases/2/renew", &json!({})).ok();
+        client.leases().await.expect("leases are listed").len() == 1
+    })
+    .await;
+    node.post("/leases/2/renew", &json!({})).ok();
+}

@@ -29,6 +29,13 @@ pub struct Request {
     /// sets it: a client of etcd does not expect a cut.
     #[prost(bool, tag = "19")]
     pub cuts_ranges: bool,
+    /// With a `noop`: every member restarts the time of these leases. Further renewals in the same term are not logged.
+    #[prost(int64, repeated, tag = "30")]
+    pub renewed_leases: ::prost::alloc::vec::Vec<i64>,
+    /// By this number the follower that accepted the request recognizes it in its own log, and answers its client as soon as
+    /// it has applied it. Zero if it waits for the leader's reply.
+    #[prost(fixed64, tag = "31")]
+    pub nonce: u64,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]
@@ -220,7 +227,7 @@ impl ::prost::Name for ClientRedemption {
         "/aspen.ClientRedemption".into()
     }
 }
-/// Does nothing. It carries a record for the audit log.
+/// Does nothing. It carries a record for the audit log, or renewals of leases.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Noop {}
 impl ::prost::Name for Noop {

@@ -122,6 +122,10 @@ const RAFT: &[Metric] = &[
     gauge("aspen_raft_is_leader", "1 if this node is the leader"),
     gauge("aspen_raft_is_learner", "1 if this node is a learner"),
     counter("aspen_raft_leader_changes_total", "Leader changes that this node has seen"),
+    counter(
+        "aspen_raft_follower_answered_writes_total",
+        "Writes that this follower answered before the leader's reply arrived",
+    ),
     gauge("aspen_raft_last_log_index", "Index of the last log entry"),
     gauge("aspen_raft_committed_index", "Highest log index that this node knows to be committed"),
     gauge("aspen_raft_applied_index", "Highest log index that is applied to the state"),

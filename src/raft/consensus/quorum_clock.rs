@@ -86,6 +86,11 @@ impl QuorumClock {
         (nodes.into(), if first == Duration::MAX { Duration::ZERO } else { first })
     }
 
+    /// Whether a node has lately accepted a request.
+    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
+        self.lock().get(&node).is_some_and(|last| last.sent_at.elapsed() < SILENT)
+    }
+
     fn note(&self, by: NodeId, accepted: Accepted) {
         let mut all = self.lock();
         let is_news = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;

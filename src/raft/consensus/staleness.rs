@@ -16,6 +16,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
 use super::commit_notify::CommitNotify;
+use super::follower_commit::Announced;
 use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
@@ -27,6 +28,8 @@ pub struct Freshness {
     pub quorum: Arc<QuorumClock>,
     /// What this node has to tell its followers while it leads.
     pub(crate) commit_news: Arc<CommitNotify>,
+    /// How far its followers may have committed.
+    pub announced: Announced,
     heard: Mutex<Heard>,
     /// Notified when a leader speaks that has not spoken before.
     new_leader: Notify,

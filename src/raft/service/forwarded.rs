@@ -29,8 +29,8 @@ pub struct ForwardedRequests {
 
 impl ForwardedRequests {
     /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
-    /// applied would stop every member, again after each start. Returns the write's deadline.
-    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<Instant, KvError> {
+    /// applied would stop every member, again after each start. Returns the write's deadline, and whether it has a nonce.
+    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<(Instant, bool), KvError> {
         let refusal = |reason: String| KvError::LeaderVersion { node_id: self.replica.node_id(), reason };
         let (bytes, max_bytes) = (proposal.0.len(), limits::ENTRY_MAX_BYTES);
         if bytes > max_bytes {
@@ -39,7 +39,7 @@ impl ForwardedRequests {
         let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         request.validate().map_err(|error| refusal(error.to_string()))?;
         self.state.ensure_supported(&request, until).await?;
-        Ok(if request.may_delete_many() { deadline_of(&request) } else { until })
+        Ok((if request.may_delete_many() { deadline_of(&request) } else { until }, request.nonce != 0))
     }
 }
 
@@ -57,12 +57,18 @@ impl ForwardHandler for ForwardedRequests {
             }
             request => request,
         };
+        let distant_writes = &self.state.router.distant_writes;
         let bound_ms = match &request {
+            ForwardRequest::LeaderFlushed(entry) => {
+                distant_writes.leader_flushed(*entry);
+                return Ok(ForwardReply::Noted);
+            }
             ForwardRequest::Propose(_)
             | ForwardRequest::ReadIndex(_)
             | ForwardRequest::RenewLeases(_)
             | ForwardRequest::RenewLeasesWithVote(..)
             | ForwardRequest::LeaseTime(_)
+            | ForwardRequest::IdleLeases
             | ForwardRequest::LeaderView
             | ForwardRequest::Read(_)
             | ForwardRequest::ReportDisk { .. }
@@ -76,11 +82,13 @@ impl ForwardHandler for ForwardedRequests {
         let mut until = Instant::now() + Duration::from_millis(bound_ms);
         match route {
             Route::Local => {
+                let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
-                    until = self.check_request(proposal, until).await?;
+                    (until, is_distant) = self.check_request(proposal, until).await?;
                     // The follower answers its client once it has applied the write itself.
                     self.replica.freshness.commit_news.expect_reader();
                 }
+                let _announcing = is_distant.then(|| distant_writes.announce());
                 let is_for_a_read = matches!(request, ForwardRequest::ReadIndex(_));
                 let joiner = match &request {
                     ForwardRequest::Join(call) if call.info.is_some() => {

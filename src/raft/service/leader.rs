@@ -86,13 +86,20 @@ impl Leader {
             Err(RaftError::Fatal(fatal)) => return Attempt::Done(Err(stopping(&fatal.to_string()).into())),
         };
         let leader = *read_log_id.committed_leader_id();
+        let announced = self.replica.freshness.announced.index_under(&leader);
+        #[cfg(madsim)]
+        let announced = announced.filter(|_| {
+            !aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::ReadIndexTooLow)
+        });
+        // A follower may have acknowledged writes that this node does not know to be committed yet.
+        let read_index = read_log_id.index().max(announced.unwrap_or(0));
         let vote = Vote::new_committed(leader.term, leader.node_id);
         let follows = asker.filter(|(_, vote)| *vote.leader_id() == leader).map(|(asker, _)| asker);
         let followers = follows.into_iter().chain([leader.node_id]).collect();
         let membership = observe::look(raft, |metrics| metrics.membership_config.clone());
         let bound = Duration::from_millis(timings.election_timeout_max_ms);
         match tokio::time::timeout(bound, voters.follow(vote, &membership, followers)).await {
-            Ok(true) => Attempt::Done(Ok(read_log_id.index())),
+            Ok(true) => Attempt::Done(Ok(read_index)),
             Ok(false) | Err(_) => {
                 Attempt::NotDelivered("no majority of the voters confirmed the leader in time".to_owned())
             }

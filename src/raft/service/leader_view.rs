@@ -78,29 +78,30 @@ impl LeaderViews {
     }
 
     pub(super) fn note_own_confirmation(&self) {
-        if let Some((applied_index, moment)) = self.confirmation() {
-            self.replica.freshness.confirmed(applied_index, moment, Some(applied_index));
+        if let Some((index, moment)) = self.confirmation() {
+            self.replica.freshness.confirmed(index, moment, self.replica.reader.applied_index());
         }
     }
 
-    /// If this node leads: its state up to this index holds every write that was acknowledged before this moment.
+    /// If this node leads: a state that is applied up to this index holds every write that was acknowledged before this moment.
     fn confirmation(&self) -> Option<(u64, Instant)> {
         let replica = &self.replica;
-        let confirmed_at = observe::look(&replica.raft, |metrics| {
+        let (confirmed_at, leader) = observe::look(&replica.raft, |metrics| {
             // What earlier leaders have committed is applied once an entry of this leader is.
             let is_caught_up =
                 metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
             if metrics.state != ServerState::Leader || !is_caught_up {
                 return None;
             }
-            replica.freshness.quorum.confirmed_at(metrics)
+            Some((replica.freshness.quorum.confirmed_at(metrics)?, *metrics.vote.leader_id()))
         })?;
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
             return Some((replica.reader.applied_index()?, Instant::now()));
         }
-        // Every write that this leader has acknowledged by now is applied here.
-        Some((replica.reader.applied_index()?, confirmed_at))
+        // Every write that is acknowledged by now is applied here, or was announced to the follower that acknowledged it.
+        let index = replica.reader.applied_index().max(replica.freshness.announced.index_under(&leader));
+        Some((index?, confirmed_at))
     }
 }
 

@@ -1,18 +1,20 @@
 //! Leases: the leader counts their time, renews them, and revokes those that have expired.
 //!
-//! A renewal counts from a moment at which a majority still followed the leader. Who is elected later starts all times
-//! again, so no leader revokes a lease before the time that another one granted is over.
+//! A renewal counts from a moment at which a majority still followed the leader. Who is elected later restarts the time
+//! of every lease that may have been renewed (`store/apply/lease_clock.rs`), so no leader revokes a lease before the time
+//! that another one granted is over.
 //!
 //! # Invariants
-//! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
+//! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since. The renewal
+//! of an idle lease is acknowledged only once it is committed.
 
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
-use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Reply, Request, reply};
-use aspen_store::apply::lease_clock::LeaseClock;
+use aspen_model::request::Op;
+use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Noop, Reply, Request, reply};
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Applied, LogId, Vote};
 use futures::{StreamExt, stream};
@@ -39,8 +41,8 @@ pub struct LeaseKeeper {
     replica: Arc<Replica>,
     leader: Arc<Leader>,
     /// Confirms with a majority that this node leads.
-    leadership: Rounds<(), ()>,
-    /// The term in which this node last restarted the time of all leases.
+    leadership: Rounds<(), u64>,
+    /// The term in which this node last restarted the time of leases.
     term: Mutex<u64>,
 }
 
@@ -49,7 +51,7 @@ impl LeaseKeeper {
         let confirming = leader.clone();
         let leadership = Rounds::start(move |asked: Vec<()>| {
             let leader = confirming.clone();
-            async move { confirm(&leader, None).await.map(|()| asked) }
+            async move { confirm(&leader, None).await.map(|index| vec![index; asked.len()]) }
         });
         Self { replica: leader.replica.clone(), leader, leadership, term: Mutex::default() }
     }
@@ -76,8 +78,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. It starts the time of
-    /// all leases when that is first so.
+    /// The last applied entry, if this node leads and has applied all that earlier leaders committed. It restarts the time
+    /// of leases when that is first so.
     fn leads_leases(&self) -> Option<LogId> {
         let (applied, term) = observe::look(&self.replica.raft, |metrics| {
             let applied = metrics.last_applied?;
@@ -98,58 +100,65 @@ impl LeaseKeeper {
         ids: &[i64],
         asker: Option<(NodeId, Vote)>,
     ) -> Attempt<ForwardReply> {
-        let renewed_at = Instant::now();
-        self.confirmed_here(asker, |clock| {
-            let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
-            ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())
-        })
-        .await
+        let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
+        let last_applied = match self.confirm_for(ids, asker).await {
+            Ok(last_applied) => last_applied,
+            Err(refused) => return refused,
+        };
+        let ttls_s =
+            ids.iter().map(|id| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs())).collect();
+        let idle = clock.idle_among(ids);
+        if !idle.is_empty() {
+            let request = Request { renewed_leases: idle, ..Request::new(Op::Noop(Noop {})) };
+            if let Err(reason) = Box::pin(self.write_in_term(&request, last_applied)).await {
+                return Attempt::NotDelivered(reason);
+            }
+        }
+        Attempt::Done(Ok(ForwardReply::LeasesRenewed(ttls_s)))
     }
 
     pub(super) async fn lease_time_here(&self, id: i64) -> Attempt<ForwardReply> {
-        self.confirmed_here(None, |clock| ForwardReply::LeaseTime(clock.time_of(id))).await
+        match self.confirm_for(&[id], None).await {
+            Ok(_) => Attempt::Done(Ok(ForwardReply::LeaseTime(self.replica.reader.leases().time_of(id)))),
+            Err(refused) => refused,
+        }
     }
 
-    /// Looks at the leases once a majority has confirmed this leader.
-    async fn confirmed_here(
+    /// Waits until a majority has confirmed this leader, and its clock can answer for these leases. Returns the last
+    /// applied entry.
+    async fn confirm_for(
         &self,
+        ids: &[i64],
         asker: Option<(NodeId, Vote)>,
-        look: impl FnOnce(&LeaseClock) -> ForwardReply,
-    ) -> Attempt<ForwardReply> {
+    ) -> Result<LogId, Attempt<ForwardReply>> {
         let not_ready = || Attempt::NotDelivered("the leader was elected just now".to_owned());
-        if self.leads_leases().is_none() {
-            return not_ready();
-        }
+        let before = self.leads_leases().ok_or_else(not_ready)?;
         let confirmed = match asker {
             // The follower has batched its clients' requests already.
             Some(_) => confirm(&self.leader, asker).await,
             None => self.leadership.ask(()).await,
         };
-        match confirmed {
-            Ok(()) if self.leads_leases().is_some() => Attempt::Done(Ok(look(self.replica.reader.leases()))),
-            Ok(()) => not_ready(),
-            Err(error @ KvError::Stopping { .. }) => Attempt::Done(Err(error.into())),
-            Err(error) => Attempt::NotDelivered(error.to_string()),
+        let read_index = confirmed.map_err(|error| match error {
+            KvError::Stopping { .. } => Attempt::Done(Err(error.into())),
+            error => Attempt::NotDelivered(error.to_string()),
+        })?;
+        let Replica { reader, timings, .. } = &*self.replica;
+        // A follower may have acknowledged a grant that this node has not applied yet.
+        if ids.iter().any(|id| reader.leases().time_of(*id).is_none()) {
+            let bound = Duration::from_millis(timings.election_timeout_max_ms);
+            let applied = tokio::time::timeout(bound, reader.applied(read_index)).await;
+            applied
+                .map_err(|_| Attempt::NotDelivered("the leader has not applied its log yet".to_owned()))?;
         }
+        self.leads_leases().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
     }
 
     /// Revokes a lease, if the leader of an entry still leads.
     async fn end_lease(&self, id: i64, of_leader: LogId) -> Result<(), String> {
         loop {
             let mut request = Request::new(LeaseRevokeRequest { id });
-            let proposal = self.replica.choose_rules(&mut request).and_then(|()| encode_request(&request));
-            let proposal = proposal.map_err(|error| error.to_string())?;
-            // Held until the request is applied.
-            let _room = match self.leader.disk_admission.reserve_room(&proposal).await {
-                Ok(room) => room,
-                Err(refused) => return Err(format!("{refused:?}")),
-            };
-            let (responder, completed) = ProgressResponder::complete_only();
-            let write =
-                self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
-            write.await.map_err(|fatal| fatal.to_string())?;
-            let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
-            match written.map_err(|error| error.to_string())?.data {
+            self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
+            match self.write_in_term(&request, of_leader).await? {
                 Applied::Request(Ok(Reply {
                     outcome: Some(reply::Outcome::LeaseRevoke(LeaseRevocation { more: true })),
                     ..
@@ -159,12 +168,27 @@ impl LeaseKeeper {
             }
         }
     }
+
+    /// Has a request applied, if the leader of an entry still leads.
+    async fn write_in_term(&self, request: &Request, of_leader: LogId) -> Result<Applied, String> {
+        let proposal = encode_request(request).map_err(|error| error.to_string())?;
+        // Held until the request is applied.
+        let _room = match self.leader.disk_admission.reserve_room(&proposal).await {
+            Ok(room) => room,
+            Err(refused) => return Err(format!("{refused:?}")),
+        };
+        let (responder, completed) = ProgressResponder::complete_only();
+        let write = self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
+        write.await.map_err(|fatal| fatal.to_string())?;
+        let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
+        Ok(written.map_err(|error| error.to_string())?.data)
+    }
 }
 
-/// Confirms with a majority that this node leads.
-async fn confirm(leader: &Leader, asker: Option<(NodeId, Vote)>) -> Result<(), KvError> {
+/// Confirms with a majority that this node leads, and returns the read index.
+async fn confirm(leader: &Leader, asker: Option<(NodeId, Vote)>) -> Result<u64, KvError> {
     match leader.read_index_here(asker).await {
-        Attempt::Done(Ok(_)) => Ok(()),
+        Attempt::Done(Ok(index)) => Ok(index),
         Attempt::Done(Err(error)) => Err(kv_error(error)),
         Attempt::NotDelivered(reason) | Attempt::Unknown(reason) => {
             Err(KvError::NoQuorum { waited_ms: 0, reason })

@@ -1,6 +1,6 @@
 //! Leases as clients see them at any member: renewals, the time that is left, and the attached keys.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aspen_model::ClusterVersion;
@@ -51,6 +51,28 @@ async fn renew(router: Arc<Router>, ids: Vec<i64>) -> Result<Vec<u64>, KvError> 
         Ok(ForwardReply::LeasesRenewed(times)) => Ok(times),
         Ok(other) => panic!("a renewal of leases was answered with {other:?}"),
         Err(error) => Err(kv_error(error)),
+    }
+}
+
+/// Asks the leader how long leases have been idle whenever this node has loaded them from its disk or from a snapshot.
+/// Otherwise members that restart in turn would keep an abandoned lease alive. It ends when the router is dropped.
+pub(super) async fn learn_idle_times(router: Weak<Router>) {
+    while let Some(router) = router.upgrade() {
+        let replica = &router.replica;
+        let Replica { reader, timings, .. } = &**replica;
+        let asks = reader.leases().lacks_idle_times()
+            && replica.is_recovered()
+            && replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::THIRD);
+        if asks
+            && let Ok(ForwardReply::IdleLeases(idle)) =
+                router.lead_or_forward(ForwardRequest::IdleLeases, true, limits::REQUEST_TIMEOUT_MS).await
+            && tokio::time::timeout(left(deadline()), reader.applied(idle.applied_index)).await.is_ok()
+        {
+            reader.leases().learn(&idle);
+        }
+        let pause = Duration::from_millis(timings.heartbeat_interval_ms);
+        drop(router);
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use aspen_model::clock::now_ms;
 use aspen_model::{ClusterError, KvError, Reply, Request, limits};
+use aspen_store::awaited_writes::AwaitedWrite;
 use aspen_store::mvcc::encoding::encode_request;
 use tokio::time::Instant;
 
 use super::coalesce::Rounds;
+use super::distant_writes::ANSWERED_TOTAL;
 use super::lag::Lag;
 use super::replica::Replica;
 use super::router::Router;
@@ -48,8 +50,8 @@ impl ReplicatedState {
         self.await_linearizable(deadline()).await
     }
 
-    /// Sends a validated request to the leader, here or on another node, and returns the reply once it is applied: there,
-    /// and on this node as well unless it lags, so that its own reads and watches show what its clients have written.
+    /// Sends a validated request to the leader, here or on another node, and returns the reply once this node has applied
+    /// it, unless it lags, so that its own reads and watches show what its clients have written.
     pub(crate) async fn run(&self, mut request: Request, until: Instant) -> Result<Reply, KvError> {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
@@ -64,8 +66,18 @@ impl ReplicatedState {
         request.accepted_at_ms = now_ms();
         self.replica.choose_rules(request)?;
         self.ensure_supported(request, until).await?;
+        let awaited = self.router.distant_writes.register(request);
+        request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
         let proposed = ForwardRequest::Propose(encode_request(request)?);
-        match self.router.lead_or_forward(proposed, repeatable, millis(left(until))).await {
+        let answer = tokio::select! {
+            biased;
+            Some(written) = async { awaited?.applied().await } => {
+                metrics::counter!(ANSWERED_TOTAL).increment(1);
+                return Ok(written);
+            }
+            answer = self.router.lead_or_forward(proposed, repeatable, millis(left(until))) => answer,
+        };
+        match answer {
             Ok(ForwardReply::Proposed { index, reply }) => {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
                 // The write stands also where this node lags behind.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, KvError, NodeId, limits};
 
+use super::distant_writes::DistantWrites;
 use super::leader::Leader;
 use super::leader_view::LeaderViews;
 use super::lease_keeper::LeaseKeeper;
@@ -21,6 +22,7 @@ pub(super) struct Router {
     pub(super) lease_keeper: Arc<LeaseKeeper>,
     pub(super) reconfiguration: Arc<Reconfiguration>,
     pub(super) views: LeaderViews,
+    pub(super) distant_writes: DistantWrites,
     pub(super) forwarder: Arc<dyn Forwarder>,
     pub(super) control: Option<Arc<dyn ControlPlane>>,
 }
@@ -126,6 +128,11 @@ impl Router {
                     self.lease_keeper.renew_here(&ids, Some(asker)).await
                 }
                 ForwardRequest::LeaseTime(id) => self.lease_keeper.lease_time_here(id).await,
+                ForwardRequest::IdleLeases => {
+                    let reader = &self.replica.reader;
+                    let idle = reader.leases().idle(reader.applied_index().unwrap_or(0));
+                    Attempt::Done(Ok(ForwardReply::IdleLeases(idle)))
+                }
                 ForwardRequest::LeaderView => {
                     let view = self.views.leader_view().map(ForwardReply::LeaderView);
                     Attempt::Done(view.map_err(ClusterError::from))
@@ -151,6 +158,7 @@ impl Router {
         let bound_ms = self.replica.timings.election_timeout_max_ms;
         let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
         if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {
+            self.distant_writes.note_round_trip(asked_at.elapsed());
             self.views.note(asked_at, view);
         }
     }

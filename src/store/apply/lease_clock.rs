@@ -1,20 +1,26 @@
-//! The time that leases have left. Only the leader's clock counts, so all others begin anew when they are elected.
+//! The time that leases have left. Every member counts it, and the leader acts on its own count.
+//!
+//! Most renewals are not logged, so a new leader cannot know of them. But from cluster version 3 on, the first renewal of
+//! each lease in each term is. A lease that the log does not show as granted or renewed in a term is therefore idle, and
+//! the next election does not restart its time. So abandoned leases expire even while leaders keep changing.
 //!
 //! # Invariants
-//! A lease never expires early: its time runs anew from each moment at which a client may still have been told that it has
-//! all of it.
+//! - A lease never expires early: its time runs anew from each moment at which a client may still have been told that it
+//!   has all of it.
+//! - A lease that is idle on any member is idle on a leader that has applied the same entries.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::leases::{Lease, lease_id};
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
+use crate::mvcc::{encoding, head};
 #[cfg(madsim)]
 use crate::testing::planted::{self, Bug};
 
@@ -25,6 +31,9 @@ pub enum LeaseChange {
         id: i64,
         ttl_s: u64,
     },
+    Renewed {
+        id: i64,
+    },
     /// It was revoked, and has keys left.
     Ending {
         id: i64,
@@ -34,16 +43,29 @@ pub enum LeaseChange {
     },
     /// A restore has replaced all leases.
     Restored,
+    /// A leader has begun its term, in which it logs the first renewal of each lease.
+    TermBegan,
 }
 
 /// The leases, with the moment at which each ends.
 #[derive(Debug, Default)]
-pub struct LeaseClock(Mutex<BTreeMap<i64, Held>>);
+pub struct LeaseClock {
+    leases: Mutex<BTreeMap<i64, Held>>,
+    /// Set when leases are loaded from a state, which does not say how long they have been idle.
+    lacks_idle_times: AtomicBool,
+}
+
+/// Idle leases that one member tells another about, at a dozen bytes each. The others keep all of their time.
+const IDLE_LEASES_MAX_COUNT: usize = 50_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
     ttl: Duration,
     renewed_at: Instant,
+    /// It has not been renewed since `renewed_at`, and its next renewal will be logged.
+    is_idle: bool,
+    /// No entry after this log index has granted or renewed it.
+    logged_until: u64,
     /// This node has found it expired, as the leader, and asks for its end.
     has_expired: bool,
     /// It was revoked, and has keys left.
@@ -51,8 +73,9 @@ struct Held {
 }
 
 impl Held {
-    fn new(ttl_s: u64, is_ending: bool) -> Self {
-        Self { ttl: Duration::from_secs(ttl_s), renewed_at: Instant::now(), has_expired: false, is_ending }
+    fn new(ttl_s: u64, is_ending: bool, logged_until: u64) -> Self {
+        let (ttl, renewed_at) = (Duration::from_secs(ttl_s), Instant::now());
+        Self { ttl, renewed_at, is_idle: false, logged_until, has_expired: false, is_ending }
     }
 
     fn lives(&self) -> bool {
@@ -67,13 +90,35 @@ pub struct LeaseTime {
     pub left: Duration,
 }
 
+/// What a member knows of idle leases, for one that has restarted or installed a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdleLeases {
+    /// The member had applied this log index.
+    pub applied_index: u64,
+    /// Each lease, with the milliseconds since its last renewal.
+    pub idle_ms: Vec<(i64, u64)>,
+}
+
 impl LeaseClock {
     /// Follows the changes of a batch, before its results are sent. `tables` is the state after the batch.
     pub(crate) fn follow(&self, changes: &[LeaseChange], tables: &Tables) -> Result<(), StateError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let index = applied_index(tables)?;
         for change in changes {
             match *change {
                 LeaseChange::Granted { id, ttl_s } => {
-                    self.lock().insert(id, Held::new(ttl_s, false));
+                    self.lock().insert(id, Held::new(ttl_s, false, index));
+                }
+                LeaseChange::Renewed { id } => {
+                    if let Some(held) = self.lock().get_mut(&id) {
+                        (held.renewed_at, held.is_idle, held.logged_until) = (Instant::now(), false, index);
+                    }
+                }
+                LeaseChange::TermBegan => {
+                    self.restart_unless_idle();
+                    self.lock().values_mut().for_each(|held| held.is_idle = true);
                 }
                 LeaseChange::Ending { id } => {
                     self.lock().entry(id).and_modify(|held| held.is_ending = true);
@@ -81,8 +126,8 @@ impl LeaseClock {
                 LeaseChange::Ended { id } => {
                     self.lock().remove(&id);
                 }
-                // The tables include the later changes.
-                LeaseChange::Restored => return self.replace(tables),
+                // The tables include the later changes. Following them again gives the same leases.
+                LeaseChange::Restored => self.replace(tables)?,
             }
         }
         Ok(())
@@ -90,29 +135,76 @@ impl LeaseClock {
 
     /// Takes the place of all leases by those of a state.
     pub(crate) fn replace(&self, tables: &Tables) -> Result<(), StateError> {
-        let mut leases = BTreeMap::<i64, Held>::new();
+        let (mut leases, index) = (BTreeMap::<i64, Held>::new(), applied_index(tables)?);
         #[cfg(madsim)]
         leases.extend(self.lock().iter().filter(|_| planted::has(Bug::LeaseOutlivesSnapshot)));
         for row in tables.all_rows(Table::Leases)? {
             let (key, sealed) = row?;
             let (Lease { ttl_s, is_ending }, _) = encoding::unseal_open(Table::Leases, &key, &sealed)?;
-            leases.insert(lease_id(&key)?, Held::new(ttl_s, is_ending));
+            leases.insert(lease_id(&key)?, Held::new(ttl_s, is_ending, index));
         }
+        self.lacks_idle_times.store(!leases.is_empty(), Ordering::Relaxed);
         *self.lock() = leases;
         Ok(())
     }
 
-    /// Starts the time of all leases anew, on a node that was elected. Others may have renewed since what it found expired
-    /// when it led before.
+    /// Starts the time of all leases anew that are not idle, on a node that was elected. Others may have renewed since what
+    /// it found expired when it led before.
     pub fn begin_anew(&self) {
+        self.restart_unless_idle();
+        self.lock().values_mut().for_each(|held| held.has_expired = false);
+    }
+
+    fn restart_unless_idle(&self) {
         #[cfg(madsim)]
         if planted::has(Bug::LeaseTimeNotBegunAnew) {
             return;
         }
         let now = Instant::now();
-        for held in self.lock().values_mut() {
-            (held.renewed_at, held.has_expired) = (now, false);
+        self.lock().values_mut().filter(|held| !held.is_idle).for_each(|held| held.renewed_at = now);
+    }
+
+    /// Those of these leases whose renewal must be logged before it is acknowledged.
+    pub fn idle_among(&self, ids: &[i64]) -> Vec<i64> {
+        #[cfg(madsim)]
+        if planted::has(Bug::RenewalNotLogged) {
+            return Vec::new();
         }
+        let leases = self.lock();
+        ids.iter()
+            .copied()
+            .filter(|id| leases.get(id).is_some_and(|held| held.is_idle && held.lives()))
+            .collect()
+    }
+
+    /// Whether another member may know more about idle leases.
+    pub fn lacks_idle_times(&self) -> bool {
+        self.lacks_idle_times.load(Ordering::Relaxed)
+    }
+
+    /// The idle leases, on a member that has applied at least `applied_index`.
+    pub fn idle(&self, applied_index: u64) -> IdleLeases {
+        let (leases, now) = (self.lock(), Instant::now());
+        let idle = leases.iter().filter(|(_, held)| held.is_idle).take(IDLE_LEASES_MAX_COUNT);
+        let since = |held: &Held| u64::try_from(now.duration_since(held.renewed_at).as_millis()).unwrap_or(0);
+        IdleLeases { applied_index, idle_ms: idle.map(|(id, held)| (*id, since(held))).collect() }
+    }
+
+    /// Takes over what another member knows, except for leases that the log may have renewed since.
+    pub fn learn(&self, idle: &IdleLeases) {
+        #[cfg(madsim)]
+        if planted::has(Bug::IdleTimesNotLearned) {
+            return;
+        }
+        let (mut leases, now) = (self.lock(), Instant::now());
+        for (id, idle_ms) in &idle.idle_ms {
+            if let Some(held) = leases.get_mut(id).filter(|held| held.logged_until <= idle.applied_index)
+                && let Some(renewed_at) = now.checked_sub(Duration::from_millis(*idle_ms))
+            {
+                (held.renewed_at, held.is_idle) = (renewed_at, true);
+            }
+        }
+        self.lacks_idle_times.store(false, Ordering::Relaxed);
     }
 
     /// Starts the time of a lease anew as of a moment that has passed. Returns its time to live; none if it does not exist
@@ -121,6 +213,8 @@ impl LeaseClock {
         let mut leases = self.lock();
         let held = leases.get_mut(&id).filter(|held| held.lives())?;
         held.renewed_at = held.renewed_at.max(at);
+        // Whatever another member says of it is older.
+        held.logged_until = u64::MAX;
         Some(held.ttl)
     }
 
@@ -159,6 +253,28 @@ impl LeaseClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Held>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.leases.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+fn applied_index(tables: &Tables) -> Result<u64, StateError> {
+    Ok(head::load_applied(tables)?.map_or(0, |applied| applied.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_times_of_another_member_count_unless_the_lease_may_have_been_renewed_since() {
+        let clock = LeaseClock::default();
+        clock.lock().extend(
+            [(1, 10), (2, 11), (3, 10)].map(|(id, logged_until)| (id, Held::new(60, false, logged_until))),
+        );
+        clock.renew(3, Instant::now()).unwrap();
+        clock.learn(&IdleLeases { applied_index: 10, idle_ms: [1, 2, 3, 4].map(|id| (id, 61_000)).into() });
+        clock.begin_anew();
+        assert_eq!(clock.idle_among(&[1, 2, 3, 4]), [1]);
+        assert_eq!(clock.expired(), [1]);
     }
 }

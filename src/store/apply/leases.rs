@@ -9,7 +9,7 @@
 //!   requests delete the rest, and no key is attached to the lease any more.
 
 use aspen_model::limits::LEASES_MAX_COUNT;
-use aspen_model::{KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
+use aspen_model::{ClusterVersion, KvError, LeaseGrantRequest, LeaseGrantResponse, LeaseRevocation, Request};
 
 use super::keys::Run;
 use super::lease_clock::LeaseChange;
@@ -17,7 +17,7 @@ use super::{Applier, Failure};
 use crate::mvcc::error::StateError;
 use crate::mvcc::leases::{Lease, keys_of_lease, lease, lease_key};
 use crate::mvcc::table::Table;
-use crate::mvcc::{encoding, read};
+use crate::mvcc::{admissions, encoding, read};
 
 /// Shortest time to live, as etcd has it. A leader that fails is replaced within it.
 pub(super) const LEASE_TTL_MIN_S: i64 = 2;
@@ -37,6 +37,19 @@ impl Applier<'_> {
         self.head.leases += 1;
         self.leases.push(LeaseChange::Granted { id, ttl_s: lease.ttl_s });
         Ok(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() })
+    }
+
+    /// Changes no table: only the clocks of the members learn of it.
+    pub(super) fn renew_leases(&mut self, ids: &[i64]) {
+        self.leases.extend(ids.iter().map(|&id| LeaseChange::Renewed { id }));
+    }
+
+    /// Applies the blank entry with which a leader begins its term. Before cluster version 3, leaders log no renewals.
+    pub(crate) fn begin_term(&mut self) -> Result<(), StateError> {
+        if admissions::cluster_version(self.tables)? >= ClusterVersion::THIRD {
+            self.leases.push(LeaseChange::TermBegan);
+        }
+        Ok(())
     }
 
     /// Ends a lease with its keys, or with as many of them as one request deletes.

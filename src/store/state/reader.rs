@@ -16,6 +16,7 @@ use super::watch::{WatchStream, WatchedState};
 use super::{Snapshot, snapshot_builder};
 use crate::apply;
 use crate::apply::lease_clock::LeaseClock;
+use crate::awaited_writes::AwaitedWrites;
 use crate::backup::BackupPieces;
 use crate::batch::PublishedMarks;
 use crate::disk_space::Space;
@@ -40,6 +41,7 @@ pub struct StateReader {
     pub(super) watched: Arc<WatchedState>,
     pub(super) space: Arc<Space>,
     pub(super) newer_auth: Arc<NewerAuth>,
+    pub(super) awaited: Arc<AwaitedWrites>,
 }
 
 impl StateReader {
@@ -155,6 +157,11 @@ impl StateReader {
     /// If a row is corrupt.
     pub fn adopt_auth(&self, copy: AuthCopy) -> Result<(), StateError> {
         self.newer_auth.adopt(copy)
+    }
+
+    /// The forwarded writes whose replies this node takes from its own state.
+    pub fn awaited_writes(&self) -> &AwaitedWrites {
+        &self.awaited
     }
 
     /// The time that leases have left, if this node leads.

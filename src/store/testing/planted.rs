@@ -59,11 +59,25 @@ pub enum Bug {
     LeaseOutlivesSnapshot,
     /// A lease is revoked without its keys.
     LeaseLeavesKeys,
+    /// The first renewal of a lease in a term is not logged.
+    RenewalNotLogged,
+    /// A member that has restarted does not learn how long leases have been idle.
+    IdleTimesNotLearned,
+    /// The read index is the leader's commit index, although a follower may have committed more.
+    ReadIndexTooLow,
+    /// The leader announces a flush to followers, and does not remember it.
+    AnnouncementForgotten,
+    /// The leader announces entries that it has not flushed.
+    LeaderNotFlushed,
+    /// A follower commits entries that it has not flushed itself.
+    FollowerNotFlushed,
+    /// Followers commit by the old voters while the membership changes.
+    CommitByOldVoters,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 31] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -88,6 +102,13 @@ impl Bug {
         Self::LeaseNeverExpires,
         Self::LeaseOutlivesSnapshot,
         Self::LeaseLeavesKeys,
+        Self::RenewalNotLogged,
+        Self::IdleTimesNotLearned,
+        Self::ReadIndexTooLow,
+        Self::AnnouncementForgotten,
+        Self::LeaderNotFlushed,
+        Self::FollowerNotFlushed,
+        Self::CommitByOldVoters,
     ];
 
     /// The bug in a few words.
@@ -117,6 +138,13 @@ impl Bug {
             Self::LeaseNeverExpires => "expired lease not revoked",
             Self::LeaseOutlivesSnapshot => "ended lease kept after a snapshot",
             Self::LeaseLeavesKeys => "lease revoked without its keys",
+            Self::RenewalNotLogged => "first renewal of a term not logged",
+            Self::IdleTimesNotLearned => "idle time of leases lost by a restart",
+            Self::ReadIndexTooLow => "read index below a follower's commit",
+            Self::AnnouncementForgotten => "announced flush forgotten by the leader",
+            Self::LeaderNotFlushed => "follower commits what the leader has not flushed",
+            Self::FollowerNotFlushed => "follower commits what it has not flushed",
+            Self::CommitByOldVoters => "follower commits during a membership change",
         }
     }
 }

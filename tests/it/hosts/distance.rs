@@ -97,6 +97,17 @@ async fn distant_sites_need_no_settings_and_replace_a_leader_whose_site_dies() {
     survivor.post("/leases/42/renew", &json!({})).ok();
     println!("a follower renewed a lease in {:?}", began.elapsed());
 
+    let writes = std::cell::Cell::new(0);
+    eventually("a follower answers a write by itself, and every node reads it", async || {
+        let written = format!("write {}", writes.replace(writes.get() + 1));
+        survivor.client().put(key("early"), value(&written)).await.unwrap();
+        for node in [node, &cluster.nodes[(leader + 2) % 3]] {
+            assert_eq!(node.value("early").as_deref(), Some(&*written), "at node {}", node.id);
+        }
+        survivor.figure("aspen_raft_follower_answered_writes_total") >= 3.0
+    })
+    .await;
+
     survivor.client().put(key("before"), value("the loss")).await.unwrap();
     hosts[leader].cut();
     let began = Instant::now();

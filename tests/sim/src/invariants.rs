@@ -3,10 +3,11 @@
 //! Invariants see [events](Event) and what is [known](Known) of all nodes from the events before.
 
 mod admission;
-mod committed_entries;
+pub(crate) mod committed_entries;
 mod durable_promises;
 mod durable_state;
 mod election_safety;
+pub(crate) mod follower_commits;
 mod identical_replicas;
 mod known;
 mod leader_completeness;
@@ -139,6 +140,8 @@ pub struct View {
     pub leads: bool,
     /// The last entry that it knows to be committed, and has.
     pub committed: Option<LogId>,
+    /// The last log index that it has announced as flushed, as the leader of its current vote.
+    pub announced: Option<u64>,
     /// The last entry that it has applied.
     pub applied: Option<LogId>,
     /// The store's revision.
@@ -183,6 +186,7 @@ impl Default for Invariants {
             Box::<log_matching::LogMatching>::default(),
             Box::<leader_completeness::LeaderCompleteness>::default(),
             Box::<committed_entries::CommittedEntries>::default(),
+            Box::<follower_commits::FollowerCommits>::default(),
             Box::<state_machine_safety::StateMachineSafety>::default(),
             Box::<identical_replicas::IdenticalReplicas>::default(),
             Box::<revisions::Revisions>::default(),

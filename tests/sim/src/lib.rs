@@ -36,5 +36,6 @@ pub mod scenario;
 pub mod scenarios;
 pub mod settings;
 pub mod trace;
+mod version;
 mod watcher;
 pub mod world;

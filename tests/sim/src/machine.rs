@@ -11,6 +11,7 @@ use std::time::Duration;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
+use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
@@ -87,6 +88,7 @@ pub struct Running {
     pub cluster: Arc<RaftCluster>,
     /// Its state.
     pub reader: StateReader,
+    freshness: Arc<Freshness>,
     progress: Arc<Progress>,
     log: DiskLogReader,
 }
@@ -236,6 +238,7 @@ impl Machine {
             vote: metrics.vote,
             leads: metrics.state == openraft::ServerState::Leader && metrics.vote.is_committed(),
             committed: metrics.local_committed,
+            announced: running.freshness.announced.index_under(metrics.vote.leader_id()),
             applied: metrics.last_applied,
             revision: running.reader.revision(),
             flushed: running.progress.flushed(),
@@ -298,7 +301,7 @@ impl Machine {
             raft: raft.clone(),
             inbox,
             service: service.clone(),
-            freshness,
+            freshness: freshness.clone(),
             reader: reader.clone(),
         });
         lock(&self.state).running = Some(Running {
@@ -307,6 +310,7 @@ impl Machine {
             raft: raft.clone(),
             cluster: Arc::new(cluster),
             reader,
+            freshness,
             progress,
             log: log_reader,
         });

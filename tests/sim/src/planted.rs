@@ -6,7 +6,7 @@ use aspen_store::testing::planted::Bug;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 
-use crate::invariants::{leases, watches};
+use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
 use crate::scenario::Scenario;
 use crate::world::lock;
@@ -21,6 +21,12 @@ fn scenario_for(bug: Bug) -> &'static str {
         Bug::OldSessionAdmitted => "churn",
         Bug::PurgePastCheckpoint => "purges",
         Bug::LeadsWithoutQuorum | Bug::UnconfirmedTakenForFresh => "partitions",
+        Bug::RenewalNotLogged | Bug::IdleTimesNotLearned => "short_terms",
+        Bug::ReadIndexTooLow
+        | Bug::AnnouncementForgotten
+        | Bug::LeaderNotFlushed
+        | Bug::FollowerNotFlushed
+        | Bug::CommitByOldVoters => "sites",
         _ => "mixed",
     }
 }
@@ -29,7 +35,9 @@ fn scenario_for(bug: Bug) -> &'static str {
 fn invariant_for(bug: Bug) -> Option<&'static str> {
     Some(match bug {
         // This bug can also keep a cluster from forming, which says nothing about the checks of reads.
-        Bug::StaleReadAsLinearizable => "client oracle",
+        Bug::StaleReadAsLinearizable | Bug::ReadIndexTooLow => "client oracle",
+        Bug::AnnouncementForgotten => follower_commits::NAME,
+        Bug::LeaderNotFlushed | Bug::FollowerNotFlushed | Bug::CommitByOldVoters => committed_entries::NAME,
         Bug::WatchOutOfOrder => watches::ORDERED,
         Bug::WatchRepeatsEvent => watches::UNIQUE,
         Bug::WatchMissesChange | Bug::WatchNotWoken => watches::RELIABLE,
@@ -38,8 +46,8 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::WatchEventFromFuture => watches::NO_FUTURE,
         Bug::ProgressTooEarly => watches::PROGRESS,
         Bug::ProgressBelowStart => watches::MONOTONIC,
-        Bug::LeaseTimeNotBegunAnew => leases::NEVER_EARLY,
-        Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot => leases::GONE,
+        Bug::LeaseTimeNotBegunAnew | Bug::RenewalNotLogged => leases::NEVER_EARLY,
+        Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot | Bug::IdleTimesNotLearned => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
         _ => return None,
     })

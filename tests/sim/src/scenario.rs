@@ -11,13 +11,13 @@ use madsim::runtime::{Handle, NodeHandle};
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::holder::Holder;
-use crate::nemesis;
 use crate::network::Weather;
 use crate::oracle::Oracle;
 use crate::scenarios;
 use crate::settings::Settings;
 use crate::watcher::Watcher;
 use crate::world::{Violation, lock};
+use crate::{chance, nemesis, version};
 
 /// Time for faults that are under way to end.
 const CALM_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,13 +58,37 @@ pub struct Run {
 }
 
 impl Run {
-    /// Forms the cluster.
+    /// Forms the cluster. Most clusters get the newest version, at once or in the middle of the run.
     ///
     /// # Errors
     /// If it does not come into being.
     pub async fn form(&self) -> Result<(), Violation> {
         self.cluster.form().await.map_err(|reason| {
             Violation::new("liveness", "the cluster was not formed", "it is formed without faults", reason)
+        })?;
+        if let Some(after_ms) = chance::one_of(&[None, Some(0), Some(0), Some(4_000)]) {
+            let cluster = self.cluster.clone();
+            tokio::spawn(async move {
+                madsim::time::sleep(Duration::from_millis(after_ms)).await;
+                version::raise(&cluster).await;
+            });
+        }
+        Ok(())
+    }
+
+    /// Forms a cluster of the newest version.
+    ///
+    /// # Errors
+    /// If it does not come into being.
+    pub async fn form_newest(&self) -> Result<(), Violation> {
+        self.form().await?;
+        tokio::time::timeout(LIVENESS_TIMEOUT, version::raise(&self.cluster)).await.map_err(|_| {
+            Violation::new(
+                "liveness",
+                "the cluster version was not raised",
+                "it is raised without faults",
+                "",
+            )
         })
     }
 

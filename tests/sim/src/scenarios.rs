@@ -7,6 +7,8 @@ pub mod liveness;
 mod mixed;
 mod partitions;
 mod purges;
+mod short_terms;
+mod sites;
 mod slow_disks;
 
 use crate::scenario::Scenario;
@@ -19,5 +21,7 @@ pub const ALL: &[Scenario] = &[
     purges::SCENARIO,
     partitions::SCENARIO,
     slow_disks::SCENARIO,
+    sites::SCENARIO,
+    short_terms::SCENARIO,
     hiqlite_flow::SCENARIO,
 ];

@@ -14,7 +14,7 @@ use aspen_model::NodeId;
 use super::{Event, Invariant, Known, Mark, View};
 use crate::world::Violation;
 
-const NAME: &str = "committed entries are immutable and on a quorum";
+pub const NAME: &str = "committed entries are immutable and on a quorum";
 
 /// See the module.
 #[derive(Default)]

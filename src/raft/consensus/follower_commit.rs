@@ -1,0 +1,164 @@
+//! With three voters, a follower finds out by itself that an entry is committed, a round trip before the leader can say so.
+//!
+//! The leader announces how far it has flushed its log. What a follower has flushed too is on a majority's disks. The
+//! follower then raises its commit index as if the leader had told it to. See ADR 0051.
+//!
+//! # Invariants
+//! - A follower commits only an entry of the leader's term, which both have flushed under that leader's vote.
+//! - The leader announces nothing while the membership changes.
+//! - The leader records an entry before it announces it, so that its reads wait for every write that a follower may have
+//!   acknowledged.
+
+use std::sync::{Mutex, MutexGuard};
+
+use aspen_model::NodeId;
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
+use aspen_store::types::{LogId, StoredMembership, TypeConfig, Vote};
+use openraft::alias::LeaderIdOf;
+use openraft::raft::{AppendEntriesRequest, FlushPoint};
+use openraft::{RaftState, ServerState};
+use tokio::sync::mpsc;
+
+use crate::RaftHandle;
+
+/// The number of voters of which the leader and any follower are a majority.
+const VOTER_COUNT: usize = 3;
+
+/// The last entry that this node has announced as the leader.
+#[derive(Debug, Default)]
+pub struct Announced(Mutex<Option<LogId>>);
+
+impl Announced {
+    /// The index up to which followers of this leader may have committed.
+    pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
+        self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
+    }
+
+    pub(crate) fn record(&self, flushed: LogId) {
+        #[cfg(madsim)]
+        if planted::has(Bug::AnnouncementForgotten) {
+            return;
+        }
+        let mut announced = self.lock();
+        *announced = announced.max(Some(flushed));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<LogId>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// Whether the followers of such a membership can commit.
+pub(crate) fn is_possible(membership: &StoredMembership) -> bool {
+    matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == VOTER_COUNT)
+}
+
+/// The entry that a flush of this node lets it announce, and the voters to tell. `state` must be newer than the flush,
+/// so that its membership is not older than the entry.
+pub(crate) fn announcement(
+    state: &RaftState<TypeConfig>,
+    flush: &FlushPoint<TypeConfig>,
+) -> Option<(LogId, Vec<NodeId>)> {
+    let (flushed, memberships) = (own_entry(flush)?, &state.membership_state);
+    if state.server_state != ServerState::Leader || *state.vote_ref() != flush.vote {
+        return None;
+    }
+    let (membership, leader) = (memberships.effective(), flushed.leader_id.node_id);
+    let is_settled = membership.log_id() == memberships.committed().log_id();
+    #[cfg(madsim)]
+    let (membership, is_settled) = match planted::has(Bug::CommitByOldVoters) {
+        true => (memberships.committed(), true),
+        false => (membership, is_settled),
+    };
+    #[cfg(madsim)]
+    let flushed =
+        state.log_ids.last().copied().filter(|_| planted::has(Bug::LeaderNotFlushed)).unwrap_or(flushed);
+    let others: Vec<NodeId> = membership.voter_ids().filter(|voter| *voter != leader).collect();
+    let leader_votes = others.len() < VOTER_COUNT;
+    (is_settled && is_possible(membership) && leader_votes).then_some((flushed, others))
+}
+
+/// The last flushed entry, if it is of the leader under whose vote it was flushed.
+fn own_entry(flush: &FlushPoint<TypeConfig>) -> Option<LogId> {
+    flush.last_log_id.filter(|last| flush.vote == vote_of(*last))
+}
+
+fn vote_of(entry: LogId) -> Vote {
+    Vote::new_committed(entry.leader_id.term, entry.leader_id.node_id)
+}
+
+/// The last entry that both the leader and this follower have flushed.
+fn flushed_on_both(announced: LogId, flush: &FlushPoint<TypeConfig>) -> Option<LogId> {
+    let own = own_entry(flush).filter(|own| own.leader_id == announced.leader_id)?;
+    #[cfg(madsim)]
+    if planted::has(Bug::FollowerNotFlushed) {
+        return Some(announced);
+    }
+    Some(own.min(announced))
+}
+
+/// Commits what the leader announces, as far as this node has flushed it. It ends with the channel or with Raft.
+pub(crate) async fn follow(raft: RaftHandle, mut announcements: mpsc::Receiver<LogId>) {
+    let (mut flushes, mut announced, mut committed) = (raft.watch_log_progress(), None, None);
+    loop {
+        let is_behind = announced > committed;
+        tokio::select! {
+            biased;
+            next = announcements.recv() => match next {
+                Some(next) => announced = announced.max(Some(next)),
+                None => return,
+            },
+            changed = flushes.changed(), if is_behind => if changed.is_err() {
+                return;
+            },
+        }
+        let (Some(entry), Some(flush)) = (announced, flushes.get()) else { continue };
+        if flush.vote > vote_of(entry) {
+            announced = None;
+        } else if let Some(both) = flushed_on_both(entry, &flush).filter(|both| Some(*both) > committed) {
+            committed = Some(both);
+            let (raft, vote) = (raft.clone(), vote_of(both));
+            let request = AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                leader_commit: committed,
+                entries: Vec::new(),
+            };
+            // Raft commits at once, but answers only after its next flush. If it has stopped, its actor reports that.
+            tokio::spawn(async move { raft.append_entries(request).await.ok() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::testing::log_id;
+
+    use super::*;
+
+    fn entry(term: u64, index: u64) -> LogId {
+        log_id::<TypeConfig>(term, NodeId(1), index)
+    }
+
+    #[test]
+    fn a_follower_commits_only_what_both_have_flushed_in_the_term_of_the_entry() {
+        let commits = |vote_term, last| {
+            let flush = FlushPoint::new(Vote::new_committed(vote_term, NodeId(1)), Some(last));
+            flushed_on_both(entry(3, 10), &flush)
+        };
+        assert_eq!(commits(3, entry(3, 12)), Some(entry(3, 10)));
+        assert_eq!(commits(3, entry(3, 8)), Some(entry(3, 8)));
+        assert_eq!(commits(3, entry(2, 7)), None, "a majority does not commit an entry of an earlier term");
+        assert_eq!(commits(5, entry(3, 10)), None, "a later leader brought it, and another may replace it");
+        assert_eq!(commits(5, entry(5, 12)), None);
+    }
+
+    #[test]
+    fn an_announcement_counts_only_in_its_own_term() {
+        let announced = Announced::default();
+        [entry(3, 10), entry(3, 9)].into_iter().for_each(|flushed| announced.record(flushed));
+        assert_eq!(announced.index_under(&entry(3, 0).leader_id), Some(10));
+        assert_eq!(announced.index_under(&entry(5, 0).leader_id), None, "the log may be shorter by now");
+    }
+}

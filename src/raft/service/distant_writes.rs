@@ -1,0 +1,134 @@
+//! Writes at a distant follower, which take one round trip to the leader instead of two.
+//!
+//! The follower gives the write a nonce. While the leader holds such a write, it announces its flushes, so that the
+//! follower commits and applies the write by itself (`consensus/follower_commit.rs`). The leader's reply still comes, and
+//! counts if it comes first.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::request::Op;
+use aspen_model::{ClusterVersion, Request};
+use aspen_store::awaited_writes::AwaitedWrite;
+use aspen_store::types::LogId;
+use tokio::sync::mpsc;
+
+use super::replica::Replica;
+use crate::RaftHandle;
+use crate::consensus::staleness::Freshness;
+use crate::consensus::{follower_commit, observe};
+use crate::forward::{ForwardRequest, Forwarder};
+
+/// Counts the writes that a follower has answered from its own state.
+pub(super) const ANSWERED_TOTAL: &str = "aspen_raft_follower_answered_writes_total";
+
+/// The round trip from which a follower is distant. On one network, announcements would cost more than they save.
+const DISTANT_FROM: Duration = Duration::from_millis(5);
+
+/// Round trips of which the shortest counts. The others may have waited behind writes.
+const ROUND_TRIPS_KEPT_COUNT: usize = 16;
+
+/// Announcements that wait at a follower. Further ones are dropped, which only delays a commit.
+const ANNOUNCEMENTS_MAX_COUNT: usize = 256;
+
+/// Time for an announcement to leave. After it, the leader's own commit would arrive as soon.
+const ANNOUNCEMENT_TIMEOUT_MS: u64 = 200;
+
+/// Both sides of such writes.
+pub(super) struct DistantWrites {
+    replica: Arc<Replica>,
+    /// The last round trips to the leader.
+    round_trips: Mutex<VecDeque<Duration>>,
+    announcements: mpsc::Sender<LogId>,
+    /// Writes with a nonce that this node holds as the leader.
+    held: Arc<AtomicUsize>,
+    wake_announcer: mpsc::Sender<()>,
+}
+
+/// Keeps the leader announcing its flushes.
+pub(super) struct Announcing<'a>(&'a AtomicUsize);
+
+impl Drop for Announcing<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl DistantWrites {
+    /// Starts a task for each side. They end when this is dropped.
+    pub(super) fn start(replica: Arc<Replica>, forwarder: Arc<dyn Forwarder>) -> Self {
+        metrics::counter!(ANSWERED_TOTAL).increment(0);
+        let (announcements, heard) = mpsc::channel(ANNOUNCEMENTS_MAX_COUNT);
+        tokio::spawn(follower_commit::follow(replica.raft.clone(), heard));
+        let ((wake_announcer, woken), held) = (mpsc::channel(1), Arc::<AtomicUsize>::default());
+        let (raft, freshness) = (replica.raft.clone(), replica.freshness.clone());
+        tokio::spawn(announce(raft, freshness, forwarder, held.clone(), woken));
+        Self { replica, round_trips: Mutex::default(), announcements, held, wake_announcer }
+    }
+
+    pub(super) fn note_round_trip(&self, round_trip: Duration) {
+        let mut round_trips = self.round_trips();
+        round_trips.push_front(round_trip);
+        round_trips.truncate(ROUND_TRIPS_KEPT_COUNT);
+    }
+
+    /// Registers a write if this node is a distant follower that can commit. Writes that change what the leader decides
+    /// by, such as rights or the end of a lease, are answered only by the leader.
+    pub(super) fn register(&self, request: &Request) -> Option<AwaitedWrite<'_>> {
+        let Replica { raft, reader, .. } = &*self.replica;
+        let is_eligible =
+            matches!(request.op(), Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_))
+                && self.round_trips().iter().min().is_some_and(|shortest| *shortest >= DISTANT_FROM)
+                && observe::look(raft, |metrics| {
+                    metrics.state == openraft::ServerState::Follower
+                        && follower_commit::is_possible(&metrics.membership_config)
+                })
+                && self.replica.cluster_version().is_ok_and(|version| version >= ClusterVersion::THIRD);
+        is_eligible.then(|| reader.awaited_writes().register())
+    }
+
+    /// Announces this leader's flushes until the result is dropped.
+    pub(super) fn announce(&self) -> Announcing<'_> {
+        self.held.fetch_add(1, Ordering::Relaxed);
+        // If the channel is full, the task will wake anyway.
+        self.wake_announcer.try_send(()).ok();
+        Announcing(&self.held)
+    }
+
+    /// Takes the leader's announcement.
+    pub(super) fn leader_flushed(&self, entry: LogId) {
+        self.announcements.try_send(entry).ok();
+    }
+
+    fn round_trips(&self) -> MutexGuard<'_, VecDeque<Duration>> {
+        self.round_trips.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// Tells both other voters of each flush while writes are held. The one that did not forward them needs it for its reads,
+/// which wait for all that was announced.
+async fn announce(
+    raft: RaftHandle,
+    freshness: Arc<Freshness>,
+    forwarder: Arc<dyn Forwarder>,
+    held: Arc<AtomicUsize>,
+    mut woken: mpsc::Receiver<()>,
+) {
+    let mut flushes = raft.watch_log_progress();
+    while woken.recv().await.is_some() {
+        while held.load(Ordering::Relaxed) > 0 {
+            let Ok(flush) = flushes.next().await else { return };
+            let decided = raft.with_raft_state(move |state| follower_commit::announcement(state, &flush?));
+            let Ok(Some((flushed, voters))) = decided.await else { continue };
+            freshness.announced.record(flushed);
+            for voter in voters.into_iter().filter(|voter| freshness.quorum.is_responsive(*voter)) {
+                let (forwarder, request) = (forwarder.clone(), ForwardRequest::LeaderFlushed(flushed));
+                tokio::spawn(
+                    async move { forwarder.forward(voter, request, ANNOUNCEMENT_TIMEOUT_MS).await.ok() },
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The writes that this node has forwarded, and whose replies it takes from its own state machine.
+//!
+//! Every replica computes the same reply, so a follower that applies a write before the leader's reply arrives can answer
+//! its client at once. It recognizes the write by the nonce in the request.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard};
+
+use aspen_model::Reply;
+use openraft::storage::ApplyResponder;
+use tokio::sync::oneshot;
+
+use crate::types::{Applied, TypeConfig};
+
+/// A write's log index and its reply.
+type Written = (u64, Reply);
+
+/// The waiting writes by their nonces. Each belongs to a client's request, so their limit holds here too.
+#[derive(Debug, Default)]
+pub struct AwaitedWrites(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
+
+impl AwaitedWrites {
+    /// Draws a nonce, and waits for the request that has it until the result is dropped.
+    pub fn register(&self) -> AwaitedWrite<'_> {
+        let (nonce, (sender, written)) = (rand::random_range(1..=u64::MAX), oneshot::channel());
+        self.lock().insert(nonce, sender);
+        AwaitedWrite { all: self, nonce, written }
+    }
+
+    /// Who waits for the request at a log index, if anyone does.
+    pub(crate) fn responder(&self, nonce: u64, index: u64) -> Option<Responder> {
+        if nonce == 0 {
+            return None;
+        }
+        self.lock().remove(&nonce).map(|sender| Responder::Follower { index, sender })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Written>>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// One write that is waited for.
+#[derive(Debug)]
+pub struct AwaitedWrite<'a> {
+    all: &'a AwaitedWrites,
+    nonce: u64,
+    written: oneshot::Receiver<Written>,
+}
+
+impl AwaitedWrite<'_> {
+    /// The nonce that the request must have.
+    pub fn nonce(&self) -> u64 {
+        self.nonce
+    }
+
+    /// The log index and the reply, once this node has applied the write. None if it was refused: what a refusal means
+    /// depends on earlier attempts, which only the caller knows. It never returns if a snapshot brings the write.
+    pub async fn applied(mut self) -> Option<Written> {
+        (&mut self.written).await.ok()
+    }
+}
+
+impl Drop for AwaitedWrite<'_> {
+    fn drop(&mut self) {
+        self.all.lock().remove(&self.nonce);
+    }
+}
+
+/// Takes the result of an entry.
+pub(crate) enum Responder {
+    /// This node has proposed the entry as the leader.
+    Raft(ApplyResponder<TypeConfig>),
+    /// This node has forwarded it.
+    Follower { index: u64, sender: oneshot::Sender<Written> },
+}
+
+impl Responder {
+    pub(crate) fn send(self, result: Applied) {
+        match (self, result) {
+            (Self::Raft(responder), result) => responder.send(result),
+            // The client may have gone.
+            (Self::Follower { index, sender }, Applied::Request(Ok(reply))) => {
+                sender.send((index, reply)).ok();
+            }
+            (Self::Follower { .. }, _) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::KvError;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_write_gets_its_own_reply_once_and_no_refusal() {
+        let all = AwaitedWrites::default();
+        let (written, refused, abandoned) = (all.register(), all.register(), all.register().nonce());
+        let reply = Reply { revision: 7, ..Reply::default() };
+        all.responder(refused.nonce(), 3).unwrap().send(Applied::Request(Err(KvError::LeaseNotFound)));
+        all.responder(written.nonce(), 4).unwrap().send(Applied::Request(Ok(reply.clone())));
+        assert!(all.responder(written.nonce(), 5).is_none(), "a retry has the same nonce");
+        assert!(all.responder(abandoned, 6).is_none());
+        assert_eq!(written.applied().await, Some((4, reply)));
+        assert_eq!(refused.applied().await, None);
+    }
+}
