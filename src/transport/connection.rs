@@ -8,4 +8,5 @@ pub(crate) mod hello;
 pub mod left_on_relay;
 pub(crate) mod links;
 pub(crate) mod rate_limit;
+pub(crate) mod stall;
 pub mod standby;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A peer that cannot be reached is an error, never a granted pre-vote.
-//! - A stream of appends whose answers stop coming is given up, and its connection closed.
+//! - A stream of appends whose answers and data stop moving is given up, and its connection closed.
 //! - A peer is dialed for appends only once there is a request for it, which Raft holds back for the
 //!   time of its backoff.
 
@@ -37,6 +37,7 @@ use super::append_stream::{
 use super::heartbeat::HeartbeatLine;
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
+use crate::connection::stall::stalled;
 use crate::wire::messages::{CastPreVote, CastVote, HandOver, RaftRpcProtocol};
 
 /// A stream without requests ends after this time. Raft looks then whether it still has the right ones to
@@ -185,9 +186,10 @@ impl AppendPipe {
         // Never dropped before it is done: a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
         let mut look = tokio::time::interval(self.stall.min(IDLE) / LOOKS);
-        // When it began to wait, and when it first saw that there is something to wait for.
         let began = Instant::now();
-        let mut owed_since = None;
+        // It runs from the first look that finds something to wait for.
+        let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
+        let mut is_owed = false;
         loop {
             tokio::select! {
                 biased;
@@ -202,16 +204,15 @@ impl AppendPipe {
                         Err(error) => Some(Err(unreachable(&error))),
                     };
                 }
-                _ = look.tick() => {
-                    let is_owed = self.sent.load(Ordering::Acquire) > self.received || self.pump.is_finished();
-                    if !is_owed {
-                        if began.elapsed() >= IDLE {
-                            return None;
-                        }
-                    } else if owed_since.get_or_insert_with(Instant::now).elapsed() >= self.stall {
-                        self.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
-                        return Some(Err(broken("the peer stopped answering")));
+                _ = look.tick(), if !is_owed => {
+                    is_owed = self.sent.load(Ordering::Acquire) > self.received || self.pump.is_finished();
+                    if !is_owed && began.elapsed() >= IDLE {
+                        return None;
                     }
+                }
+                () = &mut stall, if is_owed => {
+                    self.connection.close(VarInt::from_u32(STALLED), b"the peer stopped answering");
+                    return Some(Err(broken("the peer stopped answering")));
                 }
             }
         }

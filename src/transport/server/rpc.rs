@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::dialer::Dialer;
+use crate::connection::stall::stalled;
 use crate::discovery::gossip::Gossip;
 use crate::discovery::nat;
 use crate::handlers::Handlers;
@@ -84,7 +85,9 @@ impl RpcServer {
             return forward::serve(send, recv, &*handlers.forward).await;
         }
         let sent = match request.with_remote_channels(recv, send) {
-            RaftRpcMessage::Append(request) => return append(&self.rollback, request, handlers).await,
+            RaftRpcMessage::Append(request) => {
+                return append(&self.rollback, connection.clone(), request, handlers).await;
+            }
             RaftRpcMessage::ForwardMany(_) => unreachable!("its messages are read one by one"),
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
@@ -149,27 +152,28 @@ type Requests = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>;
 /// Feeds a stream of append-entries to Raft, and its results back, in order.
 async fn append(
     rollback: &RollbackWatch,
+    connection: Connection,
     request: WithChannels<AppendStream, RaftRpcProtocol>,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let WithChannels { tx, rx, .. } = request;
     let disk = handlers.disk;
     let requests = futures::stream::unfold(rx, move |mut rx: Requests| {
-        let disk = disk.clone();
+        let (disk, connection) = (disk.clone(), connection.clone());
         async move {
             // The leader ends a stream that has nothing to do. What is left then is half a message.
             let abandoned = Duration::from_millis(STREAM_ABANDONED_MS);
-            let request = match tokio::time::timeout(abandoned, rx.recv()).await {
-                Ok(Ok(request)) => request?,
-                Ok(Err(error)) => {
-                    tracing::debug!("a stream of appends failed: {error}");
-                    return None;
-                }
-                Err(_) => {
+            let received = tokio::select! {
+                biased;
+                received = rx.recv() => received,
+                () = stalled(&connection, abandoned) => {
                     tracing::debug!("a stream of appends was abandoned");
                     return None;
                 }
             };
+            let request = received
+                .inspect_err(|error| tracing::debug!("a stream of appends failed: {error}"))
+                .ok()??;
             // Heartbeats pass, so that the leader is not lost; it sends the entries again later.
             if !request.entries.is_empty() && !disk.room_for_entries(payload_bytes(&request)).await {
                 return None;

@@ -1,4 +1,4 @@
-//! A new member gets its snapshot over a slow link.
+//! A new member gets its snapshot and its log over a slow link.
 
 use aspen_model::Role;
 use aspen_raft::consensus::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
@@ -62,4 +62,22 @@ async fn new_member_needs_one_snapshot_although_it_is_killed_and_writes_go_on() 
     assert_eq!(member.log().matches("arrived from the leader").count(), 1, "{}", member.log());
     assert!(member.figure(RECEIVED) < 7.0 * MB, "of more than 8 MB, it got {}", member.figure(RECEIVED));
     eventually("snapshots are made again", async || leader.status().await.snapshot_index > in_transfer).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn append_that_takes_longer_than_any_timeout_arrives() {
+    let Some(hosts) = Hosts::make(2, "append_that_takes_longer_than_any_timeout_arrives") else { return };
+    let dir = hosts.dir();
+    let mut leader = hosts[0].node(1, dir.path(), &[]);
+    leader.start_serving();
+    for number in 0..4 {
+        leader.put(&format!("large/{number}"), &"x".repeat(1_000_000));
+    }
+    // One message has all four values, and takes 13 s.
+    hosts[0].limit_rate("2500kbit");
+    let ticket = leader.post("/tickets", &json!({})).ok();
+    let mut member = hosts[1].node(2, dir.path(), &["--join", ticket["ticket"].as_str().unwrap()]);
+    member.start();
+    wait_until("it votes", || leader.log().contains("was promoted to voter"));
+    assert_eq!(member.value("large/3").map(|value| value.len()), Some(1_000_000));
 }
