@@ -101,12 +101,13 @@ impl LeaseKeeper {
         asker: Option<(NodeId, Vote)>,
     ) -> Attempt<ForwardReply> {
         let (renewed_at, clock) = (Instant::now(), self.replica.reader.leases());
+        let renew = |id: &i64| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs());
+        // No lease expires while its renewal waits, perhaps for another lease of the same round.
+        ids.iter().for_each(|id| _ = renew(id));
         let last_applied = match self.confirm_for(ids, asker).await {
             Ok(last_applied) => last_applied,
             Err(refused) => return refused,
         };
-        let ttls_s =
-            ids.iter().map(|id| clock.renew(*id, renewed_at).map_or(0, |ttl| ttl.as_secs())).collect();
         let idle = clock.idle_among(ids);
         if !idle.is_empty() {
             let request = Request { renewed_leases: idle, ..Request::new(Op::Noop(Noop {})) };
@@ -114,7 +115,8 @@ impl LeaseKeeper {
                 return Attempt::NotDelivered(reason);
             }
         }
-        Attempt::Done(Ok(ForwardReply::LeasesRenewed(ttls_s)))
+        // After the last wait, in which a lease may have ended.
+        Attempt::Done(Ok(ForwardReply::LeasesRenewed(ids.iter().map(renew).collect())))
     }
 
     pub(super) async fn lease_time_here(&self, id: i64) -> Attempt<ForwardReply> {
