@@ -9,6 +9,7 @@
 //! - The leader records an entry before it announces it, so that its reads wait for every write that a follower may have
 //!   acknowledged.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use aspen_model::NodeId;
@@ -20,19 +21,50 @@ use openraft::raft::{AppendEntriesRequest, FlushPoint};
 use openraft::{RaftState, ServerState};
 use tokio::sync::mpsc;
 
+use super::membership::matched_index;
+use super::observe::Metrics;
 use crate::RaftHandle;
 
 /// The number of voters of which the leader and any follower are a majority.
 const VOTER_COUNT: usize = 3;
 
+/// The backlog above which nothing is announced, because reads would wait for all of it.
+const BACKLOG_MAX_BYTES: usize = 512 * 1024;
+
 /// The last entry that this node has announced as the leader.
 #[derive(Debug, Default)]
-pub struct Announced(Mutex<Option<LogId>>);
+pub struct Announced {
+    last: Mutex<Option<LogId>>,
+    /// The writes that this leader has proposed and not applied yet.
+    backlog_bytes: AtomicUsize,
+}
+
+/// Counts a write towards the backlog until it is dropped.
+pub(crate) struct InBacklog<'a>(&'a Announced, usize);
+
+impl Drop for InBacklog<'_> {
+    fn drop(&mut self) {
+        self.0.backlog_bytes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
 
 impl Announced {
     /// The index up to which followers of this leader may have committed.
     pub fn index_under(&self, leader: &LeaderIdOf<TypeConfig>) -> Option<u64> {
         self.lock().filter(|announced| announced.leader_id == *leader).map(|announced| announced.index)
+    }
+
+    pub(crate) fn propose(&self, bytes: usize) -> InBacklog<'_> {
+        self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
+        InBacklog(self, bytes)
+    }
+
+    /// Whether the leader's whole log is likely to be committed within a round trip: it is short, and one of these voters
+    /// has everything that is committed.
+    pub(crate) fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
+        let committed = metrics.local_committed.map(|committed| committed.index);
+        self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
+            && voters.iter().any(|voter| matched_index(metrics, *voter) >= committed)
     }
 
     pub(crate) fn record(&self, flushed: LogId) {
@@ -45,7 +77,7 @@ impl Announced {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<LogId>> {
-        self.0.lock().expect("no code panics while it holds this lock")
+        self.last.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -152,6 +184,18 @@ mod tests {
         assert_eq!(commits(3, entry(2, 7)), None, "a majority does not commit an entry of an earlier term");
         assert_eq!(commits(5, entry(3, 10)), None, "a later leader brought it, and another may replace it");
         assert_eq!(commits(5, entry(5, 12)), None);
+    }
+
+    #[test]
+    fn nothing_is_announced_that_reads_would_wait_long_for() {
+        let (announced, mut metrics) = (Announced::default(), Metrics::new_initial(NodeId(1)));
+        metrics.local_committed = Some(entry(3, 10));
+        metrics.replication = Some([(NodeId(2), Some(entry(3, 10))), (NodeId(3), Some(entry(3, 4)))].into());
+        assert!(!announced.commits_soon(&metrics, &[NodeId(3)]), "the only voter that answers lags");
+        let large = announced.propose(BACKLOG_MAX_BYTES + 1);
+        assert!(!announced.commits_soon(&metrics, &[NodeId(2), NodeId(3)]));
+        drop(large);
+        assert!(announced.commits_soon(&metrics, &[NodeId(2), NodeId(3)]));
     }
 
     #[test]

@@ -121,9 +121,13 @@ async fn announce(
         while held.load(Ordering::Relaxed) > 0 {
             let Ok(flush) = flushes.next().await else { return };
             let decided = raft.with_raft_state(move |state| follower_commit::announcement(state, &flush?));
-            let Ok(Some((flushed, voters))) = decided.await else { continue };
+            let Ok(Some((flushed, mut voters))) = decided.await else { continue };
+            voters.retain(|voter| freshness.quorum.is_responsive(*voter));
+            if !observe::look(&raft, |metrics| freshness.announced.commits_soon(metrics, &voters)) {
+                continue;
+            }
             freshness.announced.record(flushed);
-            for voter in voters.into_iter().filter(|voter| freshness.quorum.is_responsive(*voter)) {
+            for voter in voters {
                 let (forwarder, request) = (forwarder.clone(), ForwardRequest::LeaderFlushed(flushed));
                 tokio::spawn(
                     async move { forwarder.forward(voter, request, ANNOUNCEMENT_TIMEOUT_MS).await.ok() },

@@ -42,6 +42,7 @@ impl Leader {
             Ok(room) => room,
             Err(refused) => return refused,
         };
+        let _in_backlog = self.replica.freshness.announced.propose(proposal.0.len());
         match self.proposals.write(proposal).await {
             Some(Ok(written)) => match written.data {
                 Applied::Request(result) => {
