@@ -90,6 +90,10 @@ impl Replica {
         observe::look(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.member_and_term().1
+    }
+
     /// Whether this node leads, and a majority has lately followed it.
     pub fn is_leader(&self) -> bool {
         self.route() == Route::Local

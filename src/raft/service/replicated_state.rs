@@ -34,12 +34,7 @@ impl ReplicatedState {
     pub(super) fn start(router: Arc<Router>) -> Self {
         let confirming = router.clone();
         let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
-        Self {
-            replica: router.replica.clone(),
-            lag: Lag::new(router.replica.reader.clone()),
-            router,
-            read_index,
-        }
+        Self { replica: router.replica.clone(), lag: Lag::new(router.replica.clone()), router, read_index }
     }
 
     /// Waits until this node has applied all that was committed when the call began.
@@ -96,8 +91,23 @@ impl ReplicatedState {
         if skips_confirmation() {
             return Ok(());
         }
-        let index = self.confirmed_index(until).await?;
-        self.replica.read_in_time(until, self.replica.reader.applied(index)).await?;
+        let replica = &self.replica;
+        loop {
+            let (term, index) = (replica.term(), self.confirmed_index(until).await?);
+            // An entry that the leader has only announced may be lost with it.
+            let applied = async {
+                let pause = Duration::from_millis(replica.timings.heartbeat_interval_ms);
+                while tokio::time::timeout(pause, replica.reader.applied(index)).await.is_err() {
+                    if replica.term() != term {
+                        return false;
+                    }
+                }
+                true
+            };
+            if replica.read_in_time(until, applied).await? {
+                break;
+            }
+        }
         self.note_caught_up();
         Ok(())
     }
