@@ -25,7 +25,7 @@ pub enum LeaderRead {
         auth_revision: u64,
     },
     /// The same, with the first step of a query.
-    Begin { auth_revision: u64, query: SentQuery },
+    Begin { auth_revision: u64, query: Box<SentQuery> },
     /// Return the next keys, up to `max_bytes`.
     Next { at: Position, max_bytes: u64 },
     /// Measure all keys that are left, without moving the cursor. Stop above `max_bytes`.

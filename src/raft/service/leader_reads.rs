@@ -115,7 +115,18 @@ impl LeaderReads {
 
     /// Asks the leader once for the first step of a query.
     pub(super) async fn begin(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<Asked<Found>> {
-        let request = LeaderRead::Begin { auth_revision: self.auth_revision(), query };
+        // In a task, so that the leader's cursor is closed even if the caller no longer waits for it.
+        let reads = self.clone();
+        let found = tokio::spawn(async move { reads.open(query, until).await }).await.ok()??;
+        if let Ok(found) = &found {
+            self.state.lag.show(found.revision);
+            metrics::counter!("aspen_reads_through_leader_total").increment(1);
+        }
+        Some(found)
+    }
+
+    async fn open(self: &Arc<Self>, query: SentQuery, until: Instant) -> Option<Asked<Found>> {
+        let request = LeaderRead::Begin { auth_revision: self.auth_revision(), query: Box::new(query) };
         let (leader, reply) = self.ask_leader(request, until).await?;
         let (head, begun) = match reply {
             Ok(LeaderReadReply::Begun(head, begun)) => (head, begun),
@@ -128,8 +139,6 @@ impl LeaderReads {
         let cursor =
             begun.missing.as_ref().map(|(id, _)| Arc::new(Cursor { reads: self.clone(), leader, id: *id }));
         let revision = self.adopt(head)?;
-        self.state.lag.show(revision);
-        metrics::counter!("aspen_reads_through_leader_total").increment(1);
         Some(Ok(Found { revision, begun, cursor }))
     }
 

@@ -68,7 +68,7 @@ impl ServedReads {
                 self.state.await_linearizable(deadline()).await?;
                 Ok(LeaderReadReply::Head(self.head(self.state.replica.reader.revision(), auth_revision)?))
             }
-            LeaderRead::Begin { auth_revision, query } => self.begin(query, auth_revision).await,
+            LeaderRead::Begin { auth_revision, query } => self.begin(*query, auth_revision).await,
             LeaderRead::Next { at, max_bytes } => {
                 let mut keys = self.keys_at(at, Option::take)?;
                 let (kvs, share) = keys.next_within(clamped(max_bytes, MESSAGE_MAX_BYTES)).await?;

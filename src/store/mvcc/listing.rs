@@ -145,7 +145,7 @@ impl Listing {
             more,
             count,
             needs_bytes: needs_bytes.map(|bytes| bytes as usize),
-            measured_bytes: measured_bytes.map(|bytes| bytes.min(u32::MAX.into()) as usize),
+            measured_bytes: measured_bytes.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX) as usize),
             ..Self::new(RangeRequest::default(), Change::after(Revision(0)))
         }
     }
