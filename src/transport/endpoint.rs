@@ -1,6 +1,7 @@
 //! This node's iroh endpoint: its key, its addresses, and the keys that it admits.
 
 pub mod allowlist;
+mod congestion;
 mod mdns;
 pub(crate) mod observed;
 pub mod quic;

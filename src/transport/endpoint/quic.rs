@@ -1,15 +1,22 @@
 //! QUIC's timeouts and flow control, for admitted peers and for unknown ones.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt};
 
+use super::congestion::ByDistance;
+
 /// Streams that one peer may have open at a time on one connection.
 pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 
-/// Unread bytes that an admitted peer may have sent on all streams of a connection. A dozen streams need
-/// less.
+/// Unread bytes that an admitted peer may have sent on all streams of a connection. Eight busy streams
+/// need less.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+
+/// Unread bytes on one stream: 100 Mbit/s for two round trips of 80 ms, as the repair of a lost packet takes. It must stay
+/// below 2,048 packets of the least size, because noq closes a connection whose stream has buffered more.
+const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
 /// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
 /// which shows that it did not wait for the answer.
@@ -83,8 +90,9 @@ pub(crate) fn let_loose(connection: &Connection) {
 
 pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
     let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
-    // The stream receive window keeps its default: larger ones have killed connections.
     QuicTransportConfig::builder()
+        .congestion_controller_factory(Arc::new(ByDistance))
+        .stream_receive_window(VarInt::from_u32(WIRE_STREAM_WINDOW_BYTES))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(timeouts.keep_alive)
         .default_path_max_idle_timeout(timeouts.path_idle)

@@ -1,0 +1,170 @@
+//! Congestion control: CUBIC on one network, and between sites BBR that does not take random loss for congestion.
+//!
+//! Both of noq's controllers slow down after single lost packets, so a link with 0.5 % loss carries a fraction of its
+//! rate. BBR needs no loss to find the rate, so it is told of loss only once the loss rate is high. On one network it is
+//! slower than CUBIC, because it nearly stops for 200 ms every few seconds to measure the round trip.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use noq_proto::RttEstimator;
+use noq_proto::congestion::{Bbr3Config, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+
+/// A path with a shorter round trip is on one network.
+const LOCAL_ROUND_TRIP_MAX: Duration = Duration::from_millis(5);
+
+/// The share of lost packets from which loss means congestion. BBR applies the same share to each single round trip.
+const CONGESTED_LOSS_RATE: f64 = 0.02;
+
+/// The weight of one packet in the loss rate. Eleven lost packets in a row exceed the rate on a clean link.
+const PACKET_WEIGHT: f64 = 1.0 / 512.0;
+
+/// Makes the controller of each path.
+#[derive(Debug)]
+pub(super) struct ByDistance;
+
+impl ControllerFactory for ByDistance {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(PathController::new(now, mtu))
+    }
+}
+
+/// It begins with BBR, which needs to have seen every packet. CUBIC can take over at any time.
+#[derive(Debug)]
+struct PathController {
+    inner: Box<dyn Controller>,
+    is_local: bool,
+    mtu: u16,
+    /// A moving average over the last packets.
+    loss_rate: f64,
+}
+
+impl PathController {
+    fn new(now: Instant, mtu: u16) -> Self {
+        Self { inner: Arc::new(Bbr3Config::default()).build(now, mtu), is_local: false, mtu, loss_rate: 0.0 }
+    }
+
+    fn note_delivery(&mut self, now: Instant, shortest_round_trip: Duration) {
+        self.loss_rate -= self.loss_rate * PACKET_WEIGHT;
+        if !self.is_local && shortest_round_trip < LOCAL_ROUND_TRIP_MAX {
+            (self.inner, self.is_local) = (Arc::new(CubicConfig::default()).build(now, self.mtu), true);
+        }
+    }
+
+    fn heeds_loss(&self) -> bool {
+        self.is_local || self.loss_rate >= CONGESTED_LOSS_RATE
+    }
+}
+
+impl Controller for PathController {
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        pn: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        self.note_delivery(now, rtt.min());
+        self.inner.on_ack(now, sent, bytes, pn, app_limited, rtt);
+    }
+
+    fn on_packet_lost(&mut self, lost_bytes: u16, pn: u64, now: Instant) {
+        self.loss_rate += (1.0 - self.loss_rate) * PACKET_WEIGHT;
+        if self.heeds_loss() {
+            self.inner.on_packet_lost(lost_bytes, pn, now);
+        }
+    }
+
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        is_persistent: bool,
+        is_ecn: bool,
+        lost_bytes: u64,
+        largest_lost_pn: u64,
+    ) {
+        if is_persistent || is_ecn || self.heeds_loss() {
+            self.inner.on_congestion_event(now, sent, is_persistent, is_ecn, lost_bytes, largest_lost_pn);
+        }
+    }
+
+    fn on_sent(&mut self, now: Instant, bytes: u64, largest_pn: u64) {
+        self.inner.on_sent(now, bytes, largest_pn);
+    }
+
+    fn on_packet_sent(&mut self, now: Instant, bytes: u16, pn: u64) {
+        self.inner.on_packet_sent(now, bytes, pn);
+    }
+
+    fn on_cwnd_limited(&mut self) {
+        self.inner.on_cwnd_limited();
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
+        self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
+    }
+
+    fn on_spurious_congestion_event(&mut self) {
+        self.inner.on_spurious_congestion_event();
+    }
+
+    fn on_mtu_update(&mut self, new_mtu: u16) {
+        self.mtu = new_mtu;
+        self.inner.on_mtu_update(new_mtu);
+    }
+
+    fn on_ack_frequency_update(&mut self, threshold: u64, max_ack_delay: Duration) {
+        self.inner.on_ack_frequency_update(threshold, max_ack_delay);
+    }
+
+    fn window(&self) -> u64 {
+        self.inner.window()
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        self.inner.metrics()
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.inner.initial_window()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self { inner: self.inner.clone_box(), ..*self })
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether any loss is heeded when one of so many packets is lost.
+    fn heeds_loss(round_trip_ms: u64, one_of: u64) -> bool {
+        let (now, mut heeds) = (Instant::now(), false);
+        let mut path = PathController::new(now, 1_200);
+        for packet in 1..=10_000 {
+            if packet % one_of == 0 {
+                path.on_packet_lost(1_200, packet, now);
+                heeds |= path.heeds_loss();
+            } else {
+                path.note_delivery(now, Duration::from_millis(round_trip_ms));
+            }
+        }
+        heeds
+    }
+
+    #[test]
+    fn rare_loss_slows_a_path_down_only_on_one_network() {
+        assert!(!heeds_loss(80, 200));
+        assert!(heeds_loss(80, 20));
+        assert!(heeds_loss(1, 200));
+    }
+}
