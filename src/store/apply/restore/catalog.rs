@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - A restore takes no credential and no permission away. The store's users, roles and clients stay as they are, and
-//!   those of the backup are added if their names are free.
-//! - A restore never disables authentication, and enables it only if the user root has the role root.
+//!   those of the backup are added if their names are free. A user that an import left without a password gets the backup's.
+//! - A restore never disables authentication, and enables it only if the user root has the role root and can log in.
 //! - The catalog takes effect with the commit, so the keys are never readable without it.
 
 use std::ops::Bound;
@@ -112,8 +112,12 @@ impl Applier<'_> {
         restoring: &Restoring,
         staged: &StagedCatalog,
     ) -> Result<RestoreReport, StateError> {
+        let own_root = auth::user(self.tables, ROOT)?;
         let mut report = self.add_staged_auth()?;
-        let has_root = auth::user(self.tables, ROOT)?.is_some_and(|root: User| AuthView::is_root(&root));
+        // A root of the backup without a password logs in by its certificate, as it did there.
+        let can_log_in = |root: &User| !root.password.is_empty() || own_root.as_ref() != Some(root);
+        let has_root =
+            auth::user(self.tables, ROOT)?.is_some_and(|root| AuthView::is_root(&root) && can_log_in(&root));
         let enables = !staged.token_key.is_empty() && !self.head.auth.is_enabled && has_root;
         if enables {
             self.put_auth(TOKEN_KEY, &staged.token_key);
@@ -135,10 +139,14 @@ impl Applier<'_> {
 
     fn add_staged_auth(&mut self) -> Result<RestoreReport, StateError> {
         let (mut report, mut clients) = (RestoreReport::default(), auth::all_clients(self.tables)?);
-        for (key, row) in self.take_staged_auth()? {
+        for (key, mut row) in self.take_staged_auth()? {
             let (what, name) = auth::name_in(&key).expect("only users, roles and clients are staged");
             let is_added = match self.tables.get(Table::Auth, &key)? {
                 Some(own) if *encoding::unseal(Table::Auth, &key, &own)? == *row => continue,
+                Some(own) if what == AuthNoun::User => {
+                    let completed = with_password(encoding::unseal(Table::Auth, &key, &own)?.as_ref(), &row);
+                    completed.map(|completed| row = completed).is_some()
+                }
                 Some(_) => false,
                 None if what == AuthNoun::Client => admit(&mut clients, &row),
                 None => true,
@@ -157,6 +165,13 @@ impl Applier<'_> {
         }
         Ok(report)
     }
+}
+
+/// The store's user with the credentials of the staged one, if it has none and was not meant to have none.
+fn with_password(own: &[u8], staged: &[u8]) -> Option<Vec<u8>> {
+    let (own, User { password, options, .. }) = (User::decode(own).ok()?, User::decode(staged).ok()?);
+    let lacks_one = own.password.is_empty() && own.options.is_none_or(|options| !options.no_password);
+    lacks_one.then(|| User { password, options, ..own }.encode_to_vec())
 }
 
 /// Adds a staged client to a list, unless that is full or another client has its key, token or ticket.

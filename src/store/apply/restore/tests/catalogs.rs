@@ -69,6 +69,20 @@ fn a_new_store_gets_all_of_a_catalog_and_backs_it_up_again() {
 }
 
 #[test]
+fn a_backup_brings_the_passwords_that_an_import_lacked_and_never_locks_root_out() {
+    let imported = |root| BackupCatalog { users: vec![root], auth_enabled: false, ..closed() };
+    let mut tables = TableWriter::default();
+    restore(&mut tables, &store(&[]), &imported(user("root", "", &["root"])), id(1));
+    assert!(restore(&mut tables, &store(&[]), &closed(), id(2)).auth_enabled);
+    assert_eq!(backup::catalog(&tables).unwrap().users, closed().users);
+
+    let options = Some(aspen_model::messages::authpb::UserAddOptions { no_password: true });
+    let mut tables = TableWriter::default();
+    restore(&mut tables, &store(&[]), &imported(User { options, ..user("root", "", &["root"]) }), id(1));
+    assert!(!restore(&mut tables, &store(&[]), &closed(), id(2)).auth_enabled, "its root has no password");
+}
+
+#[test]
 fn the_users_and_clients_of_the_store_stay_and_authentication_stays_on() {
     let mut tables = TableWriter::default();
     restore(&mut tables, &store(&[]), &closed(), id(1));
