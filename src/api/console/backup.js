@@ -36,7 +36,7 @@ export function backupPage({ signal }) {
   return [
     heading("Backup", "Save all keys as of one revision, while the cluster keeps serving."),
     card(h("div", { class: "padded stack" },
-      h("p", {}, "The file is not encrypted. It does not contain key history, clients or the audit log."),
+      h("p", {}, "The file is not encrypted, and contains the hashes of passwords and tokens. It does not contain key history or the audit log."),
       row(primaryButton("Download backup", download)), status)),
     card(cardTitle("Check and restore"), commands),
   ];
@@ -45,7 +45,7 @@ export function backupPage({ signal }) {
 async function receive(signal, onProgress) {
   const parts = [];
   let bytes = 0;
-  for await (const chunk of chunks("/backup?format=2", SILENCE_MS, signal)) {
+  for await (const chunk of chunks("/backup?format=3", SILENCE_MS, signal)) {
     // The browser may move a Blob to the disk, but not an array.
     parts.push(new Blob([chunk]));
     onProgress((bytes += chunk.length));
