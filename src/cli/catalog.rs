@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aspen_client::KvClient;
+use aspen_client::{ClientError, KvClient};
 use aspen_model::json::RestoreReportForm;
 use aspen_model::{BackupCatalog, ClusterVersion, RestoreId, RestoreStep};
 use tokio::time::Instant;
@@ -40,6 +40,19 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
             _ => tokio::time::sleep(VERSION_POLL_INTERVAL).await,
         }
     }
+}
+
+/// Whether this client has the rights for a restore. It aborts one that nobody has begun, which changes nothing.
+pub(super) async fn may_restore(client: &KvClient) -> Result<bool, CliError> {
+    match client.restore_step(&RestoreStep::abort(Some(RestoreId::random()))).await {
+        Err(error) if lacks_rights(&error) => Ok(false),
+        Err(error) if error.code() != "no_such_restore" => Err(error.into()),
+        _ => Ok(true),
+    }
+}
+
+pub(super) fn lacks_rights(error: &ClientError) -> bool {
+    matches!(error.code(), "not_operator" | "permission_denied")
 }
 
 pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatalog) -> Result<(), CliError> {

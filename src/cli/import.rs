@@ -39,6 +39,8 @@ use super::output::Terminal;
 
 const PLAIN: &str = "warning: this cluster cannot keep revisions, because it has the Hiqlite backend or a member with an older build. Revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys";
 
+const NO_ADMINISTRATOR: &str = "warning: only an administrator of this cluster can keep revisions. Revisions, versions and the order of locks and elections change, and users, roles and leases without keys are not copied. Restart every program that uses the keys, or import into a new cluster as its administrator";
+
 const RENUMBERED: &str = "warning: this cluster cannot continue the source's revisions, because it has had writes of its own or a change was too large. It has jumped past them, so watches fail as compacted and clients must list again. The order of locks and elections is kept";
 
 const SOURCE_WENT_ON: &str = "warning: the source has taken writes since, which this cluster lacks and whose revisions it will use again. Restart the programs that move here, or import into a new cluster without --once";
@@ -67,6 +69,10 @@ pub(super) async fn import(
 ) -> Result<Exit, CliError> {
     let old = Old::new(&args, connector)?;
     let support = ensure_empty(client, &old).await?;
+    let (support, plain_because) = match support != Support::Lacking && !catalog::may_restore(client).await? {
+        true => (Support::Lacking, NO_ADMINISTRATOR),
+        false => (support, PLAIN),
+    };
     check::fits(client, &old, support, terminal).await?;
     let leases = Leases::default();
     let mut interrupts = None;
@@ -75,7 +81,7 @@ pub(super) async fn import(
             restore(client, &old, &leases, interrupts.insert(Interrupts::new()?), terminal).await?
         }
         Support::Lacking => {
-            terminal.note(PLAIN);
+            terminal.note(plain_because);
             leases.kept_during(client, copy_plainly(client, &old, &leases)).await?
         }
     };

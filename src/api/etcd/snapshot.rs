@@ -59,7 +59,7 @@ fn log_differences(etcd: &Etcd) -> Result<(), Refusal> {
     let (reader, access) = (etcd.service()?.replica.reader(), &etcd.api.access);
     if access.needs_token() && !reader.auth_mark().is_enabled {
         tracing::info!(
-            "an etcd that is restored from this snapshot requires the user root, with this node's token as the password"
+            "an etcd that is restored from this snapshot requires the user root, with this node's token as the password. All other users can log in there too"
         );
     }
     if !access.replicated().is_empty() || !access.configured().is_empty() {

@@ -57,7 +57,10 @@ fn ensure_storable(kv: &OldKey, support: Support) -> Result<(), KvError> {
 
 /// Checks the members that answer. One that is down takes no part in the import.
 async fn ensure_disk_space(client: &KvClient, needed_bytes: u64) -> Result<(), CliError> {
-    let overview = client.overview().await?;
+    let overview = match client.overview().await {
+        Err(error) if crate::catalog::lacks_rights(&error) => return Ok(()),
+        overview => overview?,
+    };
     let others =
         overview.nodes.iter().map(|node| (node.node_id, node.report.as_ref().and_then(|it| it.disk)));
     for (node_id, disk) in others.chain([(overview.status.node_id, overview.status.disk)]) {

@@ -73,8 +73,10 @@ async fn read(old: &Old) -> Result<BackupCatalog, CliError> {
     }
     for name in old.ask::<Answer>("auth/role/list", json!({})).await?.roles {
         let Answer { perm, .. } = old.ask("auth/role/get", json!({ "role": name })).await?;
-        let key_permission =
+        let mut key_permission: Vec<_> =
             perm.into_iter().map(|found| permission(old, found)).collect::<Result<_, _>>()?;
+        // These grant nothing in etcd. Aspen would take an empty key for the least one, and refuse an empty range.
+        key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });
     }
     found.validate().map_err(|reason| old.failed(reason))?;
