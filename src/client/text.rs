@@ -110,12 +110,18 @@ pub fn content_lines(text: &str) -> impl Iterator<Item = &str> + Clone {
 }
 
 /// The lines of a file of secrets that may have any character, such as tokens. Lines that begin with `#` are comments,
-/// unless all lines do and none has a space: a generated secret can begin with `#`.
+/// unless all lines do and look generated: a generated secret can begin with `#`.
 pub fn secret_lines(text: &str) -> Vec<&str> {
-    if lines(text).all(|line| line.starts_with('#') && !line.contains(is_blank)) {
+    if lines(text).all(|line| line.starts_with('#') && looks_generated(line)) {
         return lines(text).collect();
     }
     content_lines(text).collect()
+}
+
+/// Whether a line has no space, and a part between hyphens and dots that is no word: it is long, and has a digit.
+fn looks_generated(line: &str) -> bool {
+    let is_no_word = |part: &str| part.len() >= 10 && part.contains(|c: char| c.is_ascii_digit());
+    !line.contains(is_blank) && line.split(['-', '_', '.']).any(is_no_word)
 }
 
 /// Whether the text is in a pair of quotes.

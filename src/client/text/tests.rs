@@ -38,7 +38,10 @@ fn a_file_is_read_up_to_its_limit() {
 #[test]
 fn a_hash_begins_a_comment_unless_the_file_has_nothing_else() {
     assert_eq!(secret_lines("#berlin\r\n\r\n one\u{a0}\rtwo\u{200b}\n# end"), ["one", "two"]);
-    assert_eq!(secret_lines("#one\n#two\n"), ["#one", "#two"]);
+    assert_eq!(secret_lines("#q7Zr0pLw2x\n#0123456789\n"), ["#q7Zr0pLw2x", "#0123456789"]);
+    for commented in ["#berlin-production\n", "#k8s-production-token-2\n", "#berlin\n#q7Zr0pLw2x"] {
+        assert_eq!(secret_lines(commented), [""; 0], "{commented}");
+    }
     assert_eq!(secret_lines("# revoked:\n#one\n"), [""; 0]);
 }
 

@@ -79,7 +79,7 @@ fn a_comment_is_no_token_but_a_token_may_begin_with_a_hash_or_be_quoted() {
     assert_eq!(put(), "");
 
     for (token, warning) in
-        [(format!("#{TOKEN}"), "secrets and not comments"), (format!("\"{TOKEN}\""), "in quotes")]
+        [("#q7Zr0pLw2xV9bN4m".to_owned(), "secrets and not comments"), (format!("\"{TOKEN}\""), "in quotes")]
     {
         save(dir.path(), "token", &token);
         node.signal("HUP");
@@ -90,8 +90,10 @@ fn a_comment_is_no_token_but_a_token_may_begin_with_a_hash_or_be_quoted() {
     }
     assert!(!node.log().contains(TOKEN), "{}", node.log());
 
-    save(dir.path(), "token", format!("# revoked:\n#{TOKEN}\n"));
-    assert_check(dir.path(), &["--http-token-file", &file], REFUSED, "only comments");
+    for comments in [format!("# revoked:\n#{TOKEN}\n"), "#berlin-production\n".to_owned()] {
+        save(dir.path(), "token", comments);
+        assert_check(dir.path(), &["--http-token-file", &file], REFUSED, "only comments");
+    }
 }
 
 #[test]
