@@ -42,13 +42,10 @@ pub(super) async fn support(client: &KvClient) -> Result<Support, CliError> {
     }
 }
 
-/// Whether this client has the rights for a restore. It aborts one that nobody has begun, which changes nothing.
-pub(super) async fn may_restore(client: &KvClient) -> Result<bool, CliError> {
-    match client.restore_step(&RestoreStep::abort(Some(RestoreId::random()))).await {
-        Err(error) if lacks_rights(&error) => Ok(false),
-        Err(error) if error.code() != "no_such_restore" => Err(error.into()),
-        _ => Ok(true),
-    }
+/// Whether this client has the rights for a restore. It sends a step of one that nobody has begun, which changes nothing.
+pub(super) async fn may_restore(client: &KvClient) -> bool {
+    let step = RestoreStep::catalog(RestoreId::random(), BackupCatalog::default());
+    !client.restore_step(&step).await.is_err_and(|error| lacks_rights(&error))
 }
 
 pub(super) fn lacks_rights(error: &ClientError) -> bool {

@@ -69,7 +69,7 @@ pub(super) async fn import(
 ) -> Result<Exit, CliError> {
     let old = Old::new(&args, connector)?;
     let support = ensure_empty(client, &old).await?;
-    let (support, plain_because) = match support != Support::Lacking && !catalog::may_restore(client).await? {
+    let (support, plain_because) = match support != Support::Lacking && !catalog::may_restore(client).await {
         true => (Support::Lacking, NO_ADMINISTRATOR),
         false => (support, PLAIN),
     };
