@@ -91,7 +91,7 @@ impl Destination {
             Self::File(path) => {
                 Output::File { path: path.clone(), partial: Some(Partial::create(path)?), may_replace }
             }
-            Self::Object(object) => Output::Object(Upload::new(object.clone())),
+            Self::Object(object) => Output::Object(Upload::new(object.clone(), may_replace)),
         })
     }
 

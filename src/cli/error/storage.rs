@@ -158,7 +158,9 @@ impl StorageError {
                 "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass a file that sets both with --s3-credentials-file FILE",
             ),
             Self::Request { failure, .. } => ("s3_failed", failure.action()),
-            Self::NotAsUploaded { .. } => ("s3_failed", "delete it, check the store, and try again"),
+            Self::NotAsUploaded { .. } => {
+                ("s3_failed", "delete it if it is still there, check the store, and try again")
+            }
             Self::TooLarge { .. } => {
                 ("s3_failed", "back up to a file, and upload that with the store's own tool")
             }

@@ -62,6 +62,8 @@ pub(in crate::backup) struct Upload {
     etags: Vec<String>,
     bytes: u64,
     tail: Vec<u8>,
+    /// Whether an older object may have this name.
+    may_replace: bool,
 }
 
 /// What the tasks of the parts share.
@@ -73,10 +75,18 @@ struct Shared {
 }
 
 impl Upload {
-    pub(in crate::backup) fn new(object: Object) -> Self {
+    pub(in crate::backup) fn new(object: Object, may_replace: bool) -> Self {
         let shared = Shared { object, id: OnceCell::new(), sending: Semaphore::new(PARTS_SENDING_MAX_COUNT) };
         let (filling, queued) = (Vec::with_capacity(PART_BYTES), VecDeque::new());
-        Self { shared: Arc::new(shared), filling, queued, etags: Vec::new(), bytes: 0, tail: Vec::new() }
+        Self {
+            shared: Arc::new(shared),
+            filling,
+            queued,
+            etags: Vec::new(),
+            bytes: 0,
+            tail: Vec::new(),
+            may_replace,
+        }
     }
 
     pub(in crate::backup) async fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
@@ -142,7 +152,14 @@ impl Upload {
             response::document(response, "CompleteMultipartUploadResult").await
         };
         match object.retry("complete the upload of", attempt).await {
-            Ok(_) => self.verify().await,
+            Ok(_) => {
+                let verified = self.verify().await;
+                // Retention would count it as a backup. The error asks to delete it, in case this fails.
+                if matches!(verified, Err(StorageError::NotAsUploaded { .. })) && !self.may_replace {
+                    object.delete().await.ok();
+                }
+                verified
+            }
             // An attempt whose response was lost may have completed it.
             Err(error) if error.failure().is_some_and(Failure::is_absent) => {
                 self.verify().await.or(Err(error))
