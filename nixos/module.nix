@@ -135,8 +135,8 @@ in
       description = ''
         Host names or IP addresses of all nodes, this one included, each with an optional UDP port. With
         {option}`clusterSecretFile`, the same configuration on all machines forms one cluster, and a node that lost
-        its data replaces its old member. It takes the place of {option}`nodeId`, {option}`peers` and
-        {option}`secretKeyFile`.
+        its data replaces its old member. It takes the place of {option}`nodeId` and {option}`peers`. A new node needs
+        no {option}`secretKeyFile`, and an existing member keeps its own.
       '';
     };
 

@@ -15,7 +15,10 @@ use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
-use crate::startup::resources::{book, configured_access, listed_id, load_tls, peer, read_join_ticket};
+use crate::startup::resources::{
+    book, configured_access, listed_id, load_tls, peer, read_join_ticket, refuse_missing_metadata,
+    refuse_unused_id,
+};
 
 /// Refuses settings, and files that they name, with which the node would not start. It blocks.
 ///
@@ -37,6 +40,7 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
     // The start would generate a key too.
     let key = identity
         .map_or_else(|| PublicKey(*SecretKey::generate().public().as_bytes()), |own| own.public_key());
+    refuse_missing_metadata(&Medium::new(config.storage), dir)?;
     match Metadata::read_only(dir) {
         Ok(stored) => check_member(config, dir, key, stored.filter(|_| config.storage == Storage::Redb)),
         // A running node may be writing it.
@@ -71,6 +75,9 @@ fn check_member(
         Some(stored) if stored.is_named() => {
             if let Some(given) = node_id.filter(|given| *given != stored.node_id()) {
                 return Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into());
+            }
+            if come_in.is_none() && !config.initial_cluster.is_empty() {
+                refuse_unused_id(&stored, dir)?;
             }
             if stored.recovery().is_some() {
                 return Err(NodeError::RecoveryUnfinished { dir: dir.to_owned() });

@@ -105,6 +105,12 @@ pub enum NodeError {
     /// The iroh address.
     #[error("{0}; set --iroh-addr to another port, or stop the process that uses it")]
     Bind(#[from] BindError),
+    /// A node that finds its cluster by name has an ID from an earlier start.
+    #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]
+    UnusedId {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// What says whose the directory is, and of which cluster, is gone.
     #[error(
         "{} is missing, although this directory holds {holds}, so it is unknown which node the data belongs to. {}",

@@ -2,6 +2,7 @@
 //! and its ports are open.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use aspen_access::{AccessList, Configured};
@@ -96,6 +97,8 @@ impl Resources {
             config.node_id = listed_id(&config, identity.public_key())?;
         }
         let initial_cluster = InitialCluster::of(&config)?;
+        // Before the node waits for its cluster, or uses its ticket.
+        let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
         medium.claim(&config, data_dir.path(), come_in.is_some())?;
         let mut waiting = None;
         if let Some(cluster) = initial_cluster.as_ref().filter(|_| come_in.is_none()) {
@@ -115,7 +118,6 @@ impl Resources {
         drop(waiting);
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
         let book = book(&config, &metadata)?;
-        let (access, tls) = (AccessList::new(configured_access(&config)?), load_tls(&config)?);
 
         let listener = ClientPort::listen(config.http_addr);
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
@@ -156,9 +158,10 @@ async fn find_by_name(
     identity: &Identity,
     asked_to_stop: &CancellationToken,
 ) -> Result<(Option<ComeIn>, Option<AbortOnDropHandle<()>>), NodeError> {
-    refuse_missing_metadata(&Medium::DataDir, data_dir)?;
+    refuse_missing_metadata(&Medium::DataDir, data_dir.path())?;
     let open = || Metadata::open_unnamed(data_dir.path(), identity.public_key());
     let (mut metadata, mut waiting) = (open()?, None);
+    refuse_unused_id(&metadata, data_dir.path())?;
     if !metadata.is_named() {
         let status = BootstrapStatus::new("looking for its cluster");
         waiting = Some(AbortOnDropHandle::new(tokio::spawn(systemd::keep_waiting(status.clone()))));
@@ -171,6 +174,16 @@ async fn find_by_name(
     let come_in = ticket.map(|ticket| ComeIn::new(&ticket, config)).transpose()?;
     let is_current = |come_in: &ComeIn| metadata.cluster_id().is_none_or(|own| own == come_in.cluster_id());
     Ok((come_in.filter(is_current), waiting))
+}
+
+/// Refuses a directory whose ID is from a start without `initial_cluster`, and that belongs to no cluster. Its node would wait
+/// forever, and `aspen init` would create a second cluster there.
+pub(crate) fn refuse_unused_id(metadata: &Metadata, dir: &Path) -> Result<(), NodeError> {
+    let is_in_no_cluster = metadata.cluster_id().is_none() && metadata.once_members().is_empty();
+    if metadata.is_named() && is_in_no_cluster && metadata.roster().initial.is_empty() {
+        return Err(NodeError::UnusedId { dir: dir.to_owned() });
+    }
+    Ok(())
 }
 
 /// Whether a cluster has allotted a node id to the directory. A node that was refused has its metadata already.
@@ -206,11 +219,11 @@ pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeEr
     Ok(ticket.map(|ticket| ComeIn::new(ticket.expose(), config)).transpose()?)
 }
 
-fn refuse_missing_metadata(medium: &Medium, data_dir: &DataDir) -> Result<(), NodeError> {
-    let path = data_dir.path().join(METADATA_FILE);
+pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
+    let path = dir.join(METADATA_FILE);
     // The metadata is made first. To make it anew beside a log would give that log another owner.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
-    let left = others.find(|name| medium.holds(&data_dir.path().join(name)));
+    let left = others.find(|name| medium.holds(&dir.join(name)));
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {
         return Err(NodeError::MetadataMissing { path, holds });
     }
@@ -223,7 +236,7 @@ fn metadata(
     data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<Metadata, NodeError> {
-    refuse_missing_metadata(medium, data_dir)?;
+    refuse_missing_metadata(medium, data_dir.path())?;
     let metadata =
         Metadata::open_on(&*medium.disk(), data_dir.path(), config.node_id, identity.public_key())?;
     if metadata.recovery().is_some() {

@@ -144,16 +144,29 @@ impl NamedMember {
     async fn follow(&self, caller: &Caller, polled: &mut PolledName) -> Result<(), anyhow::Error> {
         let is_connected =
             |key: &PublicKey| *key == caller.own_key() || !self.dialer.connections_of(*key).is_empty();
+        let mut has_warned = false;
         loop {
             let recorded = self.metadata.roster().keys.get(&polled.name.to_string()).copied();
             if !recorded.as_ref().is_some_and(is_connected) {
                 let (name, reached) = poll::one(caller, polled).await;
+                let is_split = self.is_of_another_cluster(&reached);
+                if is_split && !has_warned {
+                    tracing::error!(
+                        "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data. Keep one of the clusters, and start the other's nodes with empty data directories"
+                    );
+                }
+                has_warned = is_split;
                 if let Some(key) = self.member_at(&name, &reached) {
                     self.record(name, key).await?;
                 }
             }
             sleep(Duration::from_millis(MEMBER_POLL_INTERVAL_MS)).await;
         }
+    }
+
+    fn is_of_another_cluster(&self, reached: &[Reached]) -> bool {
+        let own = self.metadata.cluster_id();
+        reached.iter().any(|node| matches!(node, Reached::Other(_, Standing::Member { cluster_id, .. }) if Some(*cluster_id) != own))
     }
 
     /// The key of the one node of this cluster that a name leads to, unless that node knows itself by another name.
