@@ -112,7 +112,8 @@ pub(super) async fn run(
     };
     let mut output = match (&body, args.force) {
         // A generated name is new, and the node does not wait while a store is asked.
-        (Some(_), _) | (_, true) => destination.replace()?,
+        (Some(_), _) => destination.create_unchecked()?,
+        (None, true) => destination.replace()?,
         (None, false) => destination.create().await?,
     };
     let mut stop = Box::pin(interruption(&destination));

@@ -81,6 +81,12 @@ impl Destination {
         if exists { Err(CliError::FileExists { path: self.path() }) } else { self.output(false) }
     }
 
+    /// Begins a backup under a name that is known to be new.
+    pub(super) fn create_unchecked(&self) -> Result<Output, CliError> {
+        // A file from the same second is replaced.
+        self.output(matches!(self, Self::File(_)))
+    }
+
     /// Begins a backup that replaces any of this name once it is complete.
     pub(super) fn replace(&self) -> Result<Output, CliError> {
         self.output(true)
