@@ -24,18 +24,9 @@ const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 #[derive(Debug)]
 pub(super) struct ByDistance;
 
-impl ControllerFactory for LossTolerantConfig {
-    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let x = std::env::var("XCC").unwrap_or_default();
-        let inner = if x.starts_with("cubic") {
-            Arc::new(CubicConfig::default()).build(now, current_mtu)
-        } else {
-            Arc::new(Bbr3Config::default()).build(now, current_mtu)
-        };
-        if x.ends_with("plain") {
-            return inner;
-        }
-        Box::new(LossTolerant { inner, loss_rate: 0.0, by_delay: x == "cubic", queued: false })
+impl ControllerFactory for ByDistance {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(PathController::new(now, mtu))
     }
 }
 
@@ -66,7 +57,7 @@ impl PathController {
     }
 }
 
-impl Controller for LossTolerant {
+impl Controller for PathController {
     fn on_ack(
         &mut self,
         now: Instant,
@@ -76,8 +67,7 @@ impl Controller for LossTolerant {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.loss_rate -= self.loss_rate * PACKET_WEIGHT;
-        self.queued = self.by_delay && rtt.get() > rtt.min() + (rtt.min() / 2).max(Duration::from_millis(10));
+        self.note_delivery(now, rtt.min());
         self.inner.on_ack(now, sent, bytes, pn, app_limited, rtt);
     }
 
@@ -97,7 +87,7 @@ impl Controller for LossTolerant {
         lost_bytes: u64,
         largest_lost_pn: u64,
     ) {
-        if is_persistent || is_ecn || self.is_congested() {
+        if is_persistent || is_ecn || self.heeds_loss() {
             self.inner.on_congestion_event(now, sent, is_persistent, is_ecn, lost_bytes, largest_lost_pn);
         }
     }

@@ -91,10 +91,8 @@ pub(crate) fn let_loose(connection: &Connection) {
 pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
     let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
     QuicTransportConfig::builder()
-        .congestion_controller_factory(Arc::new(LossTolerantConfig))
-        .stream_receive_window(VarInt::from_u32(
-            std::env::var("XWIN").map_or(2_000_000, |w| w.parse().unwrap()),
-        ))
+        .congestion_controller_factory(Arc::new(ByDistance))
+        .stream_receive_window(VarInt::from_u32(WIRE_STREAM_WINDOW_BYTES))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(timeouts.keep_alive)
         .default_path_max_idle_timeout(timeouts.path_idle)
