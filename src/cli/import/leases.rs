@@ -89,7 +89,7 @@ impl Leases {
             revoked => revoked,
         };
         let leases = stream::iter(leases.iter().copied()).map(Ok);
-        leases.try_for_each_concurrent(RENEWALS_MAX_COUNT, |lease| revoke_if_there(lease)).await
+        leases.try_for_each_concurrent(RENEWALS_MAX_COUNT, revoke_if_there).await
     }
 
     /// Does some work, and renews all leases meanwhile.

@@ -216,7 +216,7 @@ impl Old {
     /// The same for many leases, without those that have ended.
     pub(super) async fn lease_ttls_s(&self, leases: Vec<u64>) -> Result<BTreeMap<u64, u64>, CliError> {
         let look_up = async |lease| Ok(self.lease_ttl_s(lease).await?.map(|ttl_s| (lease, ttl_s)));
-        let found = stream::iter(leases).map(|lease| look_up(lease)).buffer_unordered(LOOKUPS_MAX_COUNT);
+        let found = stream::iter(leases).map(look_up).buffer_unordered(LOOKUPS_MAX_COUNT);
         found.try_filter_map(|found| std::future::ready(Ok(found))).try_collect().await
     }
 

@@ -43,7 +43,7 @@ impl Plan {
             match args.users {
                 Some(RestoreUsers::Skip) => plan.skip_auth(SKIPPED),
                 None if origin.is_some() && origin == client.status().await?.cluster_id => {
-                    plan.skip_auth(OWN_BACKUP)
+                    plan.skip_auth(OWN_BACKUP);
                 }
                 Some(RestoreUsers::Add) | None => {}
             }

@@ -101,7 +101,9 @@ impl ForwardHandler for Service {
             ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
                 Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()]))
             }
-            ForwardRequest::LeaseTime(_) => Ok(ForwardReply::LeaseTime(None)),
+            ForwardRequest::LeaseTime(_) | ForwardRequest::IdleLeases | ForwardRequest::LeaderFlushed(_) => {
+                Ok(ForwardReply::LeaseTime(None))
+            }
             ForwardRequest::Propose(_) => std::future::pending().await,
             ForwardRequest::ChangeMembership(_) => panic!("the handler was told to panic"),
         }

@@ -32,6 +32,9 @@ const ALL_STAGED: RowBounds<'static> = (Bound::Included(STAGED), Bound::Excluded
 /// Names of skipped entries that a report lists. They fill a few lines of a terminal.
 const SKIPPED_NAMES_MAX_COUNT: usize = 20;
 
+/// A key of [`Table::Auth`] with its encoded message.
+type AuthRow = (Vec<u8>, Vec<u8>);
+
 impl Applier<'_> {
     pub(super) fn stage_catalog(&mut self, id: RestoreId, step: &RestoreCatalog) -> Outcome {
         let part = step.part.as_ref().expect("a request is validated before it is logged");
@@ -84,7 +87,7 @@ impl Applier<'_> {
     }
 
     /// Removes the staged users, roles and clients, and returns their keys and rows for [`Table::Auth`].
-    fn take_staged_auth(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+    fn take_staged_auth(&mut self) -> Result<Vec<AuthRow>, StateError> {
         let mut staged = Vec::new();
         for row in self.tables.rows(Table::Meta, ALL_STAGED)? {
             let (key, sealed) = row?;
@@ -144,7 +147,7 @@ impl Applier<'_> {
             let is_added = match self.tables.get(Table::Auth, &key)? {
                 Some(own) if *encoding::unseal(Table::Auth, &key, &own)? == *row => continue,
                 Some(own) if what == AuthNoun::User => {
-                    let completed = with_password(encoding::unseal(Table::Auth, &key, &own)?.as_ref(), &row);
+                    let completed = with_password(encoding::unseal(Table::Auth, &key, &own)?, &row);
                     completed.map(|completed| row = completed).is_some()
                 }
                 Some(_) => false,

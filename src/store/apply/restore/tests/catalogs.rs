@@ -3,7 +3,6 @@
 use aspen_model::auth_change::Change as AuthOp;
 use aspen_model::messages::authpb::{Role, User};
 use aspen_model::messages::etcdserverpb::AuthUserAddRequest;
-use aspen_model::request::Op;
 use aspen_model::{AuthChange, BackupCatalog, BackupLease, Client};
 
 use super::*;
