@@ -18,6 +18,10 @@ const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// below 2,048 packets of the least size, because noq closes a connection whose stream has buffered more.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
+/// Paths of one connection. It needs few, but noq does not always free the ID of a path that was given up, and a
+/// connection without free IDs stays on the relay.
+const PATHS_MAX_COUNT: u32 = 16;
+
 /// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
 /// which shows that it did not wait for the answer.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
@@ -96,7 +100,9 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(timeouts.keep_alive)
         .default_path_max_idle_timeout(timeouts.path_idle)
-        .default_path_keep_alive_interval(timeouts.keep_alive)
+        // Several pings must fit into the timeout of a path, or one lost packet would end the path.
+        .default_path_keep_alive_interval(timeouts.path_idle / 4)
+        .max_concurrent_multipath_paths(PATHS_MAX_COUNT)
         .receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
