@@ -21,7 +21,6 @@ use openraft::raft::{AppendEntriesRequest, FlushPoint};
 use openraft::{RaftState, ServerState};
 use tokio::sync::mpsc;
 
-use super::membership::matched_index;
 use super::observe::Metrics;
 use crate::RaftHandle;
 
@@ -62,9 +61,9 @@ impl Announced {
     /// Whether the leader's whole log is likely to be committed within a round trip: it is short, and one of these voters
     /// has everything that is committed.
     pub(crate) fn commits_soon(&self, metrics: &Metrics, voters: &[NodeId]) -> bool {
-        let committed = metrics.local_committed.map(|committed| committed.index);
+        let matched = |voter| *metrics.replication.as_ref()?.get(voter)?;
         self.backlog_bytes.load(Ordering::Relaxed) <= BACKLOG_MAX_BYTES
-            && voters.iter().any(|voter| matched_index(metrics, *voter) >= committed)
+            && voters.iter().any(|voter| matched(voter) >= metrics.local_committed)
     }
 
     pub(crate) fn record(&self, flushed: LogId) {
