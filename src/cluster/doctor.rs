@@ -13,13 +13,13 @@ use aspen_model::{Diagnosis, Loss, Member, MemberCheck, NodeId, NodeView};
 pub(crate) use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
 
-/// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down.
+/// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
 pub(crate) fn diagnose(
     own: NodeId,
     members: &[Member],
     answers: &[(NodeView, Option<ClockOffset>)],
 ) -> Diagnosis {
-    let topology = Topology::new(members, answers);
+    let topology = Topology::new(own, members, answers);
     let is_available = topology.has_quorum(Outage::default()) && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
     let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });

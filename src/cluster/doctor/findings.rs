@@ -149,7 +149,11 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
         let action = "for a direct path, open or forward the UDP port of iroh_addr on one of them";
         Some(finding(Severity::Note, "relayed_path", message, action))
     };
-    pairs.filter(|(one, other)| one.id() < other.id()).filter_map(of_pair).collect()
+    // Nothing is known of the path between two members that did not answer.
+    pairs
+        .filter(|(one, other)| one.id() < other.id() && one.report.or(other.report).is_some())
+        .filter_map(of_pair)
+        .collect()
 }
 
 fn clock(own: NodeId, node: &Node<'_>) -> Option<Finding> {

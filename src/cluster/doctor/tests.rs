@@ -98,6 +98,17 @@ fn an_unhealthy_voter_does_not_count_towards_a_majority() {
 }
 
 #[test]
+fn voters_that_only_the_leader_reaches_are_not_down() {
+    let mut cluster = Cluster::new(5, 0).reroute(1, 3, None).reroute(1, 4, None).reroute(1, 5, None);
+    cluster.members[1].role = Role::Leader;
+    cluster.members.iter_mut().for_each(|member| member.last_heard_ms = Some(200));
+    cluster.views.truncate(2);
+    cluster.expect(&["2"], &["no_path"; 3]);
+    cluster.members.iter_mut().for_each(|member| member.last_heard_ms = Some(2_000));
+    assert!(!cluster.diagnose().is_available);
+}
+
+#[test]
 fn a_missing_quorum_is_told_from_a_missing_leader() {
     let mut cluster = Cluster::new(3, 0);
     cluster.views.iter_mut().for_each(|view| report(view).state = NodeState::NoLeader);

@@ -12,6 +12,9 @@ use aspen_model::{DiskState, Member, NodeId, NodeReport, NodeState, NodeView, No
 /// cluster shows a lag of some thousands.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
+/// A member that the leader has heard within this time is running.
+const HEARD_WITHIN_MS: u64 = 1_500;
+
 /// How far a member's clock is ahead of this node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClockOffset {
@@ -35,6 +38,8 @@ pub(super) struct Node<'a> {
     /// Why there is no report.
     pub reason: Option<&'a str>,
     pub clock: Option<ClockOffset>,
+    /// It has no connection to this node, but follows the leader.
+    pub is_behind_leader: bool,
 }
 
 /// Why a member cannot be counted on for a majority.
@@ -65,7 +70,7 @@ impl<'a> Node<'a> {
     }
 
     pub fn fault(&self) -> Option<Fault<'a>> {
-        let Some(report) = self.report else { return Some(Fault::Down) };
+        let Some(report) = self.report else { return (!self.is_behind_leader).then_some(Fault::Down) };
         if self.vitals().is_some_and(|vitals| vitals.is_stopping) {
             return Some(Fault::Stopping);
         }
@@ -93,7 +98,17 @@ pub(super) struct Topology<'a> {
 }
 
 impl<'a> Topology<'a> {
-    pub fn new(members: &'a [Member], answers: &'a [(NodeView, Option<ClockOffset>)]) -> Self {
+    pub fn new(own: NodeId, members: &'a [Member], answers: &'a [(NodeView, Option<ClockOffset>)]) -> Self {
+        let has_path = |from: NodeId, to: NodeId| {
+            let report = answers
+                .iter()
+                .find(|(view, _)| view.node_id == from)
+                .and_then(|(view, _)| view.report.as_ref());
+            report.is_some_and(|report| {
+                report.peers.iter().any(|path| path.node_id == to && path.path_type.is_some())
+            })
+        };
+        let leader = members.iter().find(|member| member.role == Role::Leader).map(|leader| leader.node_id);
         let node = |member: &'a Member| {
             let answer = answers.iter().find(|(view, _)| view.node_id == member.node_id);
             Node {
@@ -101,6 +116,10 @@ impl<'a> Topology<'a> {
                 report: answer.and_then(|(view, _)| view.report.as_ref()),
                 reason: answer.and_then(|(view, _)| view.reason.as_deref()),
                 clock: answer.and_then(|(_, clock)| *clock),
+                is_behind_leader: member.node_id != own
+                    && !has_path(own, member.node_id)
+                    && leader.is_some_and(|leader| has_path(leader, member.node_id))
+                    && member.last_heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS),
             }
         };
         Self { nodes: members.iter().map(node).collect() }
