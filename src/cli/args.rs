@@ -236,7 +236,7 @@ Example:
   aspen lock backups -- /usr/local/bin/nightly-backup";
 
 const BACKUP_HELP: &str = "\
-A backup contains keys, values, revisions and leases, but no history, members, users or roles. It is verified
+A backup contains keys, leases, roles, clients and users with their password hashes, but no history. It is verified
 during the download, and gets its final name only once it is complete and synced to disk.
 
 Examples:

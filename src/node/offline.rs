@@ -466,6 +466,7 @@ fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered) -> String {
          \x20      {aspen} ticket new\n\
          \x20 4. Start each such node with its ticket, on an empty data directory and without node_id.\n\
          \x20    It gets a new ID and becomes a voter:\n\
-         \x20      aspen-node --data-dir DIR --join TICKET"
+         \x20      aspen-node --data-dir DIR --join TICKET\n\
+         With initial_cluster, only start this node with its settings unchanged. Nodes with empty data directories then join it."
     )
 }
