@@ -1,7 +1,7 @@
 //! A leader knows how far its followers may have committed, so that its reads can wait for it.
 //!
 //! ```text
-//! for every leader l and every node n whose last committed entry e is of l's term:
+//! for every leader l and every node n that follows l, whose last committed entry e is of l's term:
 //!     index(e) ≤ max(committed(l), announced(l))
 //! ```
 
@@ -23,7 +23,8 @@ impl Invariant for FollowerCommits {
 
 fn check_leader(leader: &View, views: &[View]) -> Result<(), Violation> {
     let read_index = leader.committed.map(|id| id.index).max(leader.announced);
-    for view in views {
+    // A later leader may commit this one's entries, but then no majority confirms this one's reads.
+    for view in views.iter().filter(|view| view.vote == leader.vote) {
         let committed =
             view.committed.filter(|id| id.leader_id == *leader.vote.leader_id()).map(|id| id.index);
         if committed > read_index {
