@@ -1,7 +1,7 @@
 //! The network of a node: one iroh endpoint, known by its key, with QUIC connections by purpose.
 //!
 //! It carries Raft's messages, snapshots, requests that followers forward, those of clients, and the sessions of actors.
-//! It must never take more from a stranger than one short message with a ticket or a proof of the cluster secret,
+//! It must never take more from an unknown peer than one short message with a ticket or a proof of the cluster secret,
 //! and never let one stream's trouble become another's.
 //!
 //! Each stage is built from the one before it: the [`NodeEndpoint`] is bound, the [`Dialer`] needs the open storage, Raft

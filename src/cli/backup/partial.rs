@@ -19,7 +19,7 @@ const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 /// Behind the name of a file that is not whole yet.
 const PARTIAL: &str = ".partial";
 
-/// A file that is not whole yet. It is removed unless it is kept. Whoever holds the lock on the file that has
+/// A file that is not complete yet. It is removed unless it is kept. Whoever holds the lock on the file that has
 /// the name is the only one who writes to it, renames it or removes it.
 pub(super) struct Partial {
     path: PathBuf,

@@ -221,7 +221,7 @@ pub(crate) fn read_join_ticket(config: &Config) -> Result<Option<ComeIn>, NodeEr
 
 pub(crate) fn refuse_missing_metadata(medium: &Medium, dir: &Path) -> Result<(), NodeError> {
     let path = dir.join(METADATA_FILE);
-    // The metadata is made first. To make it anew beside a log would give that log another owner.
+    // The metadata is created first. To create it again beside a log would give that log another owner.
     let mut others = [LOG_DIR, STATE_FILE].into_iter();
     let left = others.find(|name| medium.holds(&dir.join(name)));
     if let Some(holds) = left.filter(|_| !medium.holds(&path)) {

@@ -5,7 +5,7 @@
 //! the next election does not restart its time. So abandoned leases expire even while leaders keep changing.
 //!
 //! # Invariants
-//! - A lease never expires early: its time runs anew from each moment at which a client may still have been told that it
+//! - A lease never expires early: its time restarts at each moment at which a client may still have been told that it
 //!   has all of it.
 //! - A lease that is idle on any member is idle on a leader that has applied the same entries.
 
@@ -148,7 +148,7 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Starts the time of all leases anew that are not idle, on a node that was elected. Others may have renewed since what
+    /// Restarts the time of all leases that are not idle, on a node that was elected. Others may have renewed since what
     /// it found expired when it led before.
     pub fn begin_anew(&self) {
         self.restart_unless_idle();

@@ -126,7 +126,7 @@ impl EndpointHooks for HandshakeCheck {
         if connection.side() == Side::Client {
             return AfterHandshakeOutcome::Accept;
         }
-        // Strangers may use these protocols alone, which ask them for a ticket or the cluster secret.
+        // Unknown peers may use only these protocols, which ask them for a ticket or the cluster secret.
         if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
