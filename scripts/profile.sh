@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Where the processor's microseconds of a put and of a get go: three nodes on loopback, fsync on, under
-# load, sampled by perf and sorted by component.
+# Where the CPU time of an operation goes: three nodes on loopback, fsync on, under the loads of
+# scripts/compare-etcd.sh, sampled by perf and sorted by component.
 #
-#   scripts/profile.sh                 about a minute, after the build
-#   scripts/profile.sh --seconds 10    longer
+#   scripts/profile.sh                             all loads, in about five minutes after the build
+#   scripts/profile.sh --only create --only 'put, 256' --seconds 10
+#   scripts/profile.sh --only update --keep DIR    keeps perf's data in DIR, for `perf report -i`
 #
 # Needs perf, which it installs on Debian, as root, where it is missing, and the right to sample processes.
 # docs/performance.md keeps its table.

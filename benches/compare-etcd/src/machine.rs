@@ -25,11 +25,6 @@ impl Figures {
     pub fn measure(dir: &Path) -> anyhow::Result<Self> {
         Ok(Self { fsync: fsync(dir)?, round_trip: round_trip()? })
     }
-
-    /// What a put takes at least: one fsync, and one round trip to another node.
-    pub fn least_put(&self) -> Duration {
-        self.fsync + self.round_trip
-    }
 }
 
 impl fmt::Display for Figures {
@@ -103,7 +98,7 @@ mod tests {
     fn a_machine_is_measured_and_leaves_nothing_behind() {
         let dir = tempfile::tempdir().unwrap();
         let figures = Figures::measure(dir.path()).unwrap();
-        assert!(figures.least_put() > figures.round_trip && figures.round_trip > Duration::ZERO);
+        assert!(figures.fsync > Duration::ZERO && figures.round_trip > Duration::ZERO);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

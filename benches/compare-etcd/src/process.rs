@@ -47,20 +47,6 @@ impl Process {
         self.child.id().ok_or_else(|| anyhow!("a process ended: {}", self.last_words()))
     }
 
-    /// Processor time that it has used, in seconds.
-    pub fn cpu_s(&self) -> anyhow::Result<f64> {
-        let stat =
-            procfs::process::Process::new(i32::try_from(self.pid()?)?).and_then(|process| process.stat());
-        let stat = stat.with_context(|| format!("a process ended: {}", self.last_words()))?;
-        Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
-    }
-
-    /// The most memory that it has had resident.
-    pub fn memory_max_bytes(&self) -> anyhow::Result<u64> {
-        let status = procfs::process::Process::new(i32::try_from(self.pid()?)?)?.status()?;
-        Ok(status.vmhwm.unwrap_or(0) * 1_024)
-    }
-
     /// Kills it as a power cut would.
     pub async fn kill(&mut self) -> anyhow::Result<()> {
         Ok(self.child.kill().await?)
@@ -134,11 +120,6 @@ fn found(program: &Path) -> anyhow::Result<PathBuf> {
         .into_iter()
         .find(|place| place.is_file())
         .with_context(|| format!("there is no program {} on the PATH", program.display()))
-}
-
-/// The processor time of several processes.
-pub fn cpu_s<'a>(processes: impl IntoIterator<Item = &'a Process>) -> anyhow::Result<f64> {
-    processes.into_iter().map(Process::cpu_s).sum()
 }
 
 /// A port of loopback that is free now.

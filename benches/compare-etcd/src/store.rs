@@ -2,21 +2,72 @@
 
 pub mod aspen;
 pub mod etcd;
-pub mod grpc;
 
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow, bail};
+use etcd_client::{Channel, Client};
+use tonic::transport::Endpoint;
 
 /// Time for three nodes to be one cluster.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// The nodes in their order, the leader's place first: one client is then at the leader, whichever store it is.
-fn leader_first<T>(mut nodes: Vec<T>, leader_at: usize) -> Vec<T> {
-    nodes.rotate_left(leader_at);
-    nodes
+/// A store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum System {
+    Aspen,
+    Etcd,
+}
+
+impl System {
+    pub const ALL: [Self; 2] = [Self::Aspen, Self::Etcd];
+}
+
+/// The running nodes of either store.
+pub struct Nodes {
+    /// The leader is first, so that a single request goes to the leader of either store.
+    pub endpoints: Vec<String>,
+    pub pids: Vec<u32>,
+    /// The longest time for which the store defers writing a change to its database.
+    pub write_delay: Duration,
+}
+
+impl Nodes {
+    async fn new(mut endpoints: Vec<String>, pids: Vec<u32>, write_delay: Duration) -> anyhow::Result<Self> {
+        let leader_at = until_ok("the cluster has a leader", || leader_at(&endpoints)).await?;
+        endpoints.rotate_left(leader_at);
+        Ok(Self { endpoints, pids, write_delay })
+    }
+
+    /// Opens one connection to each node, and waits until it serves a linearizable read.
+    pub async fn connect(&self) -> anyhow::Result<Vec<Client>> {
+        let mut clients = Vec::new();
+        for endpoint in &self.endpoints {
+            let client = connect(endpoint).await?;
+            until_ok("a node serves", || async { Ok(client.kv_client().get("ready", None).await?) }).await?;
+            clients.push(client);
+        }
+        Ok(clients)
+    }
+}
+
+/// Opens one connection, which all clones of the client share.
+pub async fn connect(endpoint: &str) -> anyhow::Result<Client> {
+    let channel = Endpoint::from_shared(endpoint.to_owned())?.connect().await;
+    let channel = channel.with_context(|| format!("cannot connect to {endpoint}"))?;
+    Ok(Client::from_channel(Channel::Tonic(channel), None).await?)
+}
+
+async fn leader_at(endpoints: &[String]) -> anyhow::Result<usize> {
+    for (at, endpoint) in endpoints.iter().enumerate() {
+        let status = tokio::time::timeout(FORMING_TIMEOUT, connect(endpoint).await?.status()).await??;
+        if status.leader() == status.header().context("a status has no header")?.member_id() {
+            return Ok(at);
+        }
+    }
+    bail!("no node says that it leads")
 }
 
 /// Asks again until it succeeds, while a cluster forms.

@@ -1,47 +1,66 @@
-//! Puts the same load on three nodes of Aspen and on three of etcd, in turn, on one machine, and prints how
-//! they compare.
+//! Puts the same loads on three nodes of Aspen and on three of etcd, and prints how they compare.
 //!
-//! Both write to the same disk with fsync on, both are asked through all three nodes, and the runs alternate,
-//! so that a busy neighbour troubles both.
+//! Both write to the same disk with fsync on. Only one cluster runs at a time, so that nothing that it does in the
+//! background counts for the other. The clusters alternate, so that a busy neighbour troubles both.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
-use clap::Parser;
-use compare_etcd::cell::{self, Cell, Measured, Pair};
+use clap::{Parser, value_parser};
+use compare_etcd::bench::Bench;
+use compare_etcd::cores;
+use compare_etcd::goals::Figure;
 use compare_etcd::interrupt::unless_stopped;
+use compare_etcd::loads::leases::Step;
+use compare_etcd::loads::{IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
-use compare_etcd::store::aspen::AspenCluster;
-use compare_etcd::store::etcd::EtcdCluster;
-use compare_etcd::tasks::{self, Task, Times};
-use compare_etcd::{goals, table};
-use indicatif::{ProgressBar, ProgressStyle};
+use compare_etcd::store::aspen::{AspenCluster, Launch};
+use compare_etcd::store::etcd::{self, EtcdCluster};
+use compare_etcd::store::{Nodes, System};
+use compare_etcd::table::{Results, number};
 
-/// Compares Aspen with etcd.
+/// Compares Aspen with etcd. The nodes inherit the environment.
 #[derive(Parser)]
 #[command(name = "compare-etcd.sh")]
 struct Arguments {
-    /// A smaller grid and shorter runs: less than five minutes.
+    /// Shorter runs and less growth: about three minutes. It leaves out the leases and 64 puts or gets in flight,
+    /// unless --only names them.
     #[arg(long)]
     quick: bool,
-    /// Only loads whose names contain this, such as "put, 64".
+    /// Only loads whose names contain this, such as "put, 256", "create", "update" or "watchers". Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    only: Vec<String>,
+    /// Only this store, without ratios.
     #[arg(long)]
-    only: Option<String>,
-    /// How often each cell is measured on each store.
-    #[arg(long)]
-    rounds: Option<usize>,
-    /// Seconds of each measurement.
-    #[arg(long)]
+    system: Option<System>,
+    /// Instead of the comparison, measure reads of a single node of Aspen on one core and on two.
+    #[arg(long, conflicts_with_all = ["system", "rounds"])]
+    cores: bool,
+    /// How often each load runs on each store [default: 2; 1 for growth, leases and --quick].
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    rounds: Option<u64>,
+    /// Seconds of each load that has no count [default: 4; 2 with --quick].
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seconds: Option<u64>,
+    /// Steps of growth [default: 10; 2 with --quick].
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    steps: Option<u64>,
+    /// Objects that each step of growth creates [default: 40000; 20000 with --quick].
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    step_objects: Option<u64>,
+    /// Objects that Kubernetes' updates change.
+    #[arg(long, default_value_t = 40_000, value_parser = value_parser!(u64).range(IN_FLIGHT as u64..))]
+    objects: u64,
+    /// Events that the 1,000 watchers get [default: 500; 200 with --quick].
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    events: Option<u64>,
     /// Where both keep their data while this runs; on the disk that is meant.
     #[arg(long, default_value = ".")]
     data_dir: PathBuf,
-    /// The directory with aspen-node and aspen.
-    #[arg(long)]
-    aspen: PathBuf,
-    /// The commit that they were built from, for the reader of the table.
+    #[command(flatten)]
+    launch: Launch,
+    /// The commit that Aspen was built from, for the reader of the table.
     #[arg(long, default_value = "of an unknown commit")]
     commit: String,
     /// The program etcd.
@@ -49,127 +68,147 @@ struct Arguments {
     etcd: PathBuf,
 }
 
-#[tokio::main]
+// One thread costs the least CPU time, which the client shares with the nodes.
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let cells = cells(&arguments)?;
+    let groups = arguments.selected_groups()?;
     let dir = tempfile::Builder::new().prefix("compare-etcd.").tempdir_in(&arguments.data_dir);
     let dir = dir.with_context(|| format!("no directory in {}", arguments.data_dir.display()))?;
-    let mut compared = Compared::default();
-    let measured = unless_stopped(measure(&arguments, cells, dir.path(), &mut compared)).await;
-    // Also where a later load failed: the others took their time.
-    print(&arguments, &compared);
-    measured
-}
-
-/// What there is so far.
-#[derive(Default)]
-struct Compared {
-    machine: Option<Figures>,
-    etcd_version: String,
-    pairs: Vec<Pair>,
-    tasks: Vec<Times>,
-}
-
-fn cells(arguments: &Arguments) -> anyhow::Result<Vec<Cell>> {
-    let all = cell::grid(arguments.quick);
-    let names = all.iter().map(ToString::to_string).chain(Task::ALL.map(|task| task.to_string()));
-    let names: Vec<String> = names.collect();
-    let cells: Vec<Cell> = all.into_iter().filter(|cell| arguments.wants(cell)).collect();
-    let is_any = !cells.is_empty() || Task::ALL.iter().any(|task| arguments.wants(task));
-    ensure!(is_any, "no load is called like that. Loads: {}", names.join("; "));
-    Ok(cells)
-}
-
-async fn measure(
-    arguments: &Arguments,
-    cells: Vec<Cell>,
-    dir: &Path,
-    compared: &mut Compared,
-) -> anyhow::Result<()> {
-    let machine = Figures::measure(dir)?;
-    println!("{machine}");
-    compared.machine = Some(machine);
-    let aspen = AspenCluster::start(&arguments.aspen, &dir.join("aspen")).await?;
-    let etcd = EtcdCluster::start(&arguments.etcd, &dir.join("etcd")).await?;
-    compared.etcd_version = etcd.version().await?;
-    let (rounds, seconds) = (arguments.rounds(), arguments.seconds());
-    let bar = progress(cells.len() * rounds * 2);
-    let mut filled = BTreeSet::new();
-    for cell in cells {
-        if cell.reads_what_is_there() && filled.insert((cell.keys, cell.value_bytes)) {
-            bar.set_message(format!("{cell}, {} keys are set", cell.keys));
-            cell.preload(&aspen.target().await?).await?;
-            cell.preload(&etcd.target().await?).await?;
-        }
-        compared.pairs.push(Pair::new(cell));
-        let pair = compared.pairs.last_mut().expect("one was put there");
-        for _ in 0..rounds {
-            bar.set_message(format!("{}, Aspen", pair.cell));
-            let target = aspen.target().await?;
-            pair.aspen.push(Measured::of(&pair.cell, &target, seconds, || aspen.cpu_s()).await?);
-            bar.inc(1);
-            bar.set_message(format!("{}, etcd", pair.cell));
-            let target = etcd.target().await?;
-            pair.etcd.push(Measured::of(&pair.cell, &target, seconds, || etcd.cpu_s()).await?);
-            bar.inc(1);
-        }
+    println!("{}", Figures::measure(dir.path())?);
+    if arguments.cores {
+        return unless_stopped(async {
+            let table = cores::measure(&arguments.launch, dir.path(), &groups[0], arguments.sizes()).await?;
+            println!("A single node of Aspen {}. The client is not pinned.\n\n{table}", arguments.commit);
+            Ok(())
+        })
+        .await;
     }
-    bar.finish_and_clear();
-    for task in Task::ALL.into_iter().filter(|task| arguments.wants(task)) {
-        let rounds = match task {
-            // One run takes minutes.
-            Task::Leases => usize::from(!arguments.quick || arguments.only.is_some()),
-            Task::Event | Task::List => rounds,
-        };
-        for _ in 0..rounds {
-            let of_aspen = task.measure(&*aspen.target().await?).await.context("Aspen")?;
-            let of_etcd = task.measure(&*etcd.target().await?).await.context("etcd")?;
-            tasks::note(&mut compared.tasks, of_aspen, of_etcd);
+    print_legend(&arguments).await?;
+    let mut results = Results::new(arguments.sizes());
+    let compared = unless_stopped(compare(&arguments, &groups, dir.path(), &mut results)).await;
+    // Also where a later load failed: the others took their time.
+    print!("{results}");
+    compared
+}
+
+async fn print_legend(arguments: &Arguments) -> anyhow::Result<()> {
+    let aspen = format!("Aspen {}", arguments.commit);
+    match arguments.system {
+        Some(System::Aspen) => println!("{aspen}."),
+        Some(System::Etcd) => println!("etcd {}.", etcd::version(&arguments.etcd).await?),
+        None => println!(
+            "A cell is {aspen} / etcd {} = their ratio, with the goal in parentheses. Bold meets it.",
+            etcd::version(&arguments.etcd).await?
+        ),
+    }
+    println!(
+        "Requests share one connection to each of three nodes; a single request goes to the leader. CPU time and \
+         written bytes are of all nodes, until their checkpoints and compaction have settled. The bytes are the block \
+         device's, so other programs add to them. Peak memory is of one node. Figures are medians of the rounds."
+    );
+    Ok(())
+}
+
+async fn compare(
+    arguments: &Arguments,
+    groups: &[Vec<Load>],
+    dir: &Path,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let systems =
+        System::ALL.into_iter().filter(|system| arguments.system.is_none_or(|only| only == *system));
+    for loads in groups {
+        for system in (0..arguments.rounds(loads[0])).flat_map(|_| systems.clone()) {
+            let data = tempfile::tempdir_in(dir)?;
+            let mut run = async |nodes| run(arguments, loads, system, nodes, data.path(), results).await;
+            match system {
+                System::Aspen => {
+                    let cluster = AspenCluster::start(&arguments.launch, data.path()).await?;
+                    run(cluster.nodes().await?).await.context("Aspen")?;
+                }
+                System::Etcd => {
+                    let cluster = EtcdCluster::start(&arguments.etcd, data.path()).await?;
+                    run(cluster.nodes().await?).await.context("etcd")?;
+                }
+            }
         }
     }
     Ok(())
 }
 
-fn print(arguments: &Arguments, compared: &Compared) {
-    let pairs: Vec<Pair> = compared.pairs.iter().filter(|pair| pair.is_measured()).cloned().collect();
-    if !compared.tasks.is_empty() {
-        println!("{}\n", tasks::table(&compared.tasks));
+async fn run(
+    arguments: &Arguments,
+    loads: &[Load],
+    system: System,
+    nodes: Nodes,
+    dir: &Path,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let mut bench = Bench::new(nodes, dir, arguments.sizes()).await?;
+    bench.prepare(loads).await?;
+    for load in loads {
+        let measured = bench.measure(*load).await?;
+        let shown = |figure: &Figure| Some(format!("{} {}", number(figure.of(&measured)?), figure.heading()));
+        let figures: Vec<String> = Figure::ALL.iter().filter_map(shown).collect();
+        eprintln!("{system:?}: {}: {}", load.name(&arguments.sizes()), figures.join(", "));
+        results.add(*load, system, measured);
     }
-    let Some(machine) = compared.machine.as_ref().filter(|_| !pairs.is_empty()) else { return };
-    println!("{}", table::table(&pairs));
-    println!(
-        "Aspen {}, etcd {}. {} runs of {} s on each store in turn; ratios are of medians, with the least and \
-         greatest of the pairs. The first client is at the leader for both, the others are dealt out to all \
-         nodes from there. Both keep {HISTORY_DEFAULT_REVISIONS} revisions; etcd drops older ones every five \
-         minutes. The p99 of a mix is that of all its operations together.",
-        arguments.commit,
-        compared.etcd_version,
-        arguments.rounds(),
-        arguments.seconds(),
-    );
-    println!("\nWhat is aimed at, as ratios to etcd, and where it stands by this run; bold is met:\n");
-    println!("{}\n", goals::table(&pairs));
-    println!("{}", goals::line(&pairs, machine.least_put()));
+    Ok(())
 }
 
 impl Arguments {
-    fn wants(&self, load: &impl ToString) -> bool {
-        self.only.as_ref().is_none_or(|only| load.to_string().contains(only))
+    /// All loads. Those of one group run on the same fresh cluster.
+    fn groups(&self) -> Vec<Vec<Load>> {
+        if self.cores {
+            return vec![cores::LOADS.into()];
+        }
+        let mut small = [[1, 64, 256].map(Load::Put), [1, 64, 256].map(Load::Get)].concat();
+        small.extend([Load::StaleGet(256), Load::Event, Load::List]);
+        let mut groups = vec![
+            small,
+            vec![Load::Update, Load::UpdateBesideLists],
+            (1..=self.steps.unwrap_or(self.by_length(2, 10))).map(Load::Create).collect(),
+            Step::ALL.map(Load::Lease).into(),
+        ];
+        if self.quick && self.only.is_empty() {
+            for loads in &mut groups {
+                loads.retain(|load| !matches!(load, Load::Put(64) | Load::Get(64) | Load::Lease(_)));
+            }
+        }
+        groups
     }
 
-    fn rounds(&self) -> usize {
-        self.rounds.unwrap_or(if self.quick { 2 } else { 3 })
+    fn selected_groups(&self) -> anyhow::Result<Vec<Vec<Load>>> {
+        let (sizes, mut groups) = (self.sizes(), self.groups());
+        let names: Vec<String> = groups.iter().flatten().map(|load| load.name(&sizes)).collect();
+        let is_selected = |load: &Load| load.is_selected(&sizes, &self.only);
+        for loads in &mut groups {
+            // A step of growth or of the leases needs the steps before it.
+            loads.truncate(loads.iter().rposition(is_selected).map_or(0, |last| last + 1));
+            loads.retain(|load| is_selected(load) || matches!(load, Load::Create(_) | Load::Lease(_)));
+        }
+        groups.retain(|loads| !loads.is_empty());
+        ensure!(!groups.is_empty(), "--only matches no load. The loads are: {}", names.join("; "));
+        Ok(groups)
     }
 
-    fn seconds(&self) -> u64 {
-        self.seconds.unwrap_or(if self.quick { 2 } else { 5 })
+    fn rounds(&self, load: Load) -> u64 {
+        // One round of these takes minutes.
+        let is_long = matches!(load, Load::Create(_) | Load::Lease(_));
+        self.rounds.unwrap_or(if is_long { 1 } else { self.by_length(1, 2) })
     }
-}
 
-fn progress(length: usize) -> ProgressBar {
-    let bar = ProgressBar::new(length as u64);
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {eta} {msg}");
-    bar.set_style(style.expect("the template is valid"));
-    bar
+    fn sizes(&self) -> Sizes {
+        Sizes {
+            duration: Duration::from_secs(self.seconds.unwrap_or(self.by_length(2, 4))),
+            objects: self.objects,
+            step_objects: self.step_objects.unwrap_or(self.by_length(20_000, 40_000)),
+            events: self.events.unwrap_or(self.by_length(200, 500)),
+        }
+    }
+
+    fn by_length(&self, quick: u64, full: u64) -> u64 {
+        if self.quick { quick } else { full }
+    }
 }

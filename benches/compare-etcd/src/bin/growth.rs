@@ -7,17 +7,14 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
-use compare_etcd::cell::{Cell, Measured};
+use compare_etcd::drive::{Timed, Until};
 use compare_etcd::interrupt::unless_stopped;
-use compare_etcd::machine;
+use compare_etcd::loads::small::Small;
+use compare_etcd::loads::{IN_FLIGHT, Values};
 use compare_etcd::process::Process;
-use compare_etcd::store::aspen::AspenCluster;
-
-/// What the program that fills a data directory calls its keys, and `aspen bench` too.
-const KEY_PREFIX: &str = "bench/";
-
-/// Clients of every load.
-const CLIENTS: usize = 64;
+use compare_etcd::store::aspen::{AspenCluster, Launch};
+use compare_etcd::{machine, usage};
+use etcd_client::GetOptions;
 
 /// Measures clusters of several sizes.
 #[derive(Parser)]
@@ -35,17 +32,16 @@ struct Arguments {
     /// Where the nodes keep their data while this runs; each needs 1 kB a key.
     #[arg(long, default_value = ".")]
     data_dir: PathBuf,
-    /// The directory with aspen-node, aspen and examples/fill.
-    #[arg(long)]
-    aspen: PathBuf,
+    #[command(flatten)]
+    launch: Launch,
 }
 
 /// What was measured of one size.
 struct Row {
     keys: u64,
     nodes: usize,
-    put: Measured,
-    get: Measured,
+    put: Timed,
+    get: Timed,
     memory_max_bytes: u64,
     disk_bytes: u64,
     start: Duration,
@@ -53,7 +49,7 @@ struct Row {
     caught_up: Duration,
 }
 
-#[tokio::main]
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     ensure!(
@@ -66,7 +62,7 @@ async fn main() -> anyhow::Result<()> {
     // Also where a later size failed: the others took their time.
     println!("{}", table(&rows));
     println!(
-        "{CLIENTS} clients at all nodes, values of 256 B, {} s a load. Start: kill -9 until a node serves. Catch \
+        "{IN_FLIGHT} requests in flight at all nodes, values of 256 B, {} s a load. Start: kill -9 until a node serves. Catch \
          up: a new node, from its admission to its vote.",
         arguments.seconds
     );
@@ -79,21 +75,17 @@ async fn measure(arguments: &Arguments, dir: &Path, rows: &mut Vec<Row>) -> anyh
         let dir = dir.join(keys.to_string());
         eprintln!("{keys} keys: filling");
         let snapshot = fill(arguments, &dir, *keys).await?;
-        let mut cluster = AspenCluster::alone(&arguments.aspen, &dir).await?;
+        let mut cluster = AspenCluster::alone(&arguments.launch, &dir).await?;
         for nodes in &arguments.nodes {
             eprintln!("{keys} keys: {nodes} nodes");
             let caught_up = cluster.grow_to(*nodes).await?;
-            let load = |mix| Cell {
-                mix,
-                clients: CLIENTS,
-                value_bytes: 256,
-                keys: *keys,
-                key_prefix: Some(KEY_PREFIX),
-            };
-            let target = cluster.target().await?;
-            let put = Measured::of(&load("put"), &target, arguments.seconds, || cluster.cpu_s()).await?;
-            let get = Measured::of(&load("get"), &target, arguments.seconds, || cluster.cpu_s()).await?;
-            let memory_max_bytes = cluster.memory_max_bytes()?;
+            let running = cluster.nodes().await?;
+            let clients = running.connect().await?;
+            let until = Until::Elapsed(Duration::from_secs(arguments.seconds));
+            let load = Small { clients: &clients, keys: *keys, in_flight: IN_FLIGHT, until };
+            let put = load.put(&Values::default()).await?;
+            let get = load.get(GetOptions::new()).await?;
+            let memory_max_bytes = usage::peak_memory_bytes(&running.pids)?;
             let disk_bytes = disk_bytes(&AspenCluster::data_dir(&dir, 1))?;
             let start = cluster.crash(*nodes).await?;
             rows.push(Row {
@@ -116,8 +108,8 @@ async fn measure(arguments: &Arguments, dir: &Path, rows: &mut Vec<Row>) -> anyh
 
 /// Fills the directory of the first node. Returns what its snapshot took.
 async fn fill(arguments: &Arguments, dir: &Path, keys: u64) -> anyhow::Result<String> {
-    AspenCluster::alone(&arguments.aspen, dir).await?.stop().await?;
-    let fill = arguments.aspen.join("examples/fill");
+    AspenCluster::alone(&arguments.launch, dir).await?.stop().await?;
+    let fill = arguments.launch.programs.join("examples/fill");
     let its_arguments = [AspenCluster::data_dir(dir, 1).display().to_string(), keys.to_string()];
     let filled = Process::start(&fill, &its_arguments, dir.join("fill.log"))?.finish().await;
     let said = filled.context("the data directory could not be filled")?;
@@ -170,10 +162,10 @@ fn table(rows: &[Row]) -> Table {
         table.add_row([
             row.keys.to_string(),
             row.nodes.to_string(),
-            format!("{:.0}", row.put.ops_per_s),
-            format!("{:.2}", row.put.p99_ms),
-            format!("{:.0}", row.get.ops_per_s),
-            format!("{:.2}", row.get.p99_ms),
+            format!("{:.0}", row.put.ops_per_s()),
+            format!("{:.2}", row.put.percentile_ms(99).unwrap_or(f64::NAN)),
+            format!("{:.0}", row.get.ops_per_s()),
+            format!("{:.2}", row.get.percentile_ms(99).unwrap_or(f64::NAN)),
             format!("{}", row.memory_max_bytes / 1_000_000),
             format!("{}", row.disk_bytes / row.keys),
             seconds(row.start),

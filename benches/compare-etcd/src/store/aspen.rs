@@ -1,23 +1,37 @@
 //! Nodes of Aspen.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use aspen_client::{Address, KvClient};
 use tokio::process::Command;
 
-use super::grpc::GrpcTarget;
-use super::{leader_first, until_ok, until_ok_within};
-use crate::process::{Process, cpu_s, free_port};
+use super::{Nodes, until_ok, until_ok_within};
+use crate::process::{Process, free_port};
 
 /// Time for a node to catch up with millions of keys.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The default checkpoint interval, and time for the checkpoint to begin.
+const WRITE_DELAY: Duration = Duration::from_millis(5_200);
+
+/// How nodes are started.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Launch {
+    /// The directory with aspen-node and aspen.
+    #[arg(long = "aspen", value_name = "DIR")]
+    pub programs: PathBuf,
+    /// More flags for each aspen-node, separated by spaces.
+    #[arg(long, value_name = "FLAGS", allow_hyphen_values = true)]
+    pub node_flags: Option<String>,
+    /// The cores that a node is pinned to. Without any, it is not pinned.
+    #[arg(skip)]
+    pub cores: Vec<u32>,
+}
+
 /// A cluster, whose nodes end with it.
 pub struct AspenCluster {
-    programs: PathBuf,
+    launch: Launch,
     dir: PathBuf,
     nodes: Vec<Node>,
 }
@@ -30,16 +44,16 @@ struct Node {
 
 impl AspenCluster {
     /// Starts three nodes and makes them one cluster.
-    pub async fn start(programs: &Path, dir: &Path) -> anyhow::Result<Self> {
-        let mut cluster = Self::alone(programs, dir).await?;
+    pub async fn start(launch: &Launch, dir: &Path) -> anyhow::Result<Self> {
+        let mut cluster = Self::alone(launch, dir).await?;
         cluster.grow_to(3).await?;
         Ok(cluster)
     }
 
     /// Starts one node, which is a cluster of its own.
-    pub async fn alone(programs: &Path, dir: &Path) -> anyhow::Result<Self> {
+    pub async fn alone(launch: &Launch, dir: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let mut cluster = Self { programs: programs.to_owned(), dir: dir.to_owned(), nodes: Vec::new() };
+        let mut cluster = Self { launch: launch.clone(), dir: dir.to_owned(), nodes: Vec::new() };
         let first = cluster.start_node(1).await?;
         cluster.nodes.push(first);
         Ok(cluster)
@@ -70,7 +84,7 @@ impl AspenCluster {
         let began = Instant::now();
         self.nodes[number - 1] = self.start_node(number).await?;
         let addr = &self.nodes[number - 1].http;
-        until_ok("the node serves", || run(&self.programs, addr, &["status"])).await?;
+        until_ok("the node serves", || run(&self.launch.programs, addr, &["status"])).await?;
         Ok(began.elapsed())
     }
 
@@ -82,39 +96,11 @@ impl AspenCluster {
         Ok(())
     }
 
-    /// What the load is put on: all nodes, the present leader first.
-    pub async fn target(&self) -> anyhow::Result<Arc<GrpcTarget>> {
-        let leader_at = until_ok("Aspen has a leader", || self.leader_at()).await?;
+    /// What the load is put on.
+    pub async fn nodes(&self) -> anyhow::Result<Nodes> {
         let endpoints = self.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
-        Ok(Arc::new(GrpcTarget { endpoints: leader_first(endpoints, leader_at) }))
-    }
-
-    async fn leader_at(&self) -> anyhow::Result<usize> {
-        let client = KvClient::builder().addresses(self.addresses()).build()?;
-        let leader = client.status().await?.leader.context("no node leads")?;
-        // Nodes are numbered from 1, in the order in which they came.
-        let at = usize::try_from(leader.0)?.checked_sub(1).filter(|at| *at < self.nodes.len());
-        at.with_context(|| format!("node {leader} leads, which this did not start"))
-    }
-
-    fn addresses(&self) -> Vec<Address> {
-        self.nodes.iter().map(|node| node.http.parse().expect("an address that this made")).collect()
-    }
-
-    /// The processes of all nodes.
-    pub fn pids(&self) -> anyhow::Result<Vec<u32>> {
-        self.nodes.iter().map(|node| node.server.pid()).collect()
-    }
-
-    /// Processor time of all nodes.
-    pub fn cpu_s(&self) -> anyhow::Result<f64> {
-        cpu_s(self.nodes.iter().map(|node| &node.server))
-    }
-
-    /// The most memory that a node has had resident since it started.
-    pub fn memory_max_bytes(&self) -> anyhow::Result<u64> {
-        let memory = self.nodes.iter().map(|node| node.server.memory_max_bytes());
-        Ok(memory.collect::<anyhow::Result<Vec<_>>>()?.into_iter().max().unwrap_or(0))
+        let pids = self.nodes.iter().map(|node| node.server.pid()).collect::<anyhow::Result<_>>()?;
+        Nodes::new(endpoints, pids, WRITE_DELAY).await
     }
 
     /// Where a node, counted from 1, keeps its data.
@@ -139,15 +125,24 @@ impl AspenCluster {
         if let Some(first) = self.nodes.first().filter(|_| number > 1) {
             arguments.extend(["--peer".to_owned(), first.ticket.clone()]);
         }
-        let log = self.dir.join(format!("n{number}.log"));
-        let server = Process::start(&self.programs.join("aspen-node"), &arguments, log)?;
-        let ticket = until_ok("Aspen starts", || run(&self.programs, &http, &["ticket"])).await;
+        arguments.extend(
+            self.launch.node_flags.iter().flat_map(|flags| flags.split_whitespace()).map(String::from),
+        );
+        let mut program = self.launch.programs.join("aspen-node");
+        if !self.launch.cores.is_empty() {
+            // Before the node starts, since it sizes its thread pools by the cores that it may use.
+            let cores: Vec<String> = self.launch.cores.iter().map(u32::to_string).collect();
+            arguments.splice(..0, ["--cpu-list".to_owned(), cores.join(","), program.display().to_string()]);
+            program = "taskset".into();
+        }
+        let server = Process::start(&program, &arguments, self.dir.join(format!("n{number}.log")))?;
+        let ticket = until_ok("Aspen starts", || run(&self.launch.programs, &http, &["ticket"])).await;
         let ticket = ticket.with_context(|| server.last_words())?.trim().to_owned();
         Ok(Node { server, http, ticket })
     }
 
     async fn aspen(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        run(&self.programs, &self.nodes[0].http, arguments).await
+        run(&self.launch.programs, &self.nodes[0].http, arguments).await
     }
 }
 

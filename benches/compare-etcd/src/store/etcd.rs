@@ -1,16 +1,16 @@
 //! Three nodes of etcd.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use aspen_bench::{Kind, Operation, Session, Target};
-use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
-use etcd_client::Client;
+use anyhow::Context;
+use tokio::process::Command;
 
-use super::grpc::GrpcTarget;
-use super::{leader_first, until_ok};
-use crate::process::{Process, cpu_s, free_port};
+use super::{Nodes, connect, until_ok};
+use crate::process::{Process, free_port};
+
+/// etcd commits to its database every 100 ms.
+const WRITE_DELAY: Duration = Duration::from_millis(200);
 
 /// See the module.
 pub struct EtcdCluster {
@@ -41,53 +41,32 @@ impl EtcdCluster {
                 ("--log-level", "error".to_owned()),
                 // Its limit is 2 GB, which a long run on many keys reaches.
                 ("--quota-backend-bytes", (8_u64 << 30).to_string()),
-                // As much history as Aspen keeps.
-                ("--auto-compaction-mode", "revision".to_owned()),
-                ("--auto-compaction-retention", HISTORY_DEFAULT_REVISIONS.to_string()),
             ];
             let arguments: Vec<String> =
                 arguments.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
             nodes.push(Process::start(program, &arguments, dir.join(format!("n{at}.log")))?);
             endpoints.push(client_url);
         }
-        let target = GrpcTarget { endpoints: endpoints.clone() };
-        for (client, node) in nodes.iter().enumerate() {
-            let up = until_ok("etcd starts", || async {
-                let mut session = target.connect(client).await?;
-                let key = "started".to_owned();
-                Ok(session.run(&Operation { kind: Kind::Put, key, value: "yes".to_owned() }).await?)
-            });
-            up.await.with_context(|| node.last_words())?;
+        for (endpoint, node) in endpoints.iter().zip(&nodes) {
+            until_ok("etcd starts", || connect(endpoint)).await.with_context(|| node.last_words())?;
         }
         Ok(Self { nodes, endpoints })
     }
 
-    /// What the load is put on: all nodes, the present leader first.
-    pub async fn target(&self) -> anyhow::Result<Arc<GrpcTarget>> {
-        let leader_at = until_ok("etcd has a leader", || self.leader_at()).await?;
-        Ok(Arc::new(GrpcTarget { endpoints: leader_first(self.endpoints.clone(), leader_at) }))
+    /// What the load is put on.
+    pub async fn nodes(&self) -> anyhow::Result<Nodes> {
+        let pids = self.nodes.iter().map(Process::pid).collect::<anyhow::Result<_>>()?;
+        Nodes::new(self.endpoints.clone(), pids, WRITE_DELAY).await
     }
+}
 
-    async fn leader_at(&self) -> anyhow::Result<usize> {
-        for (at, endpoint) in self.endpoints.iter().enumerate() {
-            let status = Client::connect([endpoint], None).await?.status().await?;
-            let member_id = status.header().context("a status names its member")?.member_id();
-            ensure!(status.leader() != 0, "{endpoint} knows no leader");
-            if status.leader() == member_id {
-                return Ok(at);
-            }
-        }
-        bail!("no node says that it leads")
-    }
-
-    /// Its version, by its own account.
-    pub async fn version(&self) -> anyhow::Result<String> {
-        let status = Client::connect([&self.endpoints[0]], None).await?.status().await?;
-        Ok(status.version().to_owned())
-    }
-
-    /// Processor time of all nodes.
-    pub fn cpu_s(&self) -> anyhow::Result<f64> {
-        cpu_s(&self.nodes)
-    }
+/// The version of the program, by its own account.
+pub async fn version(program: &Path) -> anyhow::Result<String> {
+    let output = Command::new(program).arg("--version").output().await;
+    let output = output.with_context(|| format!("{} does not start", program.display()))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    Ok(version
+        .with_context(|| format!("{} --version names no version of etcd", program.display()))?
+        .to_owned())
 }

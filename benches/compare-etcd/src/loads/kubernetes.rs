@@ -1,0 +1,147 @@
+//! What Kubernetes' API server sends: creations, updates that it also watches, and paged lists.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use aspen_model::{KeyRange, next_key};
+use etcd_client::{Client, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, WatchOptions, WatchStream};
+use futures_util::future::try_join_all;
+
+use super::watchers::watch;
+use super::{IN_FLIGHT, Values, workers};
+use crate::drive::{STALL_TIMEOUT, Timed, Until, drive};
+
+pub const PAGE_OBJECTS: i64 = 500;
+
+/// Objects of the list that runs alone.
+pub const LISTED_OBJECTS: u64 = 10_000;
+
+/// The objects of one resource.
+pub struct Objects {
+    prefix: &'static str,
+    value_bytes: Range<usize>,
+    /// The mod revision of each object, by its number.
+    revisions: Vec<Cell<i64>>,
+}
+
+impl Objects {
+    pub fn new(prefix: &'static str, value_bytes: Range<usize>) -> Self {
+        Self { prefix, value_bytes, revisions: Vec::new() }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.revisions.len() as u64
+    }
+
+    /// Creates so many more objects.
+    pub async fn create(&mut self, clients: &[Client], values: &Values, count: u64) -> anyhow::Result<Timed> {
+        let first = self.revisions.len();
+        self.revisions.resize(first + usize::try_from(count)?, Cell::new(0));
+        drive(workers(clients, IN_FLIGHT), Until::Count(count), async |client, number| {
+            self.write(client, values, first + usize::try_from(number)?).await
+        })
+        .await
+    }
+
+    /// Updates random objects while a watcher at each node gets each change with the previous value. The load ends when
+    /// the watchers have all events.
+    pub async fn update(&self, clients: &[Client], values: &Values, until: Until) -> anyhow::Result<Timed> {
+        let options = WatchOptions::new().with_prefix().with_prev_key();
+        let watches = clients.iter().map(|client| watch(client, self.prefix, options.clone()));
+        let mut watchers: Vec<_> =
+            try_join_all(watches).await?.into_iter().map(|stream| (stream, 0)).collect();
+        let began = Instant::now();
+        let updates = drive(workers(clients, IN_FLIGHT).enumerate(), until, async |(worker, client), _| {
+            // Each worker has objects of its own, so that no update meets a conflict.
+            let own_count = (self.revisions.len() - *worker).div_ceil(IN_FLIGHT);
+            self.write(client, values, *worker + IN_FLIGHT * fastrand::usize(..own_count)).await
+        });
+        let mut timed = tokio::select! {
+            timed = updates => timed?,
+            Err(error) = receive(&mut watchers, usize::MAX) => return Err(error),
+        };
+        let rest = tokio::time::timeout(STALL_TIMEOUT, receive(&mut watchers, timed.count())).await;
+        rest.context("a watcher did not get all events")??;
+        timed.elapsed = began.elapsed();
+        Ok(timed)
+    }
+
+    /// Lists all objects again and again at the first node. An operation is a whole list.
+    pub async fn lists(&self, clients: &[Client], until: Until) -> anyhow::Result<Timed> {
+        drive(workers(clients, 1), until, async |client, _| self.list(client).await).await
+    }
+
+    /// Reads all pages at the revision of the first one.
+    async fn list(&self, client: &mut KvClient) -> anyhow::Result<()> {
+        let end = KeyRange::prefix(self.prefix).range_end;
+        let options = GetOptions::new().with_range(end.to_vec()).with_limit(PAGE_OBJECTS);
+        let (mut from, mut revision, mut count) = (self.prefix.as_bytes().to_vec(), 0, 0);
+        loop {
+            let page = client.get(from, Some(options.clone().with_revision(revision))).await?;
+            count += page.kvs().len();
+            match page.kvs().last() {
+                Some(last) if page.more() => from = next_key(last.key()).to_vec(),
+                _ => break,
+            }
+            if revision == 0 {
+                revision = page.header().context("a reply has no header")?.revision();
+            }
+        }
+        ensure!(count == self.revisions.len(), "a list has {count} of {} objects", self.count());
+        Ok(())
+    }
+
+    /// Puts an object if its mod revision is the known one, which is 0 for a new object.
+    async fn write(&self, client: &mut KvClient, values: &Values, number: usize) -> anyhow::Result<()> {
+        let (key, revision) = (self.key(number), &self.revisions[number]);
+        let value = values.draw(fastrand::usize(self.value_bytes.clone()));
+        let mut txn = Txn::new()
+            .when([Compare::mod_revision(key.as_str(), CompareOp::Equal, revision.get())])
+            .and_then([TxnOp::put(key.as_str(), value, None)]);
+        if revision.get() != 0 {
+            txn = txn.or_else([TxnOp::get(key.as_str(), None)]);
+        }
+        let reply = client.txn(txn).await?;
+        ensure!(reply.succeeded(), "{key} is no longer at revision {}", revision.get());
+        revision.set(reply.header().context("a reply has no header")?.revision());
+        Ok(())
+    }
+
+    /// A name like that of a pod. Consecutive numbers are scattered over namespaces and deployments.
+    fn key(&self, number: usize) -> String {
+        // An odd factor maps different numbers to different hashes.
+        let hash = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        format!("{}team-{:02x}/service-{:x}-{hash:016x}", self.prefix, hash >> 56, (hash >> 52) & 0xf)
+    }
+}
+
+/// Reads each stream until the count of events beside it reaches `wanted`.
+async fn receive(watchers: &mut [(WatchStream, usize)], wanted: usize) -> anyhow::Result<()> {
+    let reads = watchers.iter_mut().map(async |(stream, count)| {
+        while *count < wanted {
+            let reply = stream.message().await?.context("a watch ended")?;
+            ensure!(!reply.canceled(), "a watch was canceled: {}", reply.cancel_reason());
+            ensure!(reply.events().iter().all(|event| event.prev_kv().is_some()), "an event has no prev_kv");
+            *count += reply.events().len();
+        }
+        Ok(())
+    });
+    try_join_all(reads).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_distinct_and_do_not_arrive_in_order() {
+        let objects = Objects::new("/registry/pods/", 1..2);
+        let mut keys: Vec<String> = (0..10_000).map(|number| objects.key(number)).collect();
+        assert!(keys.windows(2).filter(|pair| pair[0] > pair[1]).count() > 3_000);
+        keys.sort();
+        keys.dedup();
+        assert_eq!(keys.len(), 10_000);
+    }
+}
