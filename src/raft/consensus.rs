@@ -17,3 +17,4 @@ pub mod snapshot_policy;
 pub mod staleness;
 pub mod start;
 pub mod timings;
+mod voter_logs;

@@ -29,6 +29,7 @@ use openraft::{OptionalSend, RaftNetworkFactory};
 
 use super::commit_notify::{CommitNotify, with_entries};
 use super::observe::Metrics;
+use super::voter_logs::{VoterLog, VoterLogs};
 
 /// Knows when each other node last accepted this one as its leader.
 #[derive(Debug, Default)]
@@ -104,21 +105,24 @@ impl QuorumClock {
     }
 }
 
-/// A network that tells the clock which requests were answered, and has the news of commits travel with entries.
+/// A network that tells the clock which requests were answered, has the news of commits travel with entries, and answers
+/// the probes that a vote has made needless.
 #[derive(Clone)]
 pub(crate) struct TimedNetwork<N> {
     network: N,
     clock: Arc<QuorumClock>,
     news: Arc<CommitNotify>,
+    voter_logs: Arc<VoterLogs>,
 }
 
 impl<N> TimedNetwork<N> {
     pub(crate) fn new(network: N, clock: Arc<QuorumClock>, news: Arc<CommitNotify>) -> Self {
-        Self { network, clock, news }
+        Self { network, clock, news, voter_logs: Arc::default() }
     }
 
     fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
-        TimedClient { client, target, clock: self.clock.clone(), news: None }
+        let log = VoterLog::new(self.voter_logs.clone(), target);
+        TimedClient { client, target, clock: self.clock.clone(), news: None, log }
     }
 }
 
@@ -148,6 +152,7 @@ pub(crate) struct TimedClient<C> {
     clock: Arc<QuorumClock>,
     /// Absent for heartbeats, which are not to wait.
     news: Option<Arc<CommitNotify>>,
+    log: VoterLog,
 }
 
 /// The requests of one stream that wait for their answers, which come in the same order.
@@ -174,14 +179,18 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
     {
         let unanswered = Arc::new(Unanswered::default());
         let sent = unanswered.clone();
-        let input = match &self.news {
+        let mut input = match &self.news {
             Some(news) => with_entries(input, news.clone()),
             None => input.boxed(),
         };
-        let requests = input.inspect(move |request| {
-            sent.lock().push_back((request.vote, Instant::now()));
-        });
         async move {
+            let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
+            if let Some(matching) = self.log.matching(&first) {
+                return Ok(futures::stream::iter([Ok(Ok(Some(matching)))]).boxed());
+            }
+            let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
+                sent.lock().push_back((request.vote, Instant::now()));
+            });
             let answers = self.client.stream_append(requests, option).await?;
             let (target, clock) = (self.target, &self.clock);
             let timed = answers.inspect(move |answer| {
@@ -209,7 +218,9 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.client.vote(rpc, option).await
+        let response = self.client.vote(rpc.clone(), option).await?;
+        self.log.note_vote(&rpc, &response);
+        Ok(response)
     }
 
     async fn pre_vote(
