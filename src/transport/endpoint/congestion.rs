@@ -20,6 +20,10 @@ const CONGESTED_LOSS_RATE: f64 = 0.02;
 /// The weight of one packet in the loss rate. Eleven lost packets in a row exceed the rate on a clean link.
 const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 
+/// The least rate at which packets are paced. After a loss on an idle path, BBR takes the traffic of that path for the
+/// link's rate, and would delay a vote by a round trip. The window still limits a slower link.
+const PACING_MIN_BYTES_PER_S: u64 = 250_000;
+
 /// Makes the controller of each path.
 #[derive(Debug)]
 pub(super) struct ByDistance;
@@ -106,6 +110,11 @@ impl Controller for PathController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_pn: Option<u64>) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
+        // One call ends BBR's last application-limited phase without beginning the next one. It would take the heartbeats
+        // of an idle path for all that the link can carry.
+        if app_limited && !self.is_local {
+            self.inner.on_end_acks(now, in_flight, app_limited, largest_pn);
+        }
     }
 
     fn on_spurious_congestion_event(&mut self) {
@@ -126,7 +135,9 @@ impl Controller for PathController {
     }
 
     fn metrics(&self) -> ControllerMetrics {
-        self.inner.metrics()
+        let mut metrics = self.inner.metrics();
+        metrics.pacing_rate = metrics.pacing_rate.map(|rate| rate.max(PACING_MIN_BYTES_PER_S));
+        metrics
     }
 
     fn initial_window(&self) -> u64 {
