@@ -149,7 +149,7 @@ impl Dialer {
             || matches!(error, LinkError::TurnedAway { .. }) && self.links.shut_out_by().len() > 1
     }
 
-    async fn dial_within_bound(
+    pub(super) async fn dial_within_bound(
         &self,
         target: NodeId,
         lane: ConnectionClass,

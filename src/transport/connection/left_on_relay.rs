@@ -2,6 +2,9 @@
 //!
 //! When iroh finds a direct path to a node, it opens that path on every connection to the node. If this fails on one of
 //! them, iroh tries again only when a connection is added.
+//!
+//! When a node's router gets a new address, QUIC moves the connections that this node has accepted to it, but iroh still
+//! selects the old address, for as long as any of them is open. The other connections then stay on the relay.
 
 use std::time::Duration;
 
@@ -24,13 +27,8 @@ pub async fn move_off_relay(dialer: Dialer) {
                 connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
             if is_relayed && is_direct {
                 tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                // The next check repeats a dial that fails.
-                tokio::time::timeout(
-                    dialer.endpoint.timeouts.connect,
-                    dialer.dial(node_id, ConnectionClass::Control),
-                )
-                .await
-                .ok();
+                // If this dial is not answered, it closes the connections. The next check repeats one that fails otherwise.
+                dialer.dial_within_bound(node_id, ConnectionClass::Control).await.ok();
             }
         }
     }
