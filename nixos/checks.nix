@@ -1,4 +1,4 @@
-# What `nix flake check` builds: the package with its tests, lints, documents, simulated clusters, and
+# What `nix flake check` builds: the package, the tests, lints, documents, simulated clusters, and
 # real ones of virtual machines.
 {
   lib,
@@ -9,6 +9,8 @@
 let
   features = "--workspace --features=${lib.concatStringsSep "," own.aspen-node.features}";
 
+  withRoot = pkgs.callPackage ./with-root.nix { };
+
   # A build of the package in which cargo does something else.
   cargo =
     name: inputs: command:
@@ -17,7 +19,8 @@ let
       nativeBuildInputs = old.nativeBuildInputs ++ inputs;
       buildPhase = command;
       installPhase = "touch $out";
-      doCheck = false;
+      # Fortification turns on the C compiler's optimizer, which aws-lc's source of entropy refuses.
+      hardeningDisable = [ "fortify" ];
       doInstallCheck = false;
       dontFixup = true;
     });
@@ -26,6 +29,14 @@ in
   package = own.aspen-node;
   tools = own.aspen-tools;
   simulation = pkgs.callPackage ./simulation.nix { };
+
+  # The steps `test` and `doctests` of scripts/test.sh. Tests that need root, etcd or libfaketime skip themselves.
+  tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
+    source scripts/tested-build.sh
+    build_next_version
+    ${withRoot} cargo nextest run --offline ${features} --filterset 'not test(/^documents::/)'
+    cargo test --offline ${features} --doc
+  '';
 
   # Clippy, rustdoc and the tests of the documents share one compilation. Those tests read files that the source of the
   # package leaves out.
@@ -60,19 +71,13 @@ in
 
   monitoring = pkgs.callPackage ./monitoring/check.nix { module = self.nixosModules.aspen; };
 
-  # The units, by the systemd of this nixpkgs. systemd-analyze needs a /run, which the sandbox does not have.
+  # The units, by the systemd of this nixpkgs.
   units =
-    pkgs.runCommand "aspen-units"
-      {
-        nativeBuildInputs = [
-          pkgs.bubblewrap
-          pkgs.systemd
-        ];
-      }
+    pkgs.runCommand "aspen-units" { nativeBuildInputs = [ pkgs.systemd ]; }
       # bash
       ''
         export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
-        analyze() { bwrap --dev-bind / / --tmpfs /run systemd-analyze "$@"; }
+        analyze() { ${withRoot} systemd-analyze "$@"; }
         analyze verify --man=no --recursive-errors=no aspen{,-connect}.service aspen-backup.service aspen-backup.timer
         analyze security --offline=true --threshold=15 aspen.service
         analyze security --offline=true --threshold=15 aspen-connect.service

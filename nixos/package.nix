@@ -3,7 +3,6 @@
   lib,
   stdenv,
   rustPlatform,
-  curl,
   installShellFiles,
   testers,
   util-linux,
@@ -32,18 +31,10 @@ rustPlatform.buildRustPackage (finalAttrs: {
     "--example=man-pages"
   ];
 
-  cargoTestFlags = [ "--workspace" ];
-
   nativeBuildInputs = [ installShellFiles ];
 
-  # The examples of the documentation are run, and limits are set on running nodes.
-  nativeCheckInputs = [
-    curl
-    util-linux
-  ];
-  # They look through documents that are not in the source, where a word would build everything anew. The
-  # check `lints` runs them.
-  checkFlags = [ "--skip=documents::" ];
+  # Many tests depend on timing, and would fail a user's build on a busy machine. The check `tests` runs them.
+  doCheck = false;
 
   postInstall = ''
     for unit in aspen.service aspen-connect.service aspen-backup.service aspen-backup.timer; do

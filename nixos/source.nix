@@ -4,6 +4,7 @@
 lib.fileset.toSource {
   root = ../.;
   fileset = lib.fileset.unions [
+    ../.config/nextest.toml
     ../Cargo.lock
     ../Cargo.toml
     ../aspen.example.toml
@@ -18,6 +19,7 @@ lib.fileset.toSource {
     ../fuzz/corpus
     ../fuzz/fuzz_targets
     ../rustfmt.toml
+    ../scripts/tested-build.sh
     ../scripts/tools
     ../src
     ../tests

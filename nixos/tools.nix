@@ -11,7 +11,7 @@ rustPlatform.buildRustPackage {
   cargoLock.lockFile = ../Cargo.lock;
 
   cargoBuildFlags = [ "--example=netwatch" ];
-  # The package's check runs the tests.
+  # The check `tests` runs the tests.
   doCheck = false;
 
   postInstall = ''
