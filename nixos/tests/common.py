@@ -9,15 +9,15 @@ PATIENCE = 120
 
 
 def wait(machine, command):
-    machine.wait_until_succeeds(command, timeout=PATIENCE)
+    return machine.wait_until_succeeds(command, timeout=PATIENCE)
 
 
 def put(machine, key, value):
-    machine.succeed(f"aspen --timeout 60 put {key} {value}")
+    machine.succeed(f"aspen --timeout {PATIENCE} put {key} {value}")
 
 
 def get(machine, key):
-    return machine.succeed(f"aspen --timeout 60 get {key}").strip()
+    return machine.succeed(f"aspen --timeout {PATIENCE} get {key}").strip()
 
 
 def wait_until_applied(machine, key, value):
@@ -36,8 +36,9 @@ def voters(machine):
 
 
 def leader_id(machine):
-    wait(machine, "aspen --json member list | grep -q '\"leader\"'")
-    [leader] = [id for id, member in members(machine).items() if member["role"] == "leader"]
+    # One listing serves both the wait and the result, because an election may begin between two.
+    listed = json.loads(wait(machine, "aspen --json member list | tr -d '\\n' | grep '\"leader\"'"))
+    [leader] = [member["node_id"] for member in listed if member["role"] == "leader"]
     return leader
 
 

@@ -65,13 +65,24 @@ let
       systemd.services.aspen.wantedBy = lib.mkForce [ ];
     };
 
+  # Kubernetes is too slow under emulation for its own timeouts.
+  needKvm = [
+    "k3s"
+    "kubernetes"
+  ];
+
   scenario =
     name: nodes:
-    testers.runNixOSTest {
-      name = "aspen-${name}";
-      inherit nodes;
-      testScript = builtins.readFile ./common.py + builtins.readFile (./. + "/${name}.py");
-    };
+    testers.runNixOSTest (
+      { prelude, ... }:
+      {
+        imports = lib.optional (!lib.elem name needKvm) ./emulation.nix;
+        _module.args.prelude = lib.mkDefault "";
+        name = "aspen-${name}";
+        inherit nodes;
+        testScript = builtins.readFile ./common.py + prelude + builtins.readFile (./. + "/${name}.py");
+      }
+    );
 in
 lib.mapAttrs scenario {
   partition = members;

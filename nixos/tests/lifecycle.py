@@ -3,7 +3,7 @@ wait_until_serving(node1, node2, node3)
 put(node1, "before", "joining")
 
 with subtest("a new machine joins with a ticket, catches up, and gets a vote"):
-    ticket = node2.succeed("aspen ticket new --ttl 10m --uses 1").split()[0]
+    ticket = node2.succeed("aspen ticket new --ttl 3h --uses 1").split()[0]
     joiner.succeed("mkdir -p /run/credstore")
     joiner.succeed(f"umask 077; echo {ticket} > /run/credstore/aspen.join-ticket")
     joiner.succeed("systemctl start aspen")
