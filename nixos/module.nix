@@ -35,6 +35,11 @@ let
   settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
     lib.filterAttrsRecursive (_: value: value != null) cfg.settings
   );
+  # A running node takes these from its file.
+  reloaded = [
+    "client_keys"
+    "leader_priority"
+  ];
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
   # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
@@ -359,7 +364,7 @@ in
           };
           leader_priority = setting (types.ints.between 0 1000) 2 ''
             The leadership moves to the healthy voter with the highest priority, which is 1 unless it is set. A voter
-            with 0 leads only until another one can.
+            with 0 leads only until another one can. A change does not restart the node.
           '';
           network_profile = mkOption {
             type = types.enum [
@@ -487,8 +492,7 @@ in
 
     systemd.services.aspen = {
       wantedBy = [ "multi-user.target" ];
-      # A running node takes new clients from its file.
-      restartTriggers = [ (builtins.toJSON (removeAttrs settings [ "client_keys" ])) ];
+      restartTriggers = [ (builtins.toJSON (removeAttrs settings reloaded)) ];
       reloadTriggers = [ configFile ];
       serviceConfig.LoadCredential = lib.mapAttrsToList (name: path: "${name}:${path}") credentials;
     };

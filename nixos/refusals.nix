@@ -101,6 +101,7 @@ let
       readOnly = true;
     };
   };
+  withPriority = lib.recursiveUpdate good { settings.leader_priority = 2; };
   withS3 =
     s3:
     lib.recursiveUpdate good {
@@ -504,6 +505,9 @@ let
       "test: a new client reloads the node" = expect (changes "reloadTriggers" withClient) true;
       "test: a new client does not restart the node" =
         expect (changes "restartTriggers" withClient) false;
+      "test: a new priority reloads the node" = expect (changes "reloadTriggers" withPriority) true;
+      "test: a new priority does not restart the node" =
+        expect (changes "restartTriggers" withPriority) false;
       "test: other settings restart the node" = expect (changes "restartTriggers" (withTls { })) true;
       "test: good schedules" = expect (lib.filter (
         schedule: !hasRightTypes { backup.schedule = schedule; }

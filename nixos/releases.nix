@@ -26,7 +26,7 @@ let
       ];
     };
   options = aspen: (evaluate aspen).config.services.aspen;
-  # What the daemon's file holds, but for its clients.
+  # What the daemon's file holds, but for the settings that it reloads.
   written =
     aspen: builtins.fromJSON (lib.head (evaluate aspen).config.systemd.services.aspen.restartTriggers);
 
