@@ -73,7 +73,7 @@ python_scenarios() {
   local scenario code=0
   for scenario in "${scenarios[@]}"; do
     cat nixos/tests/common.py "$scenario" >"$WORK/$(basename "$scenario")"
-    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop \
+    PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop,berlin,paris,home \
       "$@" "$WORK/$(basename "$scenario")" || code=1
   done
   for scenario in tests/{hosts,kubernetes,nat,support/python}/*.py; do
@@ -94,16 +94,17 @@ scenarios_are_tests() {
   done
 }
 
-# The examples of docs/kubernetes.md are files, which the tests on virtual machines import.
+# The examples of these pages are files, which the tests on virtual machines import.
 examples_are_documented() {
   python3 - <<'END'
 from pathlib import Path
 
-document = Path("docs/kubernetes.md").read_text()
+pages = ["docs/kubernetes.md", "docs/operating/deploy.md"]
+document = "".join(Path(page).read_text() for page in pages)
 examples = list(Path("nixos/examples").glob("*.nix"))
 assert examples, "there are no examples"
 for example in examples:
-    assert f"```nix\n{example.read_text()}```\n" in document, f"docs/kubernetes.md does not show {example} as it is"
+    assert f"```nix\n{example.read_text()}```\n" in document, f"none of {pages} shows {example} as it is"
 END
 }
 

@@ -137,6 +137,8 @@ lib.mapAttrs scenario {
   # Two of them have no network in common.
   relay = import ./relay.nix { inherit lib fleet mkMember; };
 
+  sites = import ./sites.nix { inherit lib keys mkKnown; };
+
   k3s = import ./k3s.nix { inherit lib fleet mkMember; };
   kubernetes = import ./kubernetes.nix { inherit mkNode; };
 

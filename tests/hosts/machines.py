@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from network import address
+from network import PREFIX_LENGTH, address
 
 NIXOS_TESTS = Path(__file__).parents[2] / "nixos" / "tests"
 # For tests alone, as everyone can read them.
@@ -28,6 +28,20 @@ table inet filter {
     ct state established,related accept
     meta l4proto { 1, 58 } accept comment "ICMP, whose names a small system does not know"
     %s
+  }
+}
+"""
+
+# An ordinary router, whose eth1 faces the internet: it keeps a socket's port, and admits only replies.
+ROUTER = """\
+table ip router {
+  chain postrouting {
+    type nat hook postrouting priority 100;
+    oifname "eth1" masquerade
+  }
+  chain forward {
+    type filter hook forward priority 0;
+    iifname "eth1" ct state != { established, related } drop
   }
 }
 """
@@ -138,6 +152,23 @@ def relay() -> dict[str, Host]:
     return hosts
 
 
+def sites() -> dict[str, Host]:
+    """Network 1 stands for the internet. berlin is on it, and the other two are each behind a router."""
+    url = f"http://{address(1, 1)}:{RELAY_PORT}"
+    public, *private = peers(relay_url=url)
+    settings = {"bootstrap": "static", "iroh_relay": url, "peers": [public, *(p | {"addresses": []} for p in private)]}
+    berlin = Host(1, settings | {"serve_relay": f"0.0.0.0:{RELAY_PORT}"}, files=secret_key("node1"))
+    berlin.open_ports += f"\n    tcp dport {RELAY_PORT} accept"
+    hosts = {"berlin": berlin}
+    router = {"/etc/nftables.conf": FIREWALL % "" + ROUTER, "/etc/sysctl.d/router.conf": "net.ipv4.ip_forward = 1\n"}
+    for vlan, name in [(2, "paris"), (3, "home")]:
+        router_number = 10 + vlan
+        route = (f"{address(1, 0)}/{PREFIX_LENGTH}", address(vlan, router_number))
+        hosts[f"router{vlan}"] = Host(router_number, {}, vlans=(1, vlan), starts=False, files=router)
+        hosts[name] = Host(vlan, settings, vlans=(vlan,), routes=[route], files=secret_key(f"node{vlan}"))
+    return hosts
+
+
 def trouble() -> dict[str, Host]:
     # Debian's name for the machine. One that is not there is passed over by the loader, and the clock stays right.
     library = f"/usr/lib/{os.uname().machine}-linux-gnu/faketime/libfaketime.so.1"
@@ -151,6 +182,7 @@ SCENARIOS: dict[str, Callable[[], dict[str, Host]]] = {
     "lifecycle": lifecycle,
     "upgrade": members,
     "relay": relay,
+    "sites": sites,
     "backup": backup,
     "trouble": trouble,
 }

@@ -40,13 +40,13 @@ class Network:
 
 
 def interface_files(links: list[tuple[str, int]], number: int, routes: list[tuple[str, str]]) -> dict[str, str]:
-    """What systemd-networkd needs for the interfaces of a host: name and network of each. `routes` are single
-    addresses, each with the gateway that leads there, over the first interface."""
+    """What systemd-networkd needs for the interfaces of a host: name and network of each. `routes` are addresses
+    or networks, each with the gateway that leads there, over the first interface."""
     files = {}
     for name, vlan in links:
         text = f"[Match]\nName={name}\n\n[Network]\nAddress={address(vlan, number)}/{PREFIX_LENGTH}\n"
         text += "LinkLocalAddressing=no\nIPv6AcceptRA=no\nConfigureWithoutCarrier=yes\n"
         for to, gateway in routes if (name, vlan) == links[0] else []:
-            text += f"\n[Route]\nDestination={to}/32\nGateway={gateway}\n"
+            text += f"\n[Route]\nDestination={to}\nGateway={gateway}\n"
         files[str(Path("/etc/systemd/network") / f"10-{name}.network")] = text
     return files

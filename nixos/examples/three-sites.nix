@@ -1,0 +1,7 @@
+{ config, lib, ... }:
+{
+  services.aspen = {
+    relay = "http://192.0.2.1:4602";
+    settings.serve_relay = lib.mkIf (config.networking.hostName == "berlin") "0.0.0.0:4602";
+  };
+}
