@@ -69,6 +69,8 @@ in
   # Options and values of the releases.
   releases = pkgs.callPackage ./releases.nix { module = self.nixosModules.aspen; };
 
+  configurations = pkgs.callPackage ./configurations.nix { module = self.nixosModules.aspen; };
+
   monitoring = pkgs.callPackage ./monitoring/check.nix { module = self.nixosModules.aspen; };
 
   # The units, by the systemd of this nixpkgs.

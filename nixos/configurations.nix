@@ -1,0 +1,128 @@
+# Evaluates the module in complete NixOS systems, and compares what reaches the daemon, the units and the firewall.
+# Building it has the daemon check each system's settings.
+{
+  lib,
+  nixos,
+  linkFarm,
+  module,
+}:
+let
+  keys = lib.importJSON ./tests/keys.json;
+
+  evaluate =
+    hostName: configuration:
+    (nixos {
+      imports = [
+        module
+        configuration
+      ];
+      boot.loader.grub.enable = false;
+      fileSystems."/" = {
+        device = "/dev/vda";
+        fsType = "ext4";
+      };
+      networking = { inherit hostName; };
+      system.stateVersion = lib.trivial.release;
+      services.aspen.enable = true;
+      services.aspen.openFirewall = true;
+    }).config;
+
+  names = [
+    "berlin.example.com"
+    "paris.example.com"
+    "rome.example.com:4611"
+  ];
+  recipient = "age1example";
+
+  threeSites = {
+    imports = [ ./examples/three-sites.nix ];
+    services.aspen = {
+      secretKeyFile = "/etc/aspen-key";
+      peers = {
+        berlin = {
+          nodeId = 1;
+          publicKey = keys.node1.public;
+          addresses = [ "berlin.example.com:4601" ];
+        };
+        paris = {
+          nodeId = 2;
+          publicKey = keys.node2.public;
+        };
+        home = {
+          nodeId = 3;
+          publicKey = keys.node3.public;
+        };
+      };
+    };
+  };
+
+  systems = {
+    berlin = evaluate "berlin" threeSites;
+    home = evaluate "home" threeSites;
+    named = evaluate "paris" {
+      services.aspen = {
+        initialCluster = names;
+        clusterSecretFile = "/run/secrets/cluster";
+        httpTokenFile = "/run/secrets/token";
+        settings = {
+          http_addr = "0.0.0.0:4600";
+          advertise_client_urls = [ "http://paris.example.com:4600" ];
+          leader_priority = 2;
+        };
+        backup = {
+          enable = true;
+          recipients = [ recipient ];
+          s3 = {
+            url = "s3://backups/aspen";
+            endpoint = "https://s3.example.com";
+            credentialsFile = "/run/secrets/s3";
+          };
+        };
+      };
+    };
+  };
+  inherit (systems) berlin home named;
+
+  settings = system: system.services.aspen.settings;
+  expect = expr: expected: { inherit expr expected; };
+  expectLines =
+    unit: lines:
+    expect (lib.subtractLists (lib.splitString "\n" named.systemd.units.${unit}.text) lines) [ ];
+
+  failures = lib.runTests {
+    "test: NixOS accepts each system" = expect (lib.concatMap (
+      system: lib.catAttrs "message" (lib.filter (stated: !stated.assertion) system.assertions)
+    ) (lib.attrValues systems)) [ ];
+
+    "test: berlin serves the relay" = expect (settings berlin).serve_relay "0.0.0.0:4602";
+    "test: berlin opens the relay's port" = expect berlin.networking.firewall.allowedTCPPorts [ 4602 ];
+    "test: home opens no TCP port" = expect home.networking.firewall.allowedTCPPorts [ ];
+    "test: home uses the relay" = expect (settings home).iroh_relay "http://192.0.2.1:4602";
+    "test: all peers are at the relay" = expect (lib.catAttrs "relay_url" (settings home).peers) (
+      lib.replicate 3 "http://192.0.2.1:4602"
+    );
+    "test: a peer has a host name" = expect (lib.head (settings home).peers).addresses [
+      "berlin.example.com:4601"
+    ];
+
+    "test: the initial cluster" = expect (settings named).initial_cluster names;
+    "test: the peer port is open" = expect named.networking.firewall.allowedUDPPorts [ 4601 ];
+    "test: the client port is open" = expect named.networking.firewall.allowedTCPPorts [ 4600 ];
+    "test: the node's unit" = expectLines "aspen.service" [
+      "LoadCredential=cluster-secret:/run/secrets/cluster"
+      "LoadCredential=http-token:/run/secrets/token"
+    ];
+    "test: the backup's unit" = expectLines "aspen-backup.service" [
+      ''Environment="ASPEN_ADDR=http://127.0.0.1:4600"''
+      ''Environment="AWS_ENDPOINT_URL=https://s3.example.com"''
+      ''Environment="BACKUP_RECIPIENTS=${recipient}"''
+      ''Environment="BACKUP_S3_URL=s3://backups/aspen"''
+      "LoadCredential=http-token:/run/secrets/token"
+      "LoadCredential=s3-credentials:/run/secrets/s3"
+    ];
+  };
+in
+assert lib.debug.throwTestFailures { inherit failures; } == null;
+linkFarm "aspen-configurations" (
+  lib.mapAttrs (_: system: system.environment.etc."aspen/aspen.toml".source) systems
+)
