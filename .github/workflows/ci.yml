@@ -168,7 +168,7 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-      # The tests on virtual machines need /dev/kvm for the build users.
+      # The virtual machines with Kubernetes need /dev/kvm for the build users, and the others are faster with it.
       - run: |
           echo 'KERNEL=="kvm", GROUP="kvm", MODE="0666", OPTIONS+="static_node=kvm"' |
             sudo tee /etc/udev/rules.d/99-kvm.rules
@@ -180,7 +180,10 @@ jobs:
           extra_nix_config: |
             experimental-features = nix-command flakes
             system-features = nixos-test benchmark big-parallel kvm
-      - run: nix flake check --print-build-logs
+      # Ubuntu keeps namespaces from users who are not root, and the checks `tests` and `units` run bubblewrap.
+      - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+      # One check at a time: the tests depend on timing, and the guests of several scenarios exceed the memory.
+      - run: nix flake check --print-build-logs --keep-going --max-jobs 1
 
   fuzz:
     name: fuzz
