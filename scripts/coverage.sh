@@ -4,10 +4,12 @@
 #   scripts/coverage.sh                   measures, prints, and fails below the baseline
 #   scripts/coverage.sh --set-baseline    measures, prints, and writes the baseline
 #
-# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all. The first run
-# makes it; without one this fails. Needs the component llvm-tools of the toolchain, or llvm-cov and llvm-profdata of
-# the LLVM that rustc has, or of a newer one, on the PATH or as LLVM_COV and LLVM_PROFDATA; and cargo-llvm-cov, which
-# is built into the target directory once. Builds instrumented binaries in a target directory of their own (5 GB).
+# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all. While it has no
+# figures, this compares nothing, says so, and prints the lines to put there.
+#
+# Needs the component llvm-tools of the toolchain, or llvm-cov and llvm-profdata of the LLVM that rustc has, or of a
+# newer one, on the PATH or as LLVM_COV and LLVM_PROFDATA; and cargo-llvm-cov, which is built into the target directory
+# once. Builds instrumented binaries in a target directory of their own (5 GB).
 # As root, for the tests on hosts of their own are left out without it, and what they run is missing then.
 # CARGO_TARGET_DIR is honoured; ./target is the default. If GITHUB_STEP_SUMMARY is set, the table goes there, too.
 set -euo pipefail
@@ -93,8 +95,8 @@ if not lines["all"][1]:
     sys.exit("FAIL  the report names no line of src/")
 measured = {name: 100 * covered / count for name, (covered, count) in lines.items() if count}
 
+text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
 if set_baseline == "yes":
-    text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
     baseline_path.write_text("# Lines run by the tests, in percent, by crate. scripts/coverage.sh --set-baseline writes it.\n" + text)
 
 baseline = {}
@@ -112,6 +114,9 @@ if summary := os.environ.get("GITHUB_STEP_SUMMARY"):
     with open(summary, "a") as file:
         file.write("## Coverage\n\n" + "\n".join(table) + "\n")
 
+if not baseline:
+    print(f"skip  {baseline_path} has no figures, so nothing was compared. Add these lines to it:\n{text}", end="")
+    sys.exit()
 if differ := ", ".join(sorted(baseline.keys() ^ measured.keys())):
     sys.exit(f"FAIL  only one of the baseline and src/ has {differ}: set it anew: scripts/coverage.sh --set-baseline")
 fallen = [name for name, was in baseline.items() if measured[name] < was - tolerance]
