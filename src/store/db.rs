@@ -5,7 +5,9 @@
 //! be filled in silently, because an empty log is a node that forgot its votes.
 
 pub(crate) mod checksummed_file;
+mod page_checksums;
 pub(crate) mod read_only;
+mod unsynced;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -83,10 +85,13 @@ pub(super) fn open_checked(
     let file = open_file(&**disk, path)?;
     let file_bytes = file.len().map_err(|source| OpenDatabaseError::Io { path: path.to_owned(), source })?;
     let check = file_bytes <= whole_check_max_bytes;
+    let file = ChecksummedFile::new(file, Some(disk.clone()), path, alarm.clone());
+    let check = check
+        || !file.verify_pages().map_err(|source| OpenDatabaseError::Io { path: path.to_owned(), source })?;
     if !check {
-        info!(path = %path.display(), file_bytes, "the database is too large to verify at startup; it is verified while the node runs");
+        info!(path = %path.display(), file_bytes, "the database is too large to verify at startup; each page is verified when it is first read");
     }
-    on_checked(ChecksummedFile::new(file, Some(disk.clone()), path, alarm.clone()), path, cache_bytes, check)
+    on_checked(file, path, cache_bytes, check)
 }
 
 /// Makes an empty database at `path`, where nothing may stand. Its blocks are checked whenever they are

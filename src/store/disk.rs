@@ -75,6 +75,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// [`DiskFile::forget_cached`] of the file that has this name.
     fn forget_cached(&self, path: &Path, offset: u64, length: u64);
 
+    /// Sends a range of a file to the disk and waits for that, where the system can. It makes nothing durable, and the
+    /// file's next sync reports what has failed.
+    fn write_back(&self, _path: &Path, _range: std::ops::Range<u64>) {}
+
     /// What a file takes up, which is less than its length where it has holes.
     ///
     /// # Errors

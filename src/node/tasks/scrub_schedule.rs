@@ -14,8 +14,8 @@ const SCRUB_FIRST_AFTER_S: u64 = 60;
 /// one core. A store of 1 GiB takes about four minutes.
 const SCRUB_MAX_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 
-/// Bytes that the first scrub reads in a second. It is the first check of a state that was too large to be
-/// checked at the start, and takes half a minute for 1 GiB.
+/// Bytes that the first scrub reads in a second. It finds corruption that no read has met in a state that was
+/// too large to be checked at the start, and takes half a minute for 1 GiB.
 const SCRUB_FIRST_MAX_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 
 const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND);

@@ -11,16 +11,18 @@
 //! # Invariants
 //! - Four bytes of memory for each block of [`BLOCK_BYTES`], 1 MiB for each GiB of file.
 //! - A block is unknown, and not checked, until this process has read or written it whole. The check at
-//!   open reads every page that is in use.
+//!   open reads every page that is in use. Without that check, the first read of a page is verified by `page_checksums`.
 //! - A block that is being written is unknown until it is written.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use redb::StorageBackend;
 
+use super::page_checksums::{PageChecksums, Verdict};
+use super::unsynced::Unsynced;
 use crate::corruption::{Corruption, CorruptionAlarm, Place};
 use crate::disk::Disk;
 use crate::disk::locks::locks_of;
@@ -32,10 +34,6 @@ use crate::limits::SCRUB_STEP_MAX_BYTES;
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 const UNKNOWN: u32 = 0;
-
-/// Bytes after which a file in use is synced, even within a transaction. A sync of the log waits behind all that is on its
-/// way to the disk, and a whole checkpoint has tens of megabytes.
-const UNSYNCED_MAX_BYTES: usize = 2 * 1024 * 1024;
 
 /// A storage backend that checks what it reads. Clones are the same file.
 #[derive(Clone, Debug)]
@@ -53,7 +51,9 @@ struct Checked {
     failure: OnceLock<(io::ErrorKind, String)>,
     /// Where writes and syncs are timed, once they are.
     timed: OnceLock<(Arc<Progress>, SyncedFile)>,
-    unsynced_bytes: AtomicUsize,
+    unsynced: Mutex<Unsynced>,
+    /// Present if the file was not verified when it was opened.
+    pages: OnceLock<PageChecksums>,
 }
 
 /// What one step of a scrub looked at.
@@ -84,8 +84,18 @@ impl ChecksummedFile {
             sums,
             failure,
             timed,
-            unsynced_bytes: AtomicUsize::new(0),
+            unsynced: Mutex::default(),
+            pages: OnceLock::new(),
         }))
+    }
+
+    /// Verifies each page at its first read from here on. It must be called before the database is opened. Returns whether
+    /// the file's header allows that.
+    pub(crate) fn verify_pages(&self) -> io::Result<bool> {
+        let file_bytes = self.0.inner.len()?;
+        let mut header = vec![0; usize::try_from(file_bytes).map_or(BLOCK_BYTES, |all| all.min(BLOCK_BYTES))];
+        self.0.inner.read(0, &mut header)?;
+        Ok(PageChecksums::of_header(&header, file_bytes).is_some_and(|pages| self.0.pages.set(pages).is_ok()))
     }
 
     /// Times writes and syncs from here on. One file at a time may be timed as the same one.
@@ -183,6 +193,19 @@ impl Checked {
         }
     }
 
+    /// Verifies a page that this process has neither read nor written before.
+    fn verify_first_read(&self, offset: u64, page: &[u8], before: &[u32]) -> Result<(), Corruption> {
+        let Some(pages) = self.pages.get().filter(|_| offset > 0 && before.contains(&UNKNOWN)) else {
+            return Ok(());
+        };
+        let problem = match pages.verify(offset, page) {
+            Verdict::Intact => return Ok(()),
+            Verdict::Corrupt => "the page does not have the checksum that its parent has for it",
+            Verdict::Unknown => "no verified page points to the page",
+        };
+        Err(self.raise(Corruption::new(&self.path, Place::Offset(offset), problem)))
+    }
+
     /// Remembers blocks that were read and had not been known. Only the database's own reads may be
     /// learnt from: it reads no page while it writes it, as the scrub may.
     fn learn(&self, offset: u64, bytes: &[u8], before: &[u32]) {
@@ -239,11 +262,21 @@ impl Checked {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.unsynced_bytes.store(0, Ordering::Relaxed);
+        let unsynced = std::mem::take(&mut *self.unsynced());
+        // Until it is in use, the file has another name.
+        if let Some((disk, (progress, file))) = self.disk.as_ref().zip(self.timed.get()) {
+            for step in unsynced.steps() {
+                progress.syncs().watch(*file, || disk.write_back(&self.path, step));
+            }
+        }
         self.noted(match self.timed.get() {
             Some((progress, file)) => progress.syncs().time(*file, || self.inner.sync_data()),
             None => self.inner.sync_data(),
         })
+    }
+
+    fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reaches(&self, end: u64) -> bool {
@@ -278,8 +311,10 @@ impl StorageBackend for ChecksummedFile {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let before = self.0.known(offset, out.len());
         self.0.noted(self.0.inner.read(offset, out))?;
-        self.0.learn(offset, out, &before);
-        let compared = self.0.compare(offset, out, &before);
+        let compared = self.0.verify_first_read(offset, out, &before).and_then(|()| {
+            self.0.learn(offset, out, &before);
+            self.0.compare(offset, out, &before)
+        });
         self.0.noted(compared.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage)))
     }
 
@@ -302,9 +337,8 @@ impl StorageBackend for ChecksummedFile {
         if start == 0 {
             self.0.set(offset, data.chunks_exact(BLOCK_BYTES).map(sum));
         }
-        let unsynced_bytes = self.0.unsynced_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
-        let is_in_use = self.0.timed.get().is_some();
-        if is_in_use && unsynced_bytes >= UNSYNCED_MAX_BYTES { self.0.sync() } else { Ok(()) }
+        self.0.unsynced().note(offset, data.len() as u64);
+        Ok(())
     }
 
     fn close(&self) -> io::Result<()> {

@@ -63,6 +63,23 @@ impl Disk for RealDisk {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn write_back(&self, path: &Path, range: std::ops::Range<u64>) {
+        use std::os::fd::AsRawFd;
+
+        use libc::{SYNC_FILE_RANGE_WAIT_AFTER, SYNC_FILE_RANGE_WRITE};
+        // Linux reports a failed write once to each descriptor, so this one takes nothing from the writer's.
+        let (Ok(file), Ok(offset), Ok(length)) =
+            (File::open(path), range.start.try_into(), (range.end - range.start).try_into())
+        else {
+            return;
+        };
+        let flags = SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER;
+        // SAFETY: the call takes numbers by value, and the descriptor stays open until it returns.
+        #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
+        let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, flags) };
+    }
+
     fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
         /// The unit in which the kernel counts, whatever the file system's own is.
         const BLOCK_BYTES: u64 = 512;

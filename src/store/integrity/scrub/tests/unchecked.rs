@@ -1,4 +1,4 @@
-//! Damage of a state that is too large to be checked at the open: what a pass must find instead.
+//! Damage of a state that is too large to be checked at the open: what reads and the scrub must find instead.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,9 +30,8 @@ fn an_unchecked_state_that_is_whole_passes() {
     }
 }
 
-/// As if one were hidden without a trace in the order of the others.
 #[test]
-fn rows_that_are_fewer_than_their_table_says_are_found_and_no_snapshot_is_made() {
+fn a_changed_number_of_rows_is_found_when_the_tables_are_opened() {
     let store = Store::large(Closed::Cleanly);
     let rows = {
         let mut open = Open::at(store.dir()).unwrap();
@@ -53,18 +52,8 @@ fn rows_that_are_fewer_than_their_table_says_are_found_and_no_snapshot_is_made()
             bytes[at..at + 8].copy_from_slice(&(rows + 1).to_le_bytes());
         }
     });
-    let says = format!("table 'keys' has {rows} rows, expected {}", rows + 1);
-
-    let open = Open::unchecked(store.dir()).unwrap();
-    let damage = pass(&scrubber(&open)).unwrap_err();
-    assert!(damage.problem.contains(&says), "{damage}");
-
-    let copy = store.copy();
-    let open = Open::unchecked(copy.dir()).unwrap();
-    let error = open.state.on_disk().build_snapshot().unwrap_err();
-    assert!(error.to_string().contains(&says), "{error}");
-    let damage = scrubber(&open).damage().now_or_never().unwrap();
-    assert!(damage.problem.contains(&says), "{damage}");
+    let error = Open::unchecked(store.dir()).err().unwrap().to_string();
+    assert!(error.contains("does not have the checksum that its parent has for it"), "{error}");
 }
 
 /// What came of a flip.
@@ -75,19 +64,16 @@ fn try_flip(template: &Store, whole: &Content, at: usize, bit: u8) -> &'static s
     let Ok(mut open) = opened.unwrap_or_else(|_| panic!("bit {bit} of byte {at}: the open panicked")) else {
         return "found at the open";
     };
-    let scrubber = scrubber(&open);
-    if pass(&scrubber).is_err() {
-        return "found by a pass";
-    }
+    // No scrub has run yet.
     match catch_unwind(AssertUnwindSafe(|| run(open.content()))) {
         Ok(Ok(content)) => {
-            assert!(
-                content == *whole,
-                "bit {bit} of byte {at}: other content is served, and a pass finds nothing"
-            );
+            assert!(content == *whole, "bit {bit} of byte {at}: other content is served");
             "harmless"
         }
-        _ => "found by a read",
+        _ => {
+            assert!(pass(&scrubber(&open)).is_err(), "bit {bit} of byte {at}: a pass finds nothing");
+            "found by a read"
+        }
     }
 }
 
@@ -106,7 +92,8 @@ fn flips_of_an_unchecked_state_are_found_or_harmless(closed: Closed) {
         *tally.entry(try_flip(&store, &whole, at, rng.random_range(0..8))).or_default() += 1;
     }
     println!("closed {closed:?}: {tally:?}");
-    assert!(tally.contains_key("found by a pass"), "{tally:?}");
+    // With debug assertions, redb reads every page at the open, though it verifies none.
+    assert!(tally["harmless"] < FLIPS * 3 / 4, "{tally:?}");
 }
 
 #[test]

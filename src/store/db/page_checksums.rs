@@ -1,0 +1,221 @@
+//! Verifies a page of a database at its first read, by the checksum that its parent has for it.
+//!
+//! redb stores the checksum of each page beside the pointer to it, but compares them only when it checks a whole file. It
+//! reads every page after its parent, so the same comparison is possible page by page. This file knows as much of redb's
+//! file format 3 as that takes (`docs/design.md` in redb).
+//!
+//! # Invariants
+//! - Pointers are taken only from the header, whose commits redb verifies, and from pages that have passed.
+//! - It takes five bytes of memory for each block of the file.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use twox_hash::XxHash3_128;
+
+/// The size of the smallest page, and of the header's.
+const BLOCK_BYTES: u64 = 4096;
+
+const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
+
+/// Bits of the header's state byte.
+const SECOND_COMMIT_IS_PRIMARY: u8 = 1;
+const NEEDS_RECOVERY: u8 = 2;
+const WAS_TWO_PHASE: u8 = 4;
+
+/// The type of a table that has one value for each key.
+const PLAIN_TABLE: u8 = 3;
+
+/// What the pages of a tree hold. A width is absent if it varies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tree {
+    /// The names of tables, with their roots.
+    Tables,
+    Rows {
+        key_width: Option<usize>,
+        value_width: Option<usize>,
+    },
+}
+
+/// A page, and what it must be.
+struct Pointer {
+    page: u64,
+    /// The low bits of its XXH3.
+    checksum: u32,
+    tree: Tree,
+}
+
+/// The checksums of the pages that were pointed to so far.
+#[derive(Debug)]
+pub(super) struct PageChecksums {
+    region_header_blocks: u64,
+    region_blocks: u64,
+    file_blocks: u64,
+    expected: Mutex<Expected>,
+}
+
+#[derive(Debug, Default)]
+struct Expected {
+    /// For each block at which a page begins: its checksum, and the position of its tree in `trees`, counted from one.
+    checksums: Vec<u32>,
+    tree_numbers: Vec<u8>,
+    trees: Vec<Tree>,
+}
+
+/// The result of verifying a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Intact,
+    Corrupt,
+    /// No pointer to it was read.
+    Unknown,
+}
+
+impl PageChecksums {
+    /// Begins at the last commit in a file's header. Returns `None` if redb will refuse the file or verify all of it.
+    pub(super) fn of_header(header: &[u8], file_bytes: u64) -> Option<Self> {
+        let state = *header.get(9)?;
+        if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY {
+            return None;
+        }
+        let region_header_blocks = u64::from(u32_at(header, 16)?);
+        let pages = Self {
+            region_header_blocks,
+            region_blocks: region_header_blocks + u64::from(u32_at(header, 20)?),
+            file_blocks: file_bytes / BLOCK_BYTES,
+            expected: Mutex::default(),
+        };
+        let commit = header.get(if state & SECOND_COMMIT_IS_PRIMARY == 0 { 64 } else { 192 }..)?;
+        // The tables of the user, and redb's own.
+        for (is_present_at, root_at) in [(1, 8), (2, 40)] {
+            if *commit.get(is_present_at)? != 0 {
+                pages.expect([root(commit, root_at, Tree::Tables)?]);
+            }
+        }
+        Some(pages)
+    }
+
+    /// Verifies a page that was read, and notes the checksums that it has for others.
+    pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Verdict {
+        let Some((checksum, tree)) = self.expected_at(offset) else { return Verdict::Unknown };
+        let used = used_bytes(page, tree).and_then(|end| page.get(..end));
+        let intact = used.filter(|used| XxHash3_128::oneshot(used) & u128::from(u32::MAX) == checksum.into());
+        match intact.and_then(|used| pointers(used, tree)) {
+            Some(pointers) => {
+                self.expect(pointers);
+                Verdict::Intact
+            }
+            None => Verdict::Corrupt,
+        }
+    }
+
+    fn expected_at(&self, offset: u64) -> Option<(u32, Tree)> {
+        let (block, expected) = (usize::try_from(offset / BLOCK_BYTES).ok()?, self.lock());
+        let number = expected.tree_numbers.get(block)?.checked_sub(1)?;
+        Some((expected.checksums[block], expected.trees[usize::from(number)]))
+    }
+
+    fn expect(&self, pointers: impl IntoIterator<Item = Pointer>) {
+        let mut expected = self.lock();
+        for Pointer { page, checksum, tree } in pointers {
+            let Some((block, number)) = self.block_of(page).zip(expected.number_of(tree)) else { continue };
+            if expected.checksums.len() <= block {
+                expected.checksums.resize(block + 1, 0);
+                expected.tree_numbers.resize(block + 1, 0);
+            }
+            (expected.checksums[block], expected.tree_numbers[block]) = (checksum, number);
+        }
+    }
+
+    /// The first block of a page, if it is in the file.
+    fn block_of(&self, page: u64) -> Option<usize> {
+        const MASK: u64 = (1 << 20) - 1;
+        let (order, region) = (page >> 59, (page >> 20) & MASK);
+        let in_region = self.region_header_blocks + ((page & (MASK >> order)) << order);
+        let block = 1 + region * self.region_blocks + in_region;
+        usize::try_from(block).ok().filter(|_| block < self.file_blocks)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Expected> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Expected {
+    fn number_of(&mut self, tree: Tree) -> Option<u8> {
+        let position = self.trees.iter().position(|known| *known == tree).unwrap_or_else(|| {
+            self.trees.push(tree);
+            self.trees.len() - 1
+        });
+        u8::try_from(position + 1).ok()
+    }
+}
+
+/// How many bytes of a page its checksum covers.
+fn used_bytes(page: &[u8], tree: Tree) -> Option<usize> {
+    let (key_width, value_width) = match tree {
+        Tree::Tables => (None, None),
+        Tree::Rows { key_width, value_width } => (key_width, value_width),
+    };
+    let count = count(page)?;
+    // Keys and values without a fixed width come after a list of their ends.
+    let last_end = |list_at: usize| usize_at(page, list_at + 4 * (count - 1));
+    let all = |width: usize| width.checked_mul(count);
+    match (page[0], key_width, value_width) {
+        (BRANCH, None, _) => last_end(8 + 24 * (count + 1)),
+        (BRANCH, Some(key), _) => all(key)?.checked_add(8 + 24 * (count + 1)),
+        (LEAF, None, None) => last_end(4 + 4 * count),
+        (LEAF, Some(_), None) => last_end(4),
+        (LEAF, None, Some(value)) => last_end(4)?.checked_add(all(value)?),
+        (LEAF, Some(key), Some(value)) => all(key)?.checked_add(all(value)?)?.checked_add(4),
+        _ => None,
+    }
+}
+
+/// The pages that an intact page points to.
+fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
+    let count = count(page)?;
+    if page[0] == BRANCH {
+        let child = |number| {
+            let checksum = u32_at(page, 8 + 16 * number)?;
+            Some(Pointer { page: u64_at(page, 8 + 16 * (count + 1) + 8 * number)?, checksum, tree })
+        };
+        return (0..=count).map(child).collect();
+    }
+    let mut roots = Vec::new();
+    if tree == Tree::Tables {
+        for number in 0..count {
+            // A value begins where the one before it ends, and the first one where the last key ends.
+            let table = page.get(usize_at(page, 4 + 4 * (count + number - 1))?..)?;
+            let width = |at: usize| Some((*table.get(at)? != 0).then_some(usize_at(table, at + 1)?));
+            if *table.first()? == PLAIN_TABLE && *table.get(9)? != 0 {
+                roots.push(root(table, 10, Tree::Rows { key_width: width(42)?, value_width: width(47)? })?);
+            }
+        }
+    }
+    Some(roots)
+}
+
+fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Pointer> {
+    Some(Pointer { page: u64_at(bytes, at)?, checksum: u32_at(bytes, at + 8)?, tree })
+}
+
+/// The number of keys in a page, which is never zero.
+fn count(page: &[u8]) -> Option<usize> {
+    Some(usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?))).filter(|count| *count > 0)
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+fn usize_at(bytes: &[u8], at: usize) -> Option<usize> {
+    usize::try_from(u32_at(bytes, at)?).ok()
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,54 @@
+//! The parts of a file that were written since its last sync, to be sent to the disk in order and in steps.
+//!
+//! A sync of the log waits behind all that is on its way to the disk, and a checkpoint has tens of megabytes. redb writes its
+//! pages in no order, so a sync after every few of them would scatter them over the disk.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Bytes that are on their way to the disk at a time.
+const STEP_BYTES: u64 = 2 * 1024 * 1024;
+
+/// The bytes that were written in each stretch of [`STEP_BYTES`].
+#[derive(Debug, Default)]
+pub(super) struct Unsynced(BTreeMap<u64, u64>);
+
+impl Unsynced {
+    pub(super) fn note(&mut self, offset: u64, length: u64) {
+        let end = offset + length;
+        for stretch in offset / STEP_BYTES..end.div_ceil(STEP_BYTES) {
+            let bytes = end.min((stretch + 1) * STEP_BYTES) - offset.max(stretch * STEP_BYTES);
+            *self.0.entry(stretch).or_default() += bytes;
+        }
+    }
+
+    /// Ranges that each have a step of written bytes. They leave less than a step for the sync.
+    pub(super) fn steps(self) -> Vec<Range<u64>> {
+        let (mut steps, mut from, mut bytes) = (Vec::new(), 0, 0);
+        for (stretch, written) in self.0 {
+            bytes += written;
+            if bytes >= STEP_BYTES {
+                let to = (stretch + 1) * STEP_BYTES;
+                steps.push(from..to);
+                (from, bytes) = (to, 0);
+            }
+        }
+        steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_in_the_order_of_the_file_and_join_scattered_writes() {
+        let mut unsynced = Unsynced::default();
+        for stretch in [40, 20, 10] {
+            unsynced.note(stretch * STEP_BYTES, STEP_BYTES / 2);
+        }
+        unsynced.note(0, 2 * STEP_BYTES);
+        let steps = unsynced.steps().into_iter().map(|step| (step.start / STEP_BYTES, step.end / STEP_BYTES));
+        assert_eq!(steps.collect::<Vec<_>>(), [(0, 1), (1, 2), (2, 21)]);
+    }
+}
