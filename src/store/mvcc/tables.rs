@@ -22,9 +22,12 @@ use super::table::Table;
 
 mod layer;
 mod on_disk;
+mod schema;
+mod split_rows;
 mod writer;
 
-pub(crate) use on_disk::{DiskTables, append_rows, create_all, has_discarded, sweep, write_changes};
+pub(crate) use on_disk::{DiskTables, append_rows, write_changes};
+pub(crate) use schema::{create_all, has_discarded, raise_format, sweep};
 pub(crate) use writer::{Savepoint, TableWriter};
 
 use layer::{Layer, Scan};
@@ -46,10 +49,11 @@ pub(crate) enum Slice {
 }
 
 impl Slice {
-    /// A part of these bytes. It is copied only where it stands in a page of the database, which it would keep.
+    /// A part of these bytes. It is copied only where it would keep a page of the database, or a much longer row.
     pub(crate) fn part(&self, part: &[u8]) -> Bytes {
         match self {
             Self::Memory(bytes) => bytes.slice_ref(part),
+            Self::Disk(DiskSlice::Joined(row)) if part.len() > row.len() / 2 => row.slice_ref(part),
             Self::Disk(_) => Bytes::copy_from_slice(part),
         }
     }

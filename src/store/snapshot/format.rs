@@ -98,6 +98,14 @@ pub(crate) fn write(tables: &Tables, out: &mut impl Write) -> io::Result<Snapsho
     Ok(meta)
 }
 
+/// Whether a snapshot is of a cluster that may have members of release 7a7473f.
+pub(crate) fn is_for_first_version(mut input: impl Read) -> Result<bool, SnapshotError> {
+    match blocks::read_start(&mut input, MAGIC, FIRST_VERSION) {
+        Err(BlockError::Version { .. }) => Ok(false),
+        read => Ok(read.map(|()| true)?),
+    }
+}
+
 /// Reads a snapshot to its end, every checksum of it, and shows each row to `visit`.
 pub(crate) fn read(
     input: impl Read,

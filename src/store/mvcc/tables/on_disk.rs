@@ -1,53 +1,90 @@
-//! The tables in a database on disk.
+//! The rows of the tables in a database on disk.
 
-use std::iter::Map;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::{
-    AccessGuard, CursorError, Database, Range, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, ReadableTableMetadata, TableDefinition, TableError, TableHandle, WriteTransaction,
+    AccessGuard, CursorError, Database, Range, ReadOnlyTable, ReadableDatabase, ReadableTable,
+    ReadableTableMetadata, WriteTransaction,
 };
 
-use super::{Below, RowBounds, SAME_BELOW, Unsaved};
+use super::layer::Layer;
+use super::schema::{self, Raw, named};
+use super::split_rows::{self, bodies_of};
+use super::{RowBounds, Unsaved};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
 
-type Raw = &'static [u8];
-
-/// The format of the state's file. Format 1 is that of release 9a7cb37, whose tables have other names. Release 7a7473f
-/// wrote format 2 without a number, and ignores the number.
-const FORMAT: u32 = 2;
-
-/// The table that holds the format. It is no part of the replicated state. Must stay stable.
-const FORMAT_TABLE: TableDefinition<(), u32> = TableDefinition::new("format");
-
-const fn definition(table: Table) -> TableDefinition<'static, Raw, Raw> {
-    TableDefinition::new(table.name())
+/// The bytes of a key or a row on disk.
+pub(crate) enum DiskSlice {
+    /// In a page of the database.
+    Page(AccessGuard<'static, Raw>),
+    /// Joined from two parts.
+    Joined(Bytes),
 }
-
-/// Bytes in a page of the database.
-pub(crate) struct DiskSlice(AccessGuard<'static, Raw>);
 
 impl Deref for DiskSlice {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        self.0.value()
+        match self {
+            Self::Page(guard) => guard.value(),
+            Self::Joined(bytes) => bytes,
+        }
+    }
+}
+
+/// The bodies of one table's rows, if it can have any.
+#[derive(Clone)]
+struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
+
+impl Bodies {
+    fn whole_row(&self, key: &[u8], stored: AccessGuard<'static, Raw>) -> Result<DiskSlice, StateError> {
+        let Self(table, Some(bodies)) = self else { return Ok(DiskSlice::Page(stored)) };
+        let Some(rest) = split_rows::rest_of(stored.value()) else { return Ok(DiskSlice::Page(stored)) };
+        let body = bodies.get(key).map_err(StateError::database)?.ok_or_else(|| StateError::Malformed {
+            table: *table,
+            key: Bytes::copy_from_slice(key),
+            reason: "the first part of the row is missing".to_owned(),
+        })?;
+        Ok(DiskSlice::Joined(split_rows::join(body.value(), rest)))
     }
 }
 
 type Pair = redb::Result<(AccessGuard<'static, Raw>, AccessGuard<'static, Raw>)>;
 type DiskRow = Result<(DiskSlice, DiskSlice), StateError>;
+
 /// Rows in the order of their keys, from either end.
-pub(crate) type DiskRows = Map<Range<'static, Raw, Raw>, fn(Pair) -> DiskRow>;
+pub(crate) struct DiskRows(Range<'static, Raw, Raw>, Bodies);
+
+impl DiskRows {
+    fn row(&self, pair: Pair) -> DiskRow {
+        let (key, stored) = pair.map_err(StateError::database)?;
+        let row = self.1.whole_row(key.value(), stored)?;
+        Ok((DiskSlice::Page(key), row))
+    }
+}
+
+impl Iterator for DiskRows {
+    type Item = DiskRow;
+
+    fn next(&mut self) -> Option<DiskRow> {
+        self.0.next().map(|pair| self.row(pair))
+    }
+}
+
+impl DoubleEndedIterator for DiskRows {
+    fn next_back(&mut self) -> Option<DiskRow> {
+        self.0.next_back().map(|pair| self.row(pair))
+    }
+}
 
 /// The tables as of one transaction, all of them open.
 pub(crate) struct DiskTables {
     // Before the database: a transaction ends before its database closes.
-    tables: [ReadOnlyTable<Raw, Raw>; Table::COUNT],
+    tables: Vec<(ReadOnlyTable<Raw, Raw>, Bodies)>,
     _database: Arc<dyn Send + Sync>,
 }
 
@@ -58,141 +95,116 @@ impl DiskTables {
         keeps_open: Arc<dyn Send + Sync>,
     ) -> Result<Arc<Self>, StateError> {
         let transaction = database.begin_read().map_err(StateError::database)?;
-        ensure_format(&transaction)?;
-        let tables = open_all(&transaction)?;
+        let splits_rows = schema::reads_split_rows(&transaction)?;
+        let open = |name| transaction.open_table(named(name)).map_err(StateError::database);
+        let mut tables = Vec::with_capacity(Table::COUNT);
+        for table in Table::ALL {
+            let bodies = bodies_of(table).filter(|_| splits_rows).map(open).transpose()?;
+            tables.push((open(table.name())?, Bodies(table, bodies.map(Arc::new))));
+        }
         Ok(Arc::new(Self { tables, _database: keeps_open }))
     }
 
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<DiskSlice>, StateError> {
-        let found = self.tables[table.index()].get(key).map_err(StateError::database)?;
-        Ok(found.map(DiskSlice))
+        let (rows, bodies) = &self.tables[table.index()];
+        let found = rows.get(key).map_err(StateError::database)?;
+        found.map(|stored| bodies.whole_row(key, stored)).transpose()
     }
 
     /// The rows of a range of keys.
     pub(crate) fn rows(&self, table: Table, bounds: RowBounds<'_>) -> Result<DiskRows, StateError> {
-        let row: fn(Pair) -> DiskRow = |pair| {
-            let (key, value) = pair.map_err(StateError::database)?;
-            Ok((DiskSlice(key), DiskSlice(value)))
-        };
-        let rows = self.tables[table.index()].range::<&[u8]>(bounds).map_err(StateError::database)?;
-        Ok(rows.map(row))
+        let (rows, bodies) = &self.tables[table.index()];
+        Ok(DiskRows(rows.range::<&[u8]>(bounds).map_err(StateError::database)?, bodies.clone()))
     }
 
     /// How many rows a table says that it has.
     pub(crate) fn count(&self, table: Table) -> Result<u64, StateError> {
-        self.tables[table.index()].len().map_err(StateError::database)
+        self.tables[table.index()].0.len().map_err(StateError::database)
     }
 }
 
-fn ensure_format(transaction: &ReadTransaction) -> Result<(), StateError> {
-    let table = match transaction.open_table(FORMAT_TABLE) {
-        Err(TableError::TableDoesNotExist(_)) => return Ok(()),
-        opened => opened.map_err(StateError::database)?,
-    };
-    match table.get(()).map_err(StateError::database)?.map(|format| format.value()) {
-        Some(found) if found > FORMAT => Err(StateError::NewerFormat { found, known: FORMAT }),
-        _ => Ok(()),
-    }
+/// One table in a write transaction.
+struct OpenTable<'t> {
+    table: Table,
+    rows: redb::Table<'t, Raw, Raw>,
+    bodies: Option<redb::Table<'t, Raw, Raw>>,
 }
 
-fn open_all(transaction: &ReadTransaction) -> Result<[ReadOnlyTable<Raw, Raw>; Table::COUNT], StateError> {
-    let mut tables = Vec::with_capacity(Table::COUNT);
-    for table in Table::ALL {
-        tables.push(transaction.open_table(definition(table)).map_err(StateError::database)?);
+impl<'t> OpenTable<'t> {
+    fn open(transaction: &'t WriteTransaction, table: Table) -> Result<Self, StateError> {
+        let open = |name| transaction.open_table(named(name)).map_err(StateError::database);
+        let bodies = match bodies_of(table) {
+            Some(name) if schema::writes_split_rows(transaction)? => Some(open(name)?),
+            _ => None,
+        };
+        Ok(Self { table, rows: open(table.name())?, bodies })
     }
-    Ok(tables.try_into().unwrap_or_else(|_| unreachable!("each table was opened")))
-}
 
-/// Makes those tables that are not there.
-pub(crate) fn create_all(transaction: &WriteTransaction) -> Result<(), StateError> {
-    let mut format = transaction.open_table(FORMAT_TABLE).map_err(StateError::database)?;
-    format.insert((), FORMAT).map_err(StateError::database)?;
-    Table::ALL.into_iter().try_for_each(|table| {
-        transaction.open_table(definition(table)).map(drop).map_err(StateError::database)
-    })
+    fn write(&mut self, layer: &Layer) -> Result<(), StateError> {
+        let last = self.rows.last().map_err(StateError::database)?.map(|(key, _)| key.value().to_vec());
+        let is_behind = |key: &[u8]| last.as_deref().is_none_or(|last| key > last);
+        let table = self.table;
+        layer.newest(table, |key, row| match is_behind(key) {
+            true => Ok(()),
+            false => self.set(key, row.map(|row| &**row)).map_err(StateError::database),
+        })?;
+        // To add many rows at the end costs less than to look for the place of each.
+        self.append(|append| {
+            layer.newest(table, |key, row| {
+                row.filter(|_| is_behind(key)).map_or(Ok(()), |row| append(key, row))
+            })
+        })
+    }
+
+    /// Sets a row, or removes it.
+    fn set(&mut self, key: &[u8], row: Option<&[u8]>) -> redb::Result<()> {
+        let parts = row.filter(|_| self.bodies.is_some()).and_then(split_rows::split);
+        let before = match parts.as_ref().map(|(_, stored)| &**stored).or(row) {
+            Some(stored) => self.rows.insert(key, stored)?,
+            None => self.rows.remove(key)?,
+        };
+        let had_body = before.is_some_and(|before| split_rows::rest_of(before.value()).is_some());
+        match (&mut self.bodies, parts) {
+            (Some(bodies), Some((body, _))) => bodies.insert(key, body).map(drop),
+            (Some(bodies), None) if had_body => bodies.remove(key).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the rows that `rows` gives, in their order, behind all others.
+    fn append<T>(
+        &mut self,
+        rows: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), StateError>) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        const END: Bound<&[u8]> = Bound::Unbounded;
+        let table = self.table;
+        let mut end = self.rows.upper_bound_mut(END).map_err(StateError::database)?;
+        let bodies = self.bodies.as_mut().map(|bodies| bodies.upper_bound_mut(END));
+        let mut end_of_bodies = bodies.transpose().map_err(StateError::database)?;
+        let appended = rows(&mut |key, row| {
+            let appended = match end_of_bodies.as_mut().and_then(|end| Some((end, split_rows::split(row)?))) {
+                Some((end_of_bodies, (body, stored))) => {
+                    end_of_bodies.insert_before(key, body).and_then(|()| end.insert_before(key, &*stored))
+                }
+                None => end.insert_before(key, row),
+            };
+            appended.map_err(|error| not_appended(table, key, error))
+        })?;
+        end.close().map_err(StateError::database)?;
+        end_of_bodies.map_or(Ok(()), |end| end.close()).map_err(StateError::database)?;
+        Ok(appended)
+    }
 }
 
 /// Writes changes that were set apart, in the order of their layers.
 pub(crate) fn write_changes(transaction: &WriteTransaction, changes: &Unsaved) -> Result<(), StateError> {
     for stacked in &changes.layers {
-        move_tables(transaction, &stacked.below)?;
+        schema::move_tables(transaction, &stacked.below)?;
         for table in Table::ALL {
-            let mut to = transaction.open_table(definition(table)).map_err(StateError::database)?;
-            let last = to.last().map_err(StateError::database)?.map(|(key, _)| key.value().to_vec());
-            let is_behind = |key: &[u8]| last.as_deref().is_none_or(|last| key > last);
-            stacked.layer.newest(table, |key, value| match value {
-                _ if is_behind(key) => Ok(()),
-                Some(value) => to.insert(&**key, &**value).map(drop).map_err(StateError::database),
-                None => to.remove(&**key).map(drop).map_err(StateError::database),
-            })?;
-            // To add many rows at the end costs less than to look for the place of each.
-            let mut end = to.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(StateError::database)?;
-            stacked.layer.newest(table, |key, value| match value.filter(|_| is_behind(key)) {
-                Some(value) => {
-                    end.insert_before(&**key, &**value).map_err(|error| not_appended(table, key, error))
-                }
-                None => Ok(()),
-            })?;
-            end.close().map_err(StateError::database)?;
+            OpenTable::open(transaction, table)?.write(&stacked.layer)?;
         }
     }
     Ok(())
-}
-
-/// Puts tables in the place of others, whose rows are removed later.
-fn move_tables(transaction: &WriteTransaction, below: &Below) -> Result<(), StateError> {
-    if *below == SAME_BELOW {
-        return Ok(());
-    }
-    let is_kept = |table: Table| below.contains(&Some(table));
-    for table in Table::ALL.into_iter().filter(|table| !is_kept(*table)) {
-        put_away(transaction, table)?;
-    }
-    for table in Table::ALL {
-        if let Some(from) = below[table.index()].filter(|from| *from != table) {
-            let renamed = transaction.rename_table(definition(from), definition(table));
-            renamed.map_err(StateError::database)?;
-        }
-    }
-    create_all(transaction)
-}
-
-/// What the names of discarded tables begin with. They are no part of the state.
-const DISCARDED: &str = "discarded-";
-
-fn discarded(name: &str) -> TableDefinition<'_, Raw, Raw> {
-    TableDefinition::new(name)
-}
-
-/// Gives a table a name under which nobody looks for it. To remove it takes a look at each of its pages.
-fn put_away(transaction: &WriteTransaction, table: Table) -> Result<(), StateError> {
-    let names = transaction.list_tables().map_err(StateError::database)?;
-    let taken: Vec<String> = names.map(|handle| handle.name().to_owned()).collect();
-    let mut names = (0_u64..).map(|number| format!("{DISCARDED}{number}"));
-    let name = names.find(|name| !taken.contains(name)).expect("there are fewer tables than numbers");
-    transaction.rename_table(definition(table), discarded(&name)).map_err(StateError::database)
-}
-
-/// Whether a database has discarded tables.
-pub(crate) fn has_discarded(database: &Database) -> Result<bool, StateError> {
-    let transaction = database.begin_read().map_err(StateError::database)?;
-    let mut names = transaction.list_tables().map_err(StateError::database)?;
-    Ok(names.any(|handle| handle.name().starts_with(DISCARDED)))
-}
-
-/// Removes some rows of a discarded table, or the table once it is empty. Returns whether there was one.
-pub(crate) fn sweep(transaction: &WriteTransaction, max_rows: usize) -> Result<bool, StateError> {
-    let mut names = transaction.list_tables().map_err(StateError::database)?;
-    let Some(name) = names.find(|handle| handle.name().starts_with(DISCARDED)) else { return Ok(false) };
-    let mut table = transaction.open_table(discarded(name.name())).map_err(StateError::database)?;
-    for _ in 0..max_rows {
-        if table.pop_first().map_err(StateError::database)?.is_none() {
-            drop(table);
-            transaction.delete_table(discarded(name.name())).map_err(StateError::database)?;
-            break;
-        }
-    }
-    Ok(true)
 }
 
 /// Adds rows behind all others of a table, in their order, until there are `max_bytes` or no more.
@@ -203,22 +215,20 @@ pub(crate) fn append_rows<S: Deref<Target = [u8]>>(
     rows: &mut impl Iterator<Item = Result<(S, S), StateError>>,
     max_bytes: usize,
 ) -> Result<(u64, bool), StateError> {
-    let mut to = transaction.open_table(definition(table)).map_err(StateError::database)?;
-    let mut end = to.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(StateError::database)?;
-    let (mut count, mut bytes) = (0, 0);
-    for row in rows {
-        let (key, value) = row?;
-        encoding::check_row(table, &key, &value)?;
-        end.insert_before(&*key, &*value).map_err(|error| not_appended(table, &key, error))?;
-        count += 1;
-        bytes += key.len() + value.len();
-        if bytes >= max_bytes {
-            end.close().map_err(StateError::database)?;
-            return Ok((count, true));
+    OpenTable::open(transaction, table)?.append(|append| {
+        let (mut count, mut bytes) = (0, 0);
+        for row in rows {
+            let (key, value) = row?;
+            encoding::check_row(table, &key, &value)?;
+            append(&key, &value)?;
+            count += 1;
+            bytes += key.len() + value.len();
+            if bytes >= max_bytes {
+                return Ok((count, true));
+            }
         }
-    }
-    end.close().map_err(StateError::database)?;
-    Ok((count, false))
+        Ok((count, false))
+    })
 }
 
 /// Keys that do not grow mean that a page stands in the wrong place.
@@ -230,26 +240,4 @@ fn not_appended(table: Table, key: &[u8], error: CursorError) -> StateError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::StorageOptions;
-    use crate::offline::verify::tests::store::{Closed, Store};
-    use crate::offline::verify::{VerifyError, verify};
-    use crate::state::store::{self, STATE_FILE};
-
-    #[test]
-    fn a_state_of_a_newer_format_is_refused_and_is_not_corrupt() {
-        let store = Store::written(Closed::Cleanly);
-        let database = Database::open(store.dir().join(STATE_FILE)).unwrap();
-        let transaction = database.begin_write().unwrap();
-        let mut table = transaction.open_table(FORMAT_TABLE).unwrap();
-        assert_eq!(table.insert((), FORMAT + 1).unwrap().unwrap().value(), FORMAT);
-        drop(table);
-        transaction.commit().unwrap();
-        drop(database);
-
-        let error = store::open(store.dir(), StorageOptions::default(), Arc::default()).err().unwrap();
-        assert!(!error.is_damage() && error.to_string().contains("has format 3"), "{error}");
-        assert!(matches!(verify(store.dir()), Err(VerifyError::NewerRecord(_))));
-    }
-}
+mod tests;

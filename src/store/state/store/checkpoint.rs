@@ -8,15 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use aspen_model::ClusterVersion;
+use redb::WriteTransaction;
 use tracing::{error, warn};
 
 use super::behind::Behind;
 use super::{Store, views};
 use crate::background::throttle::Pace;
 use crate::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
+use crate::mvcc::admissions;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
-use crate::mvcc::tables::{DiskTables, Tables, Unsaved, sweep, write_changes};
+use crate::mvcc::tables::{DiskTables, Tables, Unsaved, raise_format, sweep, write_changes};
 
 /// Memory taken by changes that are not on disk, above which they are written there without waiting for the interval.
 pub(super) const UNSAVED_WANTED_BYTES: usize = 32 * 1024 * 1024;
@@ -100,7 +103,10 @@ impl Store {
             // Committed changes must not be written again after an error or a panic below: a restore would replace its
             // tables a second time, by empty ones.
             saving.has_ended = true;
-            if let Err(error) = handle.commit(|transaction| write_changes(transaction, changes)) {
+            if let Err(error) = handle.commit(|transaction| {
+                self.update_format(transaction)?;
+                write_changes(transaction, changes)
+            }) {
                 saving.has_ended = false;
                 return Err(error);
             }
@@ -122,6 +128,14 @@ impl Store {
             warn!(%error, "cannot determine the size of state.redb");
         }
         Ok(true)
+    }
+
+    /// Gives a file the newest format once the cluster cannot go back to release 7a7473f.
+    pub(super) fn update_format(&self, transaction: &WriteTransaction) -> Result<(), StateError> {
+        match admissions::cluster_version(&self.admissions())? {
+            ClusterVersion::FIRST => Ok(()),
+            _ => raise_format(transaction),
+        }
     }
 
     /// Releases the older tables that long replies hold.

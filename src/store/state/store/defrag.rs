@@ -222,6 +222,7 @@ impl Store {
         remove_leftover(&*self.disk, path)?;
         let tables = self.save_to(|saving| saving.behind = Some(Behind::default()))?;
         let handle = create_database(&self.disk, path, self.options, &self.alarm)?;
+        handle.commit(|transaction| self.update_format(transaction))?;
         let copy = Copy { store: self, path: path.to_owned(), handle };
         copy.copy_rows(&tables)?;
         drop(tables);

@@ -14,7 +14,7 @@ use crate::disk::{self, Disk};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
-use crate::mvcc::tables::{DiskTables, Tables, append_rows, create_all, has_discarded};
+use crate::mvcc::tables::{DiskTables, Tables, append_rows, create_all, has_discarded, raise_format};
 use crate::snapshot::format::SnapshotCheck;
 use crate::snapshot::{SnapshotData, SnapshotError, format};
 use crate::types::SnapshotMeta;
@@ -89,6 +89,9 @@ pub(super) fn build_database(
     let handle = create_database(disk, path, options, alarm).map_err(io::Error::other)?;
     handle.commit(|transaction| {
         let mut snapshot = SnapshotCheck::begin(BufReader::new(data.reader()))?;
+        if !format::is_for_first_version(data.reader())? {
+            raise_format(transaction)?;
+        }
         while append_chunk(transaction, &mut snapshot)? {}
         format::ensure_same(snapshot.meta().clone(), meta)
     })?;

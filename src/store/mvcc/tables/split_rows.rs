@@ -1,0 +1,70 @@
+//! Rows that are a little longer than a page, stored in two parts.
+//!
+//! redb gives a long row a page of its own, whose size is a power of two, so a value of 4 KiB would take 8 KiB. The start of
+//! such a row, its body, fills a page of a second table exactly. The rest stays in the row's own table, behind a marker, and
+//! shares its page with others. Only the tables of changes have values that long.
+//!
+//! # Invariants
+//! A row has a body exactly if it begins with the marker. Nothing above the tables on disk sees the parts.
+
+use bytes::Bytes;
+
+use crate::mvcc::encoding::Change;
+use crate::mvcc::table::Table;
+
+/// The start of a row that has a body. No sealed row begins like it, because it is no postcard length. Must stay stable.
+const MARKER: [u8; 16] = [0xff; 16];
+
+/// The smallest page.
+const PAGE_BYTES: usize = 4096;
+
+/// What a page takes beside the value of its only row: its header, two lengths and the key.
+const PAGE_OVERHEAD_BYTES: usize = 12 + Change::KEY_BYTES;
+
+/// The name of the table with the bodies of a table's rows. Must stay stable.
+pub(super) const fn bodies_of(table: Table) -> Option<&'static str> {
+    match table {
+        Table::Changes => Some("change_bodies"),
+        Table::StagedChanges => Some("staged_change_bodies"),
+        _ => None,
+    }
+}
+
+/// The body of a row and what stays in its table, if they take less space than the whole row.
+pub(super) fn split(row: &[u8]) -> Option<(&[u8], Vec<u8>)> {
+    let page_bytes = (row.len() + PAGE_OVERHEAD_BYTES).next_power_of_two() / 2;
+    let body_bytes = page_bytes.saturating_sub(PAGE_OVERHEAD_BYTES);
+    let (body, rest) = row.split_at(body_bytes);
+    let saves = page_bytes >= PAGE_BYTES && MARKER.len() + rest.len() + PAGE_OVERHEAD_BYTES <= page_bytes / 2;
+    (saves || rest_of(row).is_some()).then(|| (body, [&MARKER, rest].concat()))
+}
+
+/// What follows the body, if a stored row has one.
+pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
+    stored.strip_prefix(&MARKER)
+}
+
+/// The whole row.
+pub(super) fn join(body: &[u8], rest: &[u8]) -> Bytes {
+    [body, rest].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_split_if_its_rest_takes_at_most_half_of_the_page_of_its_body() {
+        let body_bytes = |bytes| split(&vec![1; bytes]).map(|(body, _)| body.len());
+        assert_eq!([0, 3_000, 4_072, 6_081, 8_168].map(body_bytes), [None; 5]);
+        assert_eq!([4_073, 6_080, 8_169, 70_000].map(body_bytes), [4_072, 4_072, 8_168, 65_512].map(Some));
+    }
+
+    #[test]
+    fn the_parts_join_to_the_row_even_if_it_begins_like_the_marker() {
+        for row in [(0..5_000_u32).map(|at| at.to_le_bytes()[0]).collect(), MARKER.to_vec()] {
+            let (body, stored) = split(&row).unwrap();
+            assert_eq!(join(body, rest_of(&stored).unwrap()), row);
+        }
+    }
+}
