@@ -41,9 +41,9 @@ const SEGMENT_ROOM_FACTOR: u64 = 8;
 /// Bytes that are filled with zeros and synced at once. A change that comes meanwhile has to wait.
 const FILL_STEP_BYTES: u64 = if IS_TEST { 16 << 10 } else { 256 << 10 };
 
-/// Purged segments that are kept to be used again. The log grows by fewer between two purges, unless its entries are
-/// large.
-const SPARES_MAX_COUNT: usize = 4;
+/// Purged segments that are kept to be used again. With the default settings the log grows by fewer between two purges. A
+/// new file is written twice: with zeros, and with entries.
+const SPARES_MAX_COUNT: usize = if IS_TEST { 4 } else { 12 };
 
 /// Extension of a segment. Must stay stable.
 const SEGMENT: &str = "segment";
