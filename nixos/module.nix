@@ -391,7 +391,7 @@ in
             Which logs are written: a level, and comma-separated target=level pairs.
           '';
           raft.snapshot_every_entries = setting types.ints.positive 10000 ''
-            Applied entries after which a snapshot is made and the log is shortened.
+            Applied entries after which the log is shortened.
           '';
           storage_options.cache_bytes = setting types.ints.positive 268435456 ''
             Size of the state's page cache.

@@ -22,7 +22,10 @@ pub(crate) async fn snapshot(parts: &Agent, bound: Duration) -> Result<SnapshotM
     let making = async {
         // Raft would put it off without a word.
         parts.reader.ensure_room_for_snapshot().await.map_err(|full| failed(node_id, WHAT, full))?;
-        snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))
+        let made =
+            snapshot_up_to(&parts.raft, applied).await.map_err(|fatal| failed(node_id, WHAT, fatal))?;
+        parts.reader.write_snapshot_if_missing().await.map_err(|error| failed(node_id, WHAT, error))?;
+        Ok::<_, AgentError>(made)
     };
     let made = tokio::time::timeout(bound, making).await.map_err(|_| not_done(node_id, WHAT, bound))?;
     Ok(SnapshotMade { node_id, snapshot_index: made? })

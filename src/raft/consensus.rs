@@ -1,6 +1,6 @@
 //! Starts openraft, observes it, and adds what it lacks.
 
-mod catching_up;
+pub(crate) mod catching_up;
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;
 pub mod disk_reports;
@@ -16,5 +16,6 @@ pub mod rpc_metrics;
 pub mod snapshot_policy;
 pub mod staleness;
 pub mod start;
+mod timed_network;
 pub mod timings;
 mod voter_logs;

@@ -37,9 +37,10 @@ pub const SNAPSHOT_MEASURE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 /// Bytes of a snapshot or backup that are read and sent at a time.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// A complete snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it.
+/// A complete snapshot: a file, open as long as this lives even if the file's name goes away. A clone shares it. A
+/// checkpoint that stands for a snapshot has no file, and reading it fails.
 #[derive(Clone, Debug)]
-pub struct SnapshotData(Arc<SnapshotFile>);
+pub struct SnapshotData(Option<Arc<SnapshotFile>>);
 
 #[derive(Debug)]
 struct SnapshotFile {
@@ -59,12 +60,25 @@ impl SnapshotData {
     }
 
     fn new(file: Arc<dyn DiskFile>, temporary: Option<TemporaryFile>) -> io::Result<Self> {
-        Ok(Self(Arc::new(SnapshotFile { len: file.len()?, file, temporary })))
+        Ok(Self(Some(Arc::new(SnapshotFile { len: file.len()?, file, temporary }))))
+    }
+
+    fn unwritten() -> Self {
+        Self(None)
+    }
+
+    /// Whether it has a file.
+    pub fn is_written(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn file(&self) -> Option<Arc<dyn DiskFile>> {
+        self.0.as_ref().map(|written| written.file.clone())
     }
 
     /// Its length in bytes.
     pub fn len(&self) -> u64 {
-        self.0.len
+        self.0.as_ref().map_or(0, |written| written.len)
     }
 
     /// Whether it has no bytes, and so is none.
@@ -90,7 +104,7 @@ impl SnapshotData {
         let left = self.len() - offset;
         let length = left.min(SNAPSHOT_PIECE_BYTES as u64);
         let length = usize::try_from(length).expect("a piece fits into memory");
-        let file = self.0.file.clone();
+        let file = self.file().ok_or_else(not_written)?;
         runtime::blocking(move || {
             let mut piece = BytesMut::zeroed(length);
             file.read_exact_at(offset, &mut piece)?;
@@ -124,39 +138,46 @@ impl SnapshotData {
     fn read_checksum(&self) -> Result<u32, SnapshotError> {
         let trailer_at = self.len().checked_sub(format::TRAILER_BYTES as u64).ok_or(BlockError::Truncated)?;
         let mut trailer = [0; format::TRAILER_BYTES];
-        self.0.file.read_exact_at(trailer_at, &mut trailer).map_err(BlockError::Io)?;
+        let file = self.file().ok_or_else(not_written);
+        file.and_then(|file| file.read_exact_at(trailer_at, &mut trailer)).map_err(BlockError::Io)?;
         format::checksum_in(&trailer)
     }
 
     /// Reads it from the start, leaving other readers alone.
     pub(crate) fn reader(&self) -> SnapshotBytes {
-        SnapshotBytes { file: self.0.file.clone(), offset: 0 }
+        SnapshotBytes { file: self.file(), offset: 0 }
     }
 
     /// Has the system read the file from the disk rather than from its memory.
     pub(crate) fn forget_cached(&self) {
-        self.0.file.forget_cached(0, self.0.len);
+        if let Some(file) = self.file() {
+            file.forget_cached(0, self.len());
+        }
     }
 
     fn is_same_as(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        self.0.as_ref().zip(other.0.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     }
 
     fn temporary_path(&self) -> Option<&Path> {
-        self.0.temporary.as_ref().map(|temporary| &*temporary.path)
+        self.0.as_ref()?.temporary.as_ref().map(|temporary| &*temporary.path)
     }
+}
+
+fn not_written() -> io::Error {
+    io::Error::other("the snapshot is not written yet")
 }
 
 /// The bytes of a snapshot, from its start.
 #[derive(Debug)]
 pub(crate) struct SnapshotBytes {
-    file: Arc<dyn DiskFile>,
+    file: Option<Arc<dyn DiskFile>>,
     offset: u64,
 }
 
 impl Read for SnapshotBytes {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(self.offset, buf)?;
+        let read = self.file.as_ref().ok_or_else(not_written)?.read_at(self.offset, buf)?;
         self.offset += read as u64;
         Ok(read)
     }
@@ -197,7 +218,8 @@ impl SnapshotInbox {
                 return Ok(Resumed::Complete(data));
             }
             let file = dir.open_partial(id, turn)?;
-            let len = format::intact_bytes(SnapshotBytes { file: file.reader(), offset: 0 }).min(id.len);
+            let len =
+                format::intact_bytes(SnapshotBytes { file: Some(file.reader()), offset: 0 }).min(id.len);
             file.report_received(len);
             Ok(Resumed::Partial(IncomingSnapshot { file, len }))
         })

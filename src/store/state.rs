@@ -40,7 +40,7 @@ pub use self::history::HistoryCursor;
 pub use self::newer_auth::AuthCopy;
 use self::newer_auth::NewerAuth;
 pub use self::reader::StateReader;
-use self::snapshot_builder::Need;
+use self::snapshot_builder::Form;
 pub use self::snapshot_builder::SnapshotBuilder;
 pub(super) use self::snapshot_builder::make_anew;
 
@@ -103,10 +103,15 @@ impl StateMachine {
         }
     }
 
-    /// The last log index in the current snapshot.
+    /// The last log index in the current snapshot, or in the checkpoint that stands for it.
     pub fn snapshot_index(&self) -> Option<u64> {
-        let current = self.state.snapshots().current();
+        let current = self.state.snapshots().current_or_checkpoint();
         current.and_then(|(meta, _)| meta.last_log_id).map(|last| last.index)
+    }
+
+    /// Puts a checkpoint in the place of the snapshot, which needs no room for a copy.
+    pub(crate) fn checkpoint_builder(&self) -> SnapshotBuilder {
+        SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::Checkpoint)
     }
 
     pub(crate) fn on_disk(&self) -> Arc<OpenStore> {
@@ -174,12 +179,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     /// None where there is no room: the log stays as long as it is, and Raft asks again later. A
     /// snapshot that fails would end the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // Forced where Raft starts with a purged log and no snapshot.
-        if force {
-            return Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), Need::ToStart));
-        }
-        match snapshot_builder::fits(&self.state, &self.space).await {
-            Ok(()) => Some(self.get_snapshot_builder().await),
+        // A node's start never forces one, because it calls `log_gap::cover_with_snapshot` first.
+        let form = match force {
+            true => Ok(Form::File),
+            false => snapshot_builder::form_for_purge(&self.state, &self.space).await,
+        };
+        match form {
+            Ok(form) => Some(SnapshotBuilder::new(self.state.clone(), self.space.clone(), form)),
             Err(reason) => {
                 snapshot_builder::put_off(&reason);
                 None
@@ -188,7 +194,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder::new(self.state.clone(), self.space.clone(), Need::ToPurge)
+        SnapshotBuilder::new(self.state.clone(), self.space.clone(), Form::File)
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
@@ -199,7 +205,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let current = self.state.snapshots().current();
+        let current = self.state.snapshots().current_or_checkpoint();
         Ok(current.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

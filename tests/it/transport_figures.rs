@@ -176,6 +176,13 @@ async fn the_steps_of_the_simulated_flow_are_counted_by_real_nodes() {
     flow.kill(3);
     let away = [(Traffic::Dial, false), failed(Rpc::Append), failed(Rpc::Heartbeat), failed(Rpc::Snapshot)];
     flow.write(BEHIND).await;
+    // The leader writes no snapshot by itself for a member that does not answer.
+    let leader = flow.cluster.leader().await;
+    flow.cluster.nodes[leader].aspen(&format!("node snapshot {}", leader + 1));
+    // Further writes would let the leader purge its log, and remove that snapshot.
+    let unsent = Traffic::Rpc(Rpc::Snapshot).series(false);
+    eventually("a snapshot is not taken", async || flow.counts().get(&unsent) > flow.before.get(&unsent))
+        .await;
     flow.counts_step("a follower is killed", &away).await;
     flow.cluster.nodes[3].start();
     flow.counts_step("it is back", &[(Traffic::Dial, true), ok(Rpc::Snapshot), ok(Rpc::Append)]).await;

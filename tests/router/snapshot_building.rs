@@ -15,6 +15,7 @@ on_each_storage!(
     writes_go_on_while_a_snapshot_is_made,
     a_snapshot_says_who_belongs_to_the_cluster,
     a_purge_goes_no_further_than_the_snapshot,
+    three_voters_write_a_snapshot_only_for_a_member_that_needs_one,
 );
 in_memory!(
     a_second_snapshot_of_the_same_state_is_harmless,
@@ -38,6 +39,29 @@ async fn a_snapshot_is_made_after_so_many_entries(storage: Storage) {
     let first = router.metrics(1).snapshot;
     router.write(1, 25).await;
     router.until(1, "another one", |metrics| metrics.snapshot > first).await;
+}
+
+async fn three_voters_write_a_snapshot_only_for_a_member_that_needs_one(storage: Storage) {
+    let has_file = |router: &AspenRouter, id| router.reader(id).snapshot_bytes().is_some();
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2, 3], &[]).await;
+    router.write(1, 10).await;
+    router.snapshot_and_purge(1).await;
+    assert!(!has_file(&router, 1));
+
+    router.add_node(4).await;
+    router.add_learner(1, 4).await;
+    let last = router.write(1, 5).await;
+    router.assert_same_state(&[1, 2, 3, 4], last).await;
+    assert!(has_file(&router, 1) && has_file(&router, 4));
+
+    router.write(1, 1).await;
+    router.snapshot(1).await;
+    assert!(!has_file(&router, 1), "the next checkpoint takes its place");
+    router.change_voters(1, &[1, 2]).await;
+    router.write(1, 1).await;
+    router.snapshot(1).await;
+    assert!(has_file(&router, 1), "two voters keep one for a repair");
 }
 
 /// One entry less than is set makes none.

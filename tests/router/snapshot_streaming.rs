@@ -187,7 +187,7 @@ async fn a_snapshot_replaces_entries_that_were_never_committed(storage: Storage)
     router.rejoin(1);
     let last = router.write(2, 1).await;
     router.assert_same_state(&[1, 2, 3], last).await;
-    assert_eq!(router.metrics(1).snapshot, Some(snapshot));
+    assert!(router.metrics(1).snapshot >= Some(snapshot));
     assert!(router.log_ids(1).await.iter().all(|log_id| log_id.leader_id.term == term));
 }
 

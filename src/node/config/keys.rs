@@ -359,17 +359,18 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Number,
         default: Default::Number(SNAPSHOT_EVERY_ENTRIES),
         allowed: "1 to 39999 entries",
-        description: "The number of applied log entries after which the node takes a snapshot and purges \
-            old entries. A large state waits longer: the number is multiplied by the state's size in units \
-            of 32 MiB, by ten at most.",
+        description: "The number of applied log entries after which the node purges old entries. A \
+            large state waits longer: the number is multiplied by the state's size in units of 32 MiB, by \
+            ten at most. With fewer than three voters, the node takes a snapshot first, and a large state \
+            also waits until the log has outgrown the last one.",
     },
     Key {
         name: "raft.snapshot_every_bytes",
         kind: Kind::Number,
         default: Default::Number(SNAPSHOT_EVERY_BYTES),
         allowed: "1048576 (1 MiB) to 17179869184 (16 GiB) bytes",
-        description: "The size of applied writes after which the node takes a snapshot, however few \
-            entries they are.",
+        description: "The size of applied writes after which the node purges old log entries, however \
+            few they are. With fewer than three voters, a large state waits longer.",
     },
     Key {
         name: "storage_options.cache_bytes",

@@ -129,7 +129,10 @@ const RAFT: &[Metric] = &[
     gauge("aspen_raft_last_log_index", "Index of the last log entry"),
     gauge("aspen_raft_committed_index", "Highest log index that this node knows to be committed"),
     gauge("aspen_raft_applied_index", "Highest log index that is applied to the state"),
-    gauge("aspen_raft_snapshot_index", "Highest log index in the newest snapshot"),
+    gauge(
+        "aspen_raft_snapshot_index",
+        "Highest log index in the newest snapshot, or in the checkpoint that takes its place",
+    ),
     counter("aspen_snapshot_received_bytes_total", "Bytes of snapshots that this node has received"),
     counter("aspen_snapshot_resumed_total", "Snapshot transfers to this node that continued an earlier one"),
     counter("aspen_reads_through_leader_total", "Reads that the leader answered because this node lagged"),

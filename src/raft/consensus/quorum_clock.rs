@@ -8,28 +8,13 @@
 //! The time is never later than the truth: it is taken before a request leaves this node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use aspen_model::{NodeId, NodeInfo};
-use aspen_store::types::{TypeConfig, Vote};
-use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt};
-use openraft::alias::SnapshotOf;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
-use openraft::network::{
-    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
-};
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
-use openraft::{OptionalSend, RaftNetworkFactory};
+use aspen_model::NodeId;
+use aspen_store::types::Vote;
 
-use super::commit_notify::{CommitNotify, with_entries};
 use super::observe::Metrics;
-use super::voter_logs::{VoterLog, VoterLogs};
 
 /// Knows when each other node last accepted this one as its leader.
 #[derive(Debug, Default)]
@@ -39,11 +24,11 @@ pub struct QuorumClock {
 
 /// The last request of a leader that another node has accepted.
 #[derive(Clone, Copy, Debug)]
-struct Accepted {
-    vote: Vote,
-    sent_at: Instant,
+pub(super) struct Accepted {
+    pub(super) vote: Vote,
+    pub(super) sent_at: Instant,
     /// From then until the answer.
-    took: Duration,
+    pub(super) took: Duration,
 }
 
 /// A node that has accepted nothing for so long may be gone.
@@ -89,10 +74,15 @@ impl QuorumClock {
 
     /// Whether a node has lately accepted a request.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        self.lock().get(&node).is_some_and(|last| last.sent_at.elapsed() < SILENT)
+        self.has_answered_within(node, SILENT)
     }
 
-    fn note(&self, by: NodeId, accepted: Accepted) {
+    /// Whether a node has accepted a request that was sent within this time.
+    pub(super) fn has_answered_within(&self, node: NodeId, time: Duration) -> bool {
+        self.lock().get(&node).is_some_and(|last| last.sent_at.elapsed() < time)
+    }
+
+    pub(super) fn note(&self, by: NodeId, accepted: Accepted) {
         let mut all = self.lock();
         let is_news = |last: &Accepted| last.vote < accepted.vote || last.sent_at < accepted.sent_at;
         if all.get(&by).is_none_or(is_news) {
@@ -105,159 +95,11 @@ impl QuorumClock {
     }
 }
 
-/// A network that tells the clock which requests were answered, has the news of commits travel with entries, and answers
-/// the probes that a vote has made needless.
-#[derive(Clone)]
-pub(crate) struct TimedNetwork<N> {
-    network: N,
-    clock: Arc<QuorumClock>,
-    news: Arc<CommitNotify>,
-    voter_logs: Arc<VoterLogs>,
-}
-
-impl<N> TimedNetwork<N> {
-    pub(crate) fn new(network: N, clock: Arc<QuorumClock>, news: Arc<CommitNotify>) -> Self {
-        Self { network, clock, news, voter_logs: Arc::default() }
-    }
-
-    fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
-        let log = VoterLog::new(self.voter_logs.clone(), target);
-        TimedClient { client, target, clock: self.clock.clone(), news: None, log }
-    }
-}
-
-impl<N: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for TimedNetwork<N> {
-    type Network = TimedClient<N::Network>;
-
-    async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
-        let client = self.network.new_client(target, node).await;
-        TimedClient { news: Some(self.news.clone()), ..self.timed(client, target) }
-    }
-
-    async fn new_heartbeat_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
-        let client = self.network.new_heartbeat_client(target, node).await;
-        self.timed(client, target)
-    }
-
-    async fn new_snapshot_client(&mut self, target: NodeId, node: &NodeInfo) -> Self::Network {
-        let client = self.network.new_snapshot_client(target, node).await;
-        self.timed(client, target)
-    }
-}
-
-/// A client of one other node on such a network.
-pub(crate) struct TimedClient<C> {
-    client: C,
-    target: NodeId,
-    clock: Arc<QuorumClock>,
-    /// Absent for heartbeats, which are not to wait.
-    news: Option<Arc<CommitNotify>>,
-    log: VoterLog,
-}
-
-/// The requests of one stream that wait for their answers, which come in the same order.
-#[derive(Default)]
-struct Unanswered(Mutex<VecDeque<(Vote, Instant)>>);
-
-impl Unanswered {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Vote, Instant)>> {
-        self.0.lock().expect("no code panics while it holds this lock")
-    }
-}
-
-type RpcError = RPCError<TypeConfig>;
-type AppendResult = StreamAppendResult<TypeConfig>;
-
-impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient<C> {
-    fn stream_append<'s, S>(
-        &'s mut self,
-        input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        let unanswered = Arc::new(Unanswered::default());
-        let sent = unanswered.clone();
-        let mut input = match &self.news {
-            Some(news) => with_entries(input, news.clone()),
-            None => input.boxed(),
-        };
-        async move {
-            let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
-            if let Some(matching) = self.log.matching(&first) {
-                return Ok(futures::stream::iter([Ok(Ok(Some(matching)))]).boxed());
-            }
-            let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
-                sent.lock().push_back((request.vote, Instant::now()));
-            });
-            let answers = self.client.stream_append(requests, option).await?;
-            let (target, clock) = (self.target, &self.clock);
-            let timed = answers.inspect(move |answer| {
-                let request = unanswered.lock().pop_front();
-                let is_accepted = matches!(answer, Ok(Ok(_) | Err(StreamAppendError::Conflict(_))));
-                if let Some((vote, sent_at)) = request.filter(|_| is_accepted) {
-                    clock.note(target, Accepted { vote, sent_at, took: sent_at.elapsed() });
-                }
-            });
-            Ok(timed.boxed())
-        }
-        .boxed()
-    }
-}
-
-impl<C: NetBackoff<TypeConfig>> NetBackoff<TypeConfig> for TimedClient<C> {
-    fn backoff(&self) -> Option<Backoff> {
-        self.client.backoff()
-    }
-}
-
-impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let response = self.client.vote(rpc.clone(), option).await?;
-        self.log.note_vote(&rpc, &response);
-        Ok(response)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.client.pre_vote(rpc, option).await
-    }
-}
-
-impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for TimedClient<C> {
-    async fn transfer_leader(
-        &mut self,
-        req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.client.transfer_leader(req, option).await
-    }
-}
-
-impl<C: NetSnapshot<TypeConfig>> NetSnapshot<TypeConfig> for TimedClient<C> {
-    type SnapshotData = C::SnapshotData;
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, Self::SnapshotData>,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.client.full_snapshot(vote, snapshot, cancel, option).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use aspen_model::NodeInfo;
     use std::collections::BTreeSet;
 
     use aspen_store::types::StoredMembership;

@@ -22,7 +22,7 @@ use openraft::network::{NetStreamAppend, RPCOption};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use tokio::time::Instant;
 
-use super::quorum_clock::{QuorumClock, TimedNetwork};
+use super::quorum_clock::QuorumClock;
 
 /// How late an answer may be before the other voters are asked as well, beyond twice the time of the last one.
 const LATE: Duration = Duration::from_millis(5);
@@ -47,7 +47,8 @@ pub struct Voters {
 }
 
 impl Voters {
-    pub(crate) fn over<N>(network: TimedNetwork<N>, clock: Arc<QuorumClock>) -> Self
+    /// The network must tell the clock of its answers.
+    pub(crate) fn over<N>(network: N, clock: Arc<QuorumClock>) -> Self
     where
         N: RaftNetworkFactory<TypeConfig> + Clone,
     {
@@ -110,11 +111,11 @@ fn is_majority(membership: &StoredMembership, nodes: &BTreeSet<NodeId>) -> bool 
 
 /// Clients of other nodes, kept from one question to the next.
 struct Clients<N: RaftNetworkFactory<TypeConfig>> {
-    network: TimedNetwork<N>,
+    network: N,
     idle: Arc<Mutex<Idle<N>>>,
 }
 
-type Client<N> = <TimedNetwork<N> as RaftNetworkFactory<TypeConfig>>::Network;
+type Client<N> = <N as RaftNetworkFactory<TypeConfig>>::Network;
 
 /// Clients that wait for a question, with the time of their last answer.
 type Idle<N> = BTreeMap<NodeId, Vec<(Client<N>, Instant)>>;

@@ -1,8 +1,11 @@
 //! Decides when a snapshot is made and how far the log is purged. openraft knows only a fixed number of entries.
 //!
 //! A snapshot is made after `raft.snapshot_every_entries` or `raft.snapshot_every_bytes`. A larger state waits for more
-//! entries, because each snapshot copies all of it. One is also made after the state's file has shrunk, so that the old
-//! snapshot and the log give their space back too.
+//! entries, because a member that needs purged entries must get all of the state. One is also made after the state's file has
+//! shrunk, so that the old snapshot and the log give their space back too.
+//!
+//! With three or more voters, such a snapshot is only a checkpoint. With fewer it is a copy of the state, for `repair`, and so
+//! it waits until the log has outgrown the last one.
 //!
 //! A leader defers snapshots while a member catches up. The snapshot in transfer then stays the current one, and the log after
 //! it is still there when it has arrived.
@@ -14,6 +17,7 @@
 use std::time::Duration;
 
 use aspen_store::state::StateReader;
+use aspen_store::state::store::keeps_snapshot_for_repair;
 use aspen_store::types::TypeConfig;
 use openraft::errors::Fatal;
 use tokio::time::MissedTickBehavior;
@@ -41,8 +45,8 @@ const ENTRIES_FACTOR_MAX: u64 = 10;
 /// two thirds of the member's link.
 const CATCH_UP_LOG_FACTOR: u64 = 2;
 
-/// Entries after the last snapshot that are kept for such a member. The log's index of them is in memory.
-const CATCH_UP_LOG_MAX_ENTRIES: u64 = 5_000_000;
+/// Entries after which a snapshot is deferred no longer. The log's index of them is in memory.
+const DEFERRED_MAX_ENTRIES: u64 = 5_000_000;
 
 /// Pause between two checks of how many bytes were applied since the last snapshot.
 const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -70,9 +74,15 @@ pub async fn keep_bounded(
         if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
             bounds.shrunk_at = now.index;
         }
+        let (is_copy, copy_bytes) =
+            (keeps_snapshot_for_repair(&metrics.membership_config), reader.snapshot_bytes());
+        bounds.lacks_copy = is_copy && copy_bytes.is_none() && snapshot.is_some();
+        bounds.outgrown_bytes = outgrown_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
         bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
-        bounds.deferred_by_bytes =
-            behind.and_then(|_| catch_up_bytes(state_bytes, reader.spare_disk_bytes()));
+        bounds.deferred_by_bytes = behind.and_then(|_| match is_copy {
+            true => catch_up_bytes(state_bytes, reader.spare_disk_bytes()),
+            false => Some((CATCH_UP_LOG_FACTOR * state_bytes).min(reader.spare_disk_bytes() / 2)),
+        });
         match bounds.look(snapshot, now) {
             None => {}
             Some(Need::Snapshot) => {
@@ -111,7 +121,13 @@ fn entries_between_snapshots(configured: u64, state_bytes: u64) -> u64 {
     configured * (state_bytes / STATE_STEP_BYTES).clamp(1, ENTRIES_FACTOR_MAX)
 }
 
-/// The further log that may be kept for a member. There is none unless the deferred snapshot will have room.
+/// The log that must follow a copy of the state before the next copy is worth its cost. A small state is copied anyway, and so
+/// is one whose next copy, which may be twice as large, would otherwise have no room.
+fn outgrown_bytes(copy_bytes: Option<u64>, spare_disk_bytes: u64) -> u64 {
+    copy_bytes.filter(|bytes| spare_disk_bytes / 3 >= *bytes).unwrap_or(0).saturating_sub(STATE_STEP_BYTES)
+}
+
+/// The further log that may be kept for a member. There is none unless the deferred copy will have room.
 fn catch_up_bytes(state_bytes: u64, spare_disk_bytes: u64) -> Option<u64> {
     (spare_disk_bytes >= 2 * state_bytes.max(STATE_STEP_BYTES)).then_some(CATCH_UP_LOG_FACTOR * state_bytes)
 }
@@ -136,6 +152,12 @@ struct LogBounds {
     every_bytes: u64,
     /// Present while snapshots are deferred for a member.
     deferred_by_bytes: Option<u64>,
+    /// The log that must follow the last snapshot in any case.
+    outgrown_bytes: u64,
+    /// Whether `repair` has no snapshot to begin with, because the cluster had more voters before.
+    lacks_copy: bool,
+    /// Where the state was at the first look.
+    began: Option<Applied>,
     snapshot: Option<u64>,
     /// The applied index at which a snapshot was last asked for.
     asked_at: Option<u64>,
@@ -144,7 +166,7 @@ struct LogBounds {
     /// Where the state was when the last snapshot was seen or asked for.
     since: Applied,
     /// The same for the snapshot before.
-    since_before: Applied,
+    since_before: Option<Applied>,
 }
 
 impl LogBounds {
@@ -155,19 +177,26 @@ impl LogBounds {
             shrunk_at: None,
             every_bytes,
             deferred_by_bytes: None,
+            outgrown_bytes: 0,
+            lacks_copy: false,
+            began: None,
             snapshot: None,
             since: Applied::default(),
-            since_before: Applied::default(),
+            since_before: None,
         }
     }
 
     fn look(&mut self, snapshot: Option<u64>, now: Applied) -> Option<Need> {
+        let is_first_look = self.began.is_none();
+        let began = *self.began.get_or_insert(Applied { index: now.index.or(Some(0)), ..now });
         if snapshot != self.snapshot {
             // openraft has ignored requests while it built this one.
             (self.snapshot, self.asked_at) = (snapshot, None);
-            let kept = kept_entries(self.since_before, now);
+            // openraft does not purge up to the checkpoint that a node starts with.
+            let at_start = is_first_look.then_some(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
+            let kept = kept_entries(self.since_before.unwrap_or(began), now).or(at_start);
             self.since = now;
-            self.since_before = now;
+            self.since_before = Some(now);
             let upto = snapshot.and_then(|last| last.checked_sub(kept?));
             return upto.map(|upto| Need::Purge { upto });
         }
@@ -175,9 +204,16 @@ impl LogBounds {
         let entries = now.index.unwrap_or(0).saturating_sub(covered.unwrap_or(0));
         let bytes = now.bytes - self.since.bytes;
         let is_due = match self.deferred_by_bytes {
-            None => covered < self.shrunk_at || entries >= self.every_entries || bytes >= self.every_bytes,
+            None if covered < self.shrunk_at || self.lacks_copy && self.asked_at.is_none() => true,
+            None => {
+                // The bytes from before the node started are not counted, so they are estimated.
+                let estimate = entries.saturating_mul(entry_bytes(began, now).unwrap_or(0));
+                let is_outgrown =
+                    bytes.max(estimate) >= self.outgrown_bytes || entries >= DEFERRED_MAX_ENTRIES;
+                is_outgrown && (entries >= self.every_entries || bytes >= self.every_bytes)
+            }
             Some(more) => {
-                entries >= self.every_entries.max(CATCH_UP_LOG_MAX_ENTRIES)
+                entries >= self.every_entries.max(DEFERRED_MAX_ENTRIES)
                     || bytes >= self.every_bytes.saturating_add(more)
             }
         };
@@ -193,10 +229,13 @@ impl LogBounds {
 /// The entries behind a snapshot that fit into their bytes, if that is less than openraft keeps. Their
 /// size is that of the entries applied lately.
 fn kept_entries(from: Applied, to: Applied) -> Option<u64> {
-    let entries = to.index?.checked_sub(from.index?).filter(|entries| *entries > 0)?;
-    let entry_bytes = (to.bytes - from.bytes) / entries;
-    let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes)?;
+    let kept = LOG_KEPT_BEHIND_SNAPSHOT_BYTES.checked_div(entry_bytes(from, to)?)?;
     (kept < LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES).then_some(kept)
+}
+
+/// The average size of the entries that were applied between two looks.
+fn entry_bytes(from: Applied, to: Applied) -> Option<u64> {
+    (to.bytes - from.bytes).checked_div(to.index?.checked_sub(from.index?)?)
 }
 
 #[cfg(test)]
@@ -234,7 +273,7 @@ mod tests {
         };
         assert_eq!(deferring(100 * MIB).look(None, at(1_000, 110 * MIB - 1)), None);
         assert_eq!(deferring(100 * MIB).look(None, at(1_000, 110 * MIB)), Some(Need::Snapshot));
-        assert_eq!(deferring(100 * MIB).look(None, at(CATCH_UP_LOG_MAX_ENTRIES, 0)), Some(Need::Snapshot));
+        assert_eq!(deferring(100 * MIB).look(None, at(DEFERRED_MAX_ENTRIES, 0)), Some(Need::Snapshot));
         assert_eq!(deferring(99 * MIB).look(None, at(100, 0)), Some(Need::Snapshot));
     }
 
@@ -247,6 +286,37 @@ mod tests {
         let mut bounds = LogBounds { every_entries: 300, ..LogBounds::new(MIB) };
         let needs = [300, 309, 310, 311].map(|index| bounds.look(Some(10), at(index, 0)));
         assert_eq!(needs, [None, None, Some(Need::Snapshot), None]);
+    }
+
+    #[test]
+    fn a_large_state_is_copied_once_the_log_has_outgrown_it_also_across_a_start() {
+        let outgrown = [(20, u64::MAX), (1_032, u64::MAX), (1_032, 3_000 * MIB)]
+            .map(|(mib, spare)| outgrown_bytes(Some(mib * MIB), spare));
+        assert_eq!(outgrown, [0, 1_000 * MIB, 0]);
+        let mut bounds = LogBounds { outgrown_bytes: 1_000 * MIB, ..LogBounds::new(128 * MIB) };
+        // 600 entries of a mebibyte are from before the start.
+        assert_eq!(bounds.look(Some(10), at(610, 0)), None);
+        assert_eq!(bounds.look(Some(10), at(1_009, 399 * MIB)), None);
+        assert_eq!(bounds.look(Some(10), at(1_010, 400 * MIB)), Some(Need::Snapshot));
+    }
+
+    #[test]
+    fn a_member_that_is_left_with_a_checkpoint_and_few_voters_asks_for_a_copy_once() {
+        let mut bounds = LogBounds { lacks_copy: true, ..LogBounds::new(MIB) };
+        let needs = [(); 3].map(|()| bounds.look(Some(10), at(11, 0)));
+        assert_eq!(needs, [None, Some(Need::Snapshot), None]);
+    }
+
+    #[test]
+    fn the_log_is_purged_at_a_start() {
+        assert_eq!(LogBounds::new(MIB).look(Some(9_000), at(9_000, 0)), Some(Need::Purge { upto: 4_000 }));
+    }
+
+    #[test]
+    fn large_entries_are_purged_close_to_the_first_snapshot_too() {
+        let mut bounds = LogBounds::new(1_000 * MIB);
+        assert_eq!(bounds.look(None, Applied::default()), None);
+        assert_eq!(bounds.look(Some(200), at(200, 200 * MIB)), Some(Need::Purge { upto: 200 - 64 }));
     }
 
     #[test]

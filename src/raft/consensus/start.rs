@@ -17,9 +17,9 @@ use openraft::network::NetSnapshot;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
-use super::quorum_clock::TimedNetwork;
 use super::read_quorum::Voters;
 use super::staleness::Freshness;
+use super::timed_network::TimedNetwork;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
 
@@ -130,7 +130,8 @@ where
 {
     let config = Arc::new(config(settings).validate()?);
     let freshness = Arc::new(Freshness::default());
-    let network = TimedNetwork::new(network, freshness.quorum.clone(), freshness.commit_news.clone());
+    let network =
+        TimedNetwork::new(network, freshness.quorum.clone(), freshness.commit_news.clone(), state.reader());
     let voters = Voters::over(network.clone(), freshness.quorum.clone());
     let raft = RaftHandle::new(settings.node_id, config, network, log, state).await?;
     // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::RaftSnapshotBuilder;
 
 use crate::state::StateMachine;
 use crate::wal::DiskLog;
@@ -27,21 +27,19 @@ impl Gap {
     }
 }
 
-/// Builds a snapshot if the state has entries that are neither in the log nor in the current snapshot.
+/// Puts a checkpoint in the place of the snapshot if the state has entries that are neither in the log nor in the current snapshot.
 ///
-/// That happens when a snapshot was lost, or when the end of the log was wiped and Raft is about to purge the log up to the
+/// That happens when the node keeps no snapshot or has lost it, or when the end of the log was wiped and Raft is about to purge the log up to the
 /// state. Raft itself builds a snapshot only if there is none at all.
 ///
 /// # Errors
-/// If the snapshot cannot be written.
+/// If the checkpoint cannot be written.
 pub async fn cover_with_snapshot(log: &DiskLog, state: &mut StateMachine) -> io::Result<()> {
     let applied = state.reader().applied_index();
     let is_state_ahead = applied > log.last_log_id().map(|last| last.index);
     let last_missing = if is_state_ahead { applied } else { log.purged_index() };
     if state.snapshot_index() < last_missing {
-        let force = true;
-        let builder = state.try_create_snapshot_builder(force).await;
-        builder.expect("a forced snapshot is not put off").build_snapshot().await?;
+        state.checkpoint_builder().build_snapshot().await?;
     }
     Ok(())
 }

@@ -4,6 +4,9 @@
 //! under its own name before it is whole. Older ones are deleted when a newer one stands; whoever
 //! still sends one of them holds it open. At most one partial file is kept, until another transfer begins or a snapshot
 //! covers it.
+//!
+//! A checkpoint of the state can take the place of the snapshot. Raft purges the log up to it all the same, and a file is
+//! written once a member needs one.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -30,6 +33,8 @@ pub(crate) struct SnapshotDir {
     path: PathBuf,
     /// Held only for a look: tasks ask for the current snapshot while another one is on its way to the disk.
     current: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
+    /// The last checkpoint that has taken the place of a snapshot. A current snapshot is never older than it.
+    checkpoint: Mutex<Option<SnapshotMeta>>,
     /// Held by whoever makes a snapshot the current one.
     keeping: Mutex<()>,
     transfers: Turns,
@@ -70,6 +75,7 @@ impl SnapshotDir {
             disk,
             path,
             current: Mutex::new(current),
+            checkpoint: Mutex::default(),
             keeping: Mutex::default(),
             transfers: Turns::default(),
         })
@@ -78,6 +84,25 @@ impl SnapshotDir {
     /// The newest snapshot.
     pub(crate) fn current(&self) -> Option<(SnapshotMeta, SnapshotData)> {
         self.lock().clone()
+    }
+
+    /// The newest snapshot, or the checkpoint in its place.
+    pub(crate) fn current_or_checkpoint(&self) -> Option<(SnapshotMeta, SnapshotData)> {
+        self.current().or_else(|| Some((self.checkpoint().clone()?, SnapshotData::unwritten())))
+    }
+
+    /// Puts a durable checkpoint in the place of the current snapshot and removes that, unless it is as new. Returns what is
+    /// current then.
+    pub(crate) fn keep_checkpoint(&self, meta: SnapshotMeta) -> (SnapshotMeta, SnapshotData) {
+        let _keeping = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(kept) = self.current().filter(|(kept, _)| kept.last_log_id >= meta.last_log_id) {
+            return kept;
+        }
+        *self.checkpoint() = Some(meta.clone());
+        let older = self.lock().take();
+        drop(older);
+        self.remove_all_but(None, &meta);
+        (meta, SnapshotData::unwritten())
     }
 
     /// Whether this is the newest snapshot.
@@ -156,11 +181,11 @@ impl SnapshotDir {
         let kept = SnapshotData::open(&*self.disk, &path)?;
         let older = self.lock().replace((meta.clone(), kept.clone()));
         drop(older);
-        self.remove_all_but(&path, &meta);
+        self.remove_all_but(Some(&path), &meta);
         Ok((meta, kept))
     }
 
-    fn remove_all_but(&self, kept: &Path, meta: &SnapshotMeta) {
+    fn remove_all_but(&self, kept: Option<&Path>, meta: &SnapshotMeta) {
         let turn = self.transfers.try_take();
         let Ok(files) = self.disk.list(&self.path) else {
             return;
@@ -169,12 +194,16 @@ impl SnapshotDir {
             let is_abandoned =
                 turn.is_some() && has_extension(&file, PARTIAL) && partial::is_covered(&file, meta);
             if (is_abandoned || has_extension(&file, FINISHED))
-                && file != kept
+                && Some(&*file) != kept
                 && let Err(error) = self.disk.remove(&file)
             {
                 warn!(file = %file.display(), %error, "cannot remove an old snapshot");
             }
         }
+    }
+
+    fn checkpoint(&self) -> std::sync::MutexGuard<'_, Option<SnapshotMeta>> {
+        self.checkpoint.lock().expect("no code panics while it holds this lock")
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(SnapshotMeta, SnapshotData)>> {

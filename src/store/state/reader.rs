@@ -364,6 +364,19 @@ impl StateReader {
         self.space.found().map_or(u64::MAX, |found| found.free_bytes.saturating_sub(found.reserve_bytes))
     }
 
+    /// The length of the current snapshot; absent if there is none, or if a checkpoint stands in its place.
+    pub fn snapshot_bytes(&self) -> Option<u64> {
+        self.state.snapshots().current().map(|(_, data)| data.len())
+    }
+
+    /// Writes a snapshot if a checkpoint stands in its place.
+    ///
+    /// # Errors
+    /// If it does not fit onto the disk, or cannot be written.
+    pub async fn write_snapshot_if_missing(&self) -> io::Result<()> {
+        snapshot_builder::write_if_missing(&self.state, &self.space).await
+    }
+
     /// Looks whether a snapshot fits onto the disk.
     ///
     /// # Errors

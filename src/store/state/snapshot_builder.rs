@@ -1,11 +1,13 @@
-//! Making snapshots: because Raft asks for one, or because the one there is is damaged.
+//! Making snapshots: because Raft asks for one, because a member needs one, or because the one there is is damaged.
+//!
+//! Raft asks for a snapshot only to purge the log. With three or more voters it gets a checkpoint instead, which copies nothing.
 //!
 //! Raft takes a snapshot that cannot be made, or is not there once the log was purged, for a failed disk, and
 //! ends. So one that finds no room waits for some, and a damaged one stays until another stands in its place.
 //!
 //! # Invariants
-//! A snapshot is begun only with room for all of it beside the last reserve. A snapshot that Raft needs to start does
-//! not wait for room, because nothing else would free any.
+//! A snapshot is begun only with room for all of it beside the last reserve. The log is purged up to a checkpoint only while
+//! there is that room too, because a member may need the snapshot afterwards.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use openraft::storage::RaftSnapshotBuilder;
 use tracing::{error, info, warn};
 
 use super::Snapshot;
-use super::store::{OpenStore, UNSAVED_MAX_BYTES};
+use super::store::{OpenStore, UNSAVED_MAX_BYTES, keeps_snapshot_for_repair};
 use crate::disk_space::Space;
 use crate::runtime;
 use crate::snapshot::{SNAPSHOT_MEASURE_MAX_BYTES, SnapshotData, SnapshotError};
@@ -32,21 +34,19 @@ const UNSAVED_ROOM_BYTES: u64 = 3 * UNSAVED_MAX_BYTES as u64;
 pub struct SnapshotBuilder {
     state: Arc<OpenStore>,
     space: Arc<Space>,
-    need: Need,
+    form: Form,
 }
 
-/// What depends on a snapshot.
+/// What Raft gets for a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
-    /// The log stays longer without it.
-    ToPurge,
-    /// Raft does not start without it.
-    ToStart,
+pub(super) enum Form {
+    File,
+    Checkpoint,
 }
 
 impl SnapshotBuilder {
-    pub(super) fn new(state: Arc<OpenStore>, space: Arc<Space>, need: Need) -> Self {
-        Self { state, space, need }
+    pub(super) fn new(state: Arc<OpenStore>, space: Arc<Space>, form: Form) -> Self {
+        Self { state, space, form }
     }
 }
 
@@ -55,11 +55,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     /// Where the room is taken by somebody else on the way, it begins again once there is some.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        if self.need == Need::ToStart {
-            return self.build_to_start().await.map_err(|error| match error.kind() {
-                io::ErrorKind::StorageFull => needed_to_start(&error),
-                _ => error,
-            });
+        if self.form == Form::Checkpoint {
+            let (meta, snapshot) = on_saved_log(&self.state, |state| state.checkpoint_as_snapshot()).await?;
+            return Ok(Snapshot { meta, snapshot });
         }
         loop {
             match build(&self.state).await {
@@ -79,29 +77,39 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-impl SnapshotBuilder {
-    async fn build_to_start(&self) -> io::Result<Snapshot> {
-        fits(&self.state, &self.space).await?;
-        let (meta, snapshot) = build(&self.state).await?;
-        Ok(Snapshot { meta, snapshot })
-    }
+async fn build(state: &Arc<OpenStore>) -> io::Result<(SnapshotMeta, SnapshotData)> {
+    on_saved_log(state, |state| state.build_snapshot()).await
 }
 
-async fn build(state: &Arc<OpenStore>) -> io::Result<(SnapshotMeta, SnapshotData)> {
+/// Writes a snapshot if a checkpoint stands in its place.
+pub(super) async fn write_if_missing(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<()> {
+    let space = space.clone();
+    on_saved_log(state, move |state| state.ensure_snapshot(|| fits_on_disk(state, &space))).await
+}
+
+/// The form that lets the log be purged now.
+///
+/// # Errors
+/// If a snapshot would not fit onto the disk.
+pub(super) async fn form_for_purge(state: &Arc<OpenStore>, space: &Arc<Space>) -> io::Result<Form> {
+    let (state, space) = (state.clone(), space.clone());
+    runtime::blocking(move || {
+        fits_on_disk(&state, &space)?;
+        Ok(if keeps_snapshot_for_repair(&state.position()?.1) { Form::File } else { Form::Checkpoint })
+    })
+    .await?
+}
+
+/// Does work that waits until the log is on disk as far as the state.
+async fn on_saved_log<T: Send + 'static>(
+    state: &Arc<OpenStore>,
+    work: impl FnOnce(&OpenStore) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     // In the simulation a thread cannot wait.
     #[cfg(madsim)]
     state.log_catches_up().await;
     let state = state.clone();
-    runtime::blocking(move || state.build_snapshot()).await?
-}
-
-fn needed_to_start(full: &io::Error) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::StorageFull,
-        format!(
-            "no intact snapshot covers the entries that the log lacks, and there is not enough space to create one: {full}. Free some space, or lower storage_options.disk_reserve_bytes, then restart the node"
-        ),
-    )
+    runtime::blocking(move || work(&state)).await?
 }
 
 /// Whether a snapshot fits onto the disk.

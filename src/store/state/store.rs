@@ -42,6 +42,7 @@ pub use self::defrag::{ShrinkError, Shrunk};
 use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
 use self::read_pool::Reads;
 pub(crate) use self::read_pool::Turn;
+pub use self::snapshots::keeps_snapshot_for_repair;
 use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
@@ -157,6 +158,8 @@ pub(crate) struct Store {
     writer: Mutex<TableWriter>,
     /// Held by whoever writes to the file or replaces it; taken before `writer`.
     saving: Mutex<Saving>,
+    /// Held while a snapshot is written, and while a checkpoint takes its place; taken before `saving`.
+    snapshotting: Mutex<()>,
     /// Held while the state is copied into a smaller file.
     shrinking: Mutex<()>,
     shrink_check: Mutex<defrag::LastCheck>,
@@ -272,6 +275,7 @@ impl Store {
             censuses: Censuses::default(),
             writer: Mutex::new(writer),
             saving: Mutex::default(),
+            snapshotting: Mutex::default(),
             shrinking: Mutex::default(),
             shrink_check: Mutex::default(),
             closing: AtomicBool::default(),

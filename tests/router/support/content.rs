@@ -95,6 +95,7 @@ impl AspenRouter {
 
     /// A node's snapshot, as another one would have received it.
     pub async fn copy_snapshot(&self, from: u64, to: u64) -> Snapshot {
+        self.node(from).reader.write_snapshot_if_missing().await.expect("there is room for a snapshot");
         let current = self.raft(from).get_snapshot().await.expect("Raft runs");
         let Snapshot { meta, snapshot } = current.expect("the node has a snapshot");
         let mut incoming = self.node(to).inbox.begin().await.expect("there is room for a snapshot");

@@ -19,6 +19,7 @@ use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
+use aspen_store::integrity::log_gap;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::rollback::Reached;
 use aspen_store::state::disk_health::DiskHealth;
@@ -264,6 +265,7 @@ impl Machine {
             checkpoint_interval: millis(self.settings.checkpoint_ms),
         };
         let mut state = store::open_on(disk, &dir, options, progress.clone())?;
+        log_gap::cover_with_snapshot(&log, &mut state).await?;
         self.check_progress(&Reached::found_in(&log, &mut state).await?);
         let (reader, inbox) = (state.reader(), state.inbox());
         let found = found(&mut log, &reader).await?;

@@ -17,8 +17,8 @@ use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use tokio::time::MissedTickBehavior;
 
-use crate::consensus::observe;
 use crate::consensus::snapshot_policy::snapshot_up_to;
+use crate::consensus::{catching_up, observe};
 use crate::service::replica::Replica;
 
 /// Time for a snapshot that is made so that the log on a full disk can be purged. A snapshot that takes
@@ -61,6 +61,11 @@ async fn give_back(replica: &Replica) {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::warn!("state.redb could not be defragmented to free disk space: {error}"),
         Err(error) => tracing::error!("the defragmentation of state.redb was aborted: {error}"),
+    }
+    // The next one would replace the snapshot that a member is receiving.
+    if replica.reader.snapshot_bytes().is_some() && observe::look(&replica.raft, catching_up::awaits_snapshot)
+    {
+        return;
     }
     // One that has no room would be put off, and waited for in vain.
     if let Err(reason) = replica.reader.ensure_room_for_snapshot().await {

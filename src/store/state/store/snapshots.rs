@@ -1,6 +1,7 @@
 //! Writes the state into a snapshot, and replaces the state by a snapshot from a peer.
 
 use std::io::{self, BufWriter, Write};
+use std::sync::{MutexGuard, PoisonError};
 
 use super::checkpoint::Saving;
 use super::file::{build_database, remove_leftover};
@@ -8,13 +9,51 @@ use super::{NEW_STATE_FILE, Store};
 use crate::background::throttle::PacedWriter;
 use crate::batch::Marks;
 use crate::disk;
-use crate::mvcc::admissions;
 use crate::mvcc::tables::TableWriter;
+use crate::mvcc::{admissions, head};
 use crate::snapshot::{SnapshotData, format};
-use crate::types::SnapshotMeta;
+use crate::types::{SnapshotMeta, StoredMembership};
+
+/// Voters with which a cluster survives the loss of a member's data.
+const REDUNDANT_VOTERS_MIN_COUNT: usize = 3;
+
+/// Whether a member keeps a snapshot, and the log after it, from which `repair` can rebuild its state.
+pub fn keeps_snapshot_for_repair(membership: &StoredMembership) -> bool {
+    membership.voter_ids().count() < REDUNDANT_VOTERS_MIN_COUNT
+}
 
 impl Store {
+    /// Writes a checkpoint, which takes the place of the snapshot.
+    pub(crate) fn checkpoint_as_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
+        // A snapshot that is being written would otherwise become the current one without the log after it.
+        let _one = self.snapshotting();
+        self.watched_io(|| {
+            let kept = self.snapshots.keep_checkpoint(head::snapshot_meta(&self.saved_tables()?)?);
+            // This may be a newer snapshot that is still being installed. Raft purges the log up to it, so wait for that.
+            drop(self.saving());
+            Ok(kept)
+        })
+    }
+
+    /// Writes a snapshot unless there is one, if `has_room` allows it.
+    pub(crate) fn ensure_snapshot(&self, has_room: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _one = self.snapshotting();
+        match self.snapshots.current() {
+            Some(_) => Ok(()),
+            None => has_room().and_then(|()| self.write_snapshot()).map(drop),
+        }
+    }
+
     pub(crate) fn build_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
+        let _one = self.snapshotting();
+        self.write_snapshot()
+    }
+
+    fn snapshotting(&self) -> MutexGuard<'_, ()> {
+        self.snapshotting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write_snapshot(&self) -> io::Result<(SnapshotMeta, SnapshotData)> {
         self.watched_io(|| {
             let tables = self.saved_tables()?;
             let file = self.snapshots.create_temporary()?;

@@ -68,18 +68,19 @@ async fn a_snapshot_that_runs_out_of_room_begins_again_once_there_is_some() {
     assert_eq!(value_of(&state, "k"), Some("9".to_owned()));
 }
 
-/// Raft starts with a purged log and no snapshot by having one made, and takes what it gets.
 #[tokio::test]
-async fn a_start_that_needs_a_snapshot_and_has_no_room_for_it_says_so_and_does_not_wait() {
+async fn a_start_without_room_for_a_snapshot_gets_a_checkpoint_and_a_member_is_told_of_the_room() {
     let disk = Disk::new();
     let probe = || Ok(Room { total_bytes: 64 * MIB, free_bytes: 0 });
     let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
     let mut state = disk.open().within(space);
     puts(&mut state, 0, 10).await;
-    let mut builder = state.try_create_snapshot_builder(true).await.expect("Raft asks for no reason");
-    let error = builder.build_snapshot().await.unwrap_err();
+    let built = state.checkpoint_builder().build_snapshot().await.unwrap();
+    assert_eq!((built.meta.last_log_id, built.snapshot.is_written()), (Some(log_id(9)), false));
+    assert_eq!(disk.progress.durable(), Some(9));
+    let error = state.reader().write_snapshot_if_missing().await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-    assert!(error.to_string().contains("with 0 B free") && error.to_string().contains("Free some space"));
+    assert!(error.to_string().contains("with 0 B free"));
 }
 
 #[tokio::test]
