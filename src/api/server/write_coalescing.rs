@@ -3,8 +3,7 @@
 //! A connection is woken by the first of its streams that has something to send. It would write at once, and again for
 //! each of the others: a thousand times for an event that a thousand watches share.
 //!
-//! It would also write and flush each frame of a long reply by itself, and most clients take frames of only 16 KiB. Those
-//! are joined into larger writes.
+//! It would also write and flush each data frame of 256 bytes or more by itself. So short writes are joined into larger ones.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,24 +15,36 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The payload of a full frame, unless the client takes larger ones.
 const FRAME_BYTES: usize = 16 * 1024;
 
-/// Frames that are joined. A connection holds this memory only while it sends a long reply.
+/// Frames that are joined. A connection holds this memory only while it sends.
 const JOINED_MAX_BYTES: usize = 128 * 1024;
 
 /// A stream that lets the tasks that are ready run before it writes.
 ///
-/// A flush that follows a full frame is put off, and the task is woken to flush again. h2 flushes whenever it is polled.
+/// A flush that follows a write is put off, and the task is woken to flush again. h2 reads and then flushes whenever it is
+/// polled. Full frames are joined over several polls, and others only until the next one.
 pub(crate) struct Gathered<T> {
     stream: T,
     /// Whether it has done so since the last flush.
     has_yielded: bool,
     joined: BytesMut,
-    /// Whether the last call added a full frame to `joined`.
+    /// Whether the last call added to `joined`.
     expects_frame: bool,
+    /// Whether the last frame in `joined` is not a full one.
+    ends_short: bool,
+    /// Whether such a frame has waited for a poll.
+    is_due: bool,
 }
 
 impl<T> Gathered<T> {
     pub(crate) fn new(stream: T) -> Self {
-        Self { stream, has_yielded: false, joined: BytesMut::new(), expects_frame: false }
+        Self {
+            stream,
+            has_yielded: false,
+            joined: BytesMut::new(),
+            expects_frame: false,
+            ends_short: false,
+            is_due: false,
+        }
     }
 
     /// A task that wakes itself comes behind all that are ready.
@@ -66,6 +77,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gathered<T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.is_due |= self.ends_short;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -85,12 +97,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         if self.joined.len() + bytes > JOINED_MAX_BYTES {
             ready!(self.poll_write_joined(context))?;
         }
-        let is_full_frame = (FRAME_BYTES..JOINED_MAX_BYTES / 2).contains(&bytes);
-        if is_full_frame || !self.joined.is_empty() {
-            let room = JOINED_MAX_BYTES - self.joined.len();
+        if bytes < JOINED_MAX_BYTES / 2 || !self.joined.is_empty() {
+            // More frames are likely to follow a full one.
+            let room = if bytes >= FRAME_BYTES { JOINED_MAX_BYTES - self.joined.len() } else { bytes };
             self.joined.reserve(room);
             slices.iter().for_each(|slice| self.joined.extend_from_slice(slice));
-            self.expects_frame = is_full_frame;
+            (self.expects_frame, self.ends_short) = (true, bytes < FRAME_BYTES);
             return Poll::Ready(Ok(bytes));
         }
         ready!(self.poll_turn(context));
@@ -102,13 +114,15 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.expects_frame) {
+        if std::mem::take(&mut self.expects_frame) && !self.is_due {
+            self.has_yielded |= self.ends_short;
             context.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
         ready!(self.poll_write_joined(context))?;
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        (self.has_yielded, self.joined) = (false, BytesMut::new());
+        (self.has_yielded, self.ends_short, self.is_due, self.joined) =
+            (false, false, false, BytesMut::new());
         Poll::Ready(Ok(()))
     }
 
@@ -122,23 +136,37 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
     #[tokio::test]
-    async fn tasks_that_are_ready_run_before_a_write() {
+    async fn responses_are_joined_and_tasks_that_are_ready_run_before_a_long_write() {
         static READY: AtomicUsize = AtomicUsize::new(0);
         for _ in 0..10 {
             tokio::spawn(async { READY.fetch_add(1, Ordering::Relaxed) });
         }
         let mut stream = Gathered::new(Vec::new());
-        stream.write_all(b"first").await.unwrap();
-        assert_eq!(READY.load(Ordering::Relaxed), 10);
-        stream.write_all(b", second").await.unwrap();
+        for response in ["first", ", second"] {
+            stream.write_all(response.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+        }
+        assert!(stream.stream.is_empty());
         stream.flush().await.unwrap();
         assert_eq!(stream.stream, b"first, second");
-        assert!(!stream.has_yielded, "the next write gathers anew");
+        stream.write_all(&[0; JOINED_MAX_BYTES]).await.unwrap();
+        assert_eq!(READY.load(Ordering::Relaxed), 10);
+    }
+
+    #[tokio::test]
+    async fn a_short_frame_waits_for_one_poll_even_if_more_follow() {
+        let mut stream = Gathered::new(tokio::io::join(tokio::io::repeat(0), Vec::new()));
+        for written in [0, 10, 10, 20] {
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"event").await.unwrap();
+            stream.flush().await.unwrap();
+            assert_eq!(stream.stream.writer().len(), written);
+        }
     }
 
     #[tokio::test]
@@ -152,8 +180,8 @@ mod tests {
             stream.flush().await.unwrap();
             let written = match number {
                 0..8 => 0,
-                8 => JOINED_MAX_BYTES,
-                9 | 10 => expected.len(),
+                8 | 9 => JOINED_MAX_BYTES,
+                10 => expected.len(),
                 _ => expected.len() - FRAME_BYTES,
             };
             assert_eq!(stream.stream.len(), written, "after write {number}");
