@@ -10,6 +10,7 @@ pub mod relay_pass;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use aspen_access::AccessList;
@@ -80,6 +81,8 @@ pub struct NodeEndpoint {
     pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) observed: ObservedAddresses,
     pub(crate) stranger_log: StrangerLog,
+    /// Connections of unknown keys that iroh has been given.
+    pub(crate) unknown_count: Arc<AtomicU64>,
     pub(crate) relay_metrics: Option<Arc<RelayMetrics>>,
     http_addr: Option<SocketAddr>,
     /// Distinguishes this process from an earlier one of the same node.
@@ -115,13 +118,18 @@ impl NodeEndpoint {
         book.publish_to(lookup.clone(), relays.as_ref().map(|mux| mux.url().to_string()));
         let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
         let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
-        let stranger_log = StrangerLog::default();
+        let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
         let endpoint = for_iroh
             .builder(settings.secret_key)
             .map_err(refused)?
             .alpns(wire::messages::accepted_alpns())
             .address_lookup(lookup)
-            .hooks(HandshakeCheck::new(allowed_keys.clone(), stranger_log.clone(), metadata.clone()))
+            .hooks(HandshakeCheck::new(
+                allowed_keys.clone(),
+                stranger_log.clone(),
+                unknown_count.clone(),
+                metadata.clone(),
+            ))
             .transport_config(quic(&settings.timeouts))
             .bind()
             .await
@@ -139,6 +147,7 @@ impl NodeEndpoint {
             reach,
             http_addr: settings.http_addr,
             stranger_log,
+            unknown_count,
             relay_metrics: settings.serves_relay.then(Arc::default),
             relays,
             _mdns: mdns,

@@ -6,6 +6,7 @@
 //! decides.
 
 mod rpc;
+pub(crate) mod screening;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::rpc::{RpcServer, log_panic};
+use self::screening::Screening;
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::bootstrap::join::JoinServer;
@@ -58,6 +60,7 @@ pub struct Server {
     dialer: Dialer,
     handlers: Handlers,
     gate: RateLimit,
+    screening: Screening,
     /// What a connection may do before its caller is admitted.
     unknown: Arc<ServerConfig>,
     /// The log lines about callers whose hello was refused. Unknown callers share one.
@@ -77,6 +80,7 @@ impl Server {
         let unknown = unknown.set_transport_config(quic_of_unknown(&endpoint.timeouts)).build();
         let (gossip, rollback) = (Gossip::new(dialer.clone()), RollbackWatch::new(dialer.clone()));
         Self {
+            screening: Screening::new(endpoint.clone(), handlers.clone()),
             handlers,
             gate: RateLimit::new(),
             unknown: Arc::new(unknown),
@@ -234,13 +238,24 @@ impl Server {
         let (addr, is_proven) = (incoming.remote_addr(), incoming.remote_addr_validated());
         let shaken = async {
             let accepting = incoming.accept_with(self.unknown.clone())?;
-            accepting.await
+            if !self.screening.is_on() {
+                return accepting.await.map(Some);
+            }
+            let connection = accepting.into_0rtt();
+            match self.screening.passes(&connection, self.names.as_ref()).await {
+                true => connection.handshake_completed().await.map(Some),
+                // Without its key, the handshake has failed.
+                false if connection.peer_identity().is_none() => {
+                    connection.handshake_completed().await.map(|_| None)
+                }
+                false => Ok(None),
+            }
         };
         // A caller that is turned away is at the address that it claimed, because the handshake got as far as that. Blame
         // an address for a failed or unfinished handshake only if it was validated before: it may be spoofed.
         let is_there = match tokio::time::timeout(limit, shaken).await {
-            Ok(Ok(connection)) => return Some(connection),
-            Ok(Err(ConnectingError::LocallyRejected { .. })) => true,
+            Ok(Ok(Some(connection))) => return Some(connection),
+            Ok(Ok(None) | Err(ConnectingError::LocallyRejected { .. })) => true,
             Ok(Err(error)) => {
                 tracing::debug!("a handshake failed: {error:#}");
                 is_proven

@@ -11,6 +11,7 @@ mod handshake;
 mod heartbeats;
 mod reach;
 mod relay;
+mod screening;
 mod silence;
 mod slow_disk;
 mod snapshots;

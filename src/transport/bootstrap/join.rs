@@ -44,7 +44,7 @@ pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 
 /// The code that a stranger is turned away with while too many are served.
-const BUSY: u32 = 503;
+pub(crate) const BUSY: u32 = 503;
 
 /// What a stranger may send.
 #[rpc_requests(message = JoinMessage)]

@@ -48,7 +48,7 @@ const STRANGER_SOURCE_INTERVAL_MS: u64 = 200;
 pub const STRANGERS_MAX_COUNT: u64 = 200;
 
 /// Time after which one more stranger from any source is refused. Twenty refusals a second cost a few
-/// hundredths of a processor. iroh also keeps some 200 bytes for each new key forever: 350 MB a day at worst.
+/// hundredths of a processor.
 const STRANGER_INTERVAL_MS: u64 = 50;
 
 /// Sources of strangers that are remembered, and as many sources of admitted callers.

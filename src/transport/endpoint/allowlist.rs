@@ -2,6 +2,7 @@
 //! speak as nodes.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -97,13 +98,19 @@ impl StrangerLog {
 pub(crate) struct HandshakeCheck {
     allowed_keys: AllowedKeys,
     log: StrangerLog,
+    unknown_count: Arc<AtomicU64>,
     metadata: Metadata,
 }
 
 impl HandshakeCheck {
     /// Lets in the allowed keys.
-    pub(crate) fn new(allowed_keys: AllowedKeys, log: StrangerLog, metadata: Metadata) -> Self {
-        Self { allowed_keys, log, metadata }
+    pub(crate) fn new(
+        allowed_keys: AllowedKeys,
+        log: StrangerLog,
+        unknown_count: Arc<AtomicU64>,
+        metadata: Metadata,
+    ) -> Self {
+        Self { allowed_keys, log, unknown_count, metadata }
     }
 
     /// What it may mean that a stranger calls a node which is alone in its cluster. A new node calls once, and waits
@@ -126,11 +133,14 @@ impl EndpointHooks for HandshakeCheck {
         if connection.side() == Side::Client {
             return AfterHandshakeOutcome::Accept;
         }
+        let key = public_key(&connection.remote_id());
+        if !self.allowed_keys.knows(&key) {
+            self.unknown_count.fetch_add(1, Ordering::Relaxed);
+        }
         // Unknown peers may use only these protocols, which ask them for a ticket or the cluster secret.
         if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
-        let key = public_key(&connection.remote_id());
         if self.allowed_keys.admits(&key, connection.alpn()) {
             return AfterHandshakeOutcome::Accept;
         }

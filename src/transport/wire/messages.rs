@@ -56,7 +56,11 @@ pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
 
 /// The protocol of a connection, as one of [`ALPNS`].
 pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
-    let alpn = connection.alpn();
+    protocol_named(connection.alpn())
+}
+
+/// The protocol that has this name or alias.
+pub(crate) fn protocol_named(alpn: &[u8]) -> &[u8] {
     ALIASES.into_iter().find(|(_, alias)| *alias == alpn).map_or(alpn, |(protocol, _)| protocol)
 }
 

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use iroh::endpoint::Connection;
+use iroh::endpoint::{Connection, ConnectionState};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
@@ -29,10 +29,13 @@ pub(super) struct Binding([u8; 32]);
 
 impl Binding {
     pub(super) fn of(connection: &Connection) -> Self {
+        Self::so_far(connection).expect("the handshake is complete, and TLS exports 32 bytes")
+    }
+
+    /// Absent while the handshake is not complete.
+    pub(super) fn so_far(connection: &Connection<impl ConnectionState>) -> Option<Self> {
         let mut bytes = [0; 32];
-        let exported = connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]);
-        exported.expect("the handshake is complete, and TLS exports 32 bytes");
-        Self(bytes)
+        connection.export_keying_material(&mut bytes, EXPORTER_LABEL, &[]).ok().map(|()| Self(bytes))
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::PublicKey;
 use futures::future::BoxFuture;
-use iroh::endpoint::{Connection, SendStream, VarInt};
+use iroh::endpoint::{Connection, IncomingZeroRttConnection, SendStream, VarInt};
 use tokio::time::timeout;
 
 use super::secret::{Binding, ClusterSecret, Role};
@@ -14,6 +14,9 @@ use super::{Answer, NAME_REQUEST_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SE
 use crate::WIRE_CONNECT_TIMEOUT_MS;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{WIRE_REQUEST_READ_TIMEOUT_MS, read_first_within, write_message};
+
+const SECRET_DIFFERS: &str = "the cluster secret differs";
+const SECRET_IS_MISSING: &str = "this node has no cluster secret";
 
 type Handler = Box<dyn Fn(PublicKey, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
 
@@ -45,7 +48,7 @@ impl NameServer {
         };
         let (key, binding) = (public_key(&connection.remote_id()), Binding::of(connection));
         if !self.secret.accepts(&request.proof, Role::Caller, &binding) {
-            connection.close(VarInt::from_u32(WRONG_SECRET), b"the cluster secret differs");
+            connection.close(VarInt::from_u32(WRONG_SECRET), SECRET_DIFFERS.as_bytes());
             let due =
                 self.refusals.lock().expect("no code panics while it holds this lock").note(Instant::now());
             if let Some(count) = due {
@@ -63,11 +66,31 @@ impl NameServer {
         connection.close(VarInt::from_u32(0), b"answered");
         true
     }
+
+    /// Whether a caller proves the secret; absent without a request.
+    async fn is_proved_on(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
+        let (_send, mut recv) = connection.accept_bi().await.ok()?;
+        let request: Proved<Request> = read_first_within(&mut recv, NAME_REQUEST_MAX_BYTES).await.ok()?;
+        Some(self.secret.accepts(&request.proof, Role::Caller, &Binding::so_far(connection)?))
+    }
 }
 
 /// Closes a connection to a node that has no secret.
 pub(crate) fn refuse(connection: &Connection) {
-    connection.close(VarInt::from_u32(NO_SECRET), b"this node has no cluster secret");
+    connection.close(VarInt::from_u32(NO_SECRET), SECRET_IS_MISSING.as_bytes());
+}
+
+/// The code and the reason to close a connection with, unless its caller proves the secret.
+pub(crate) async fn refusal(
+    server: Option<&NameServer>,
+    connection: &IncomingZeroRttConnection,
+) -> Option<(u32, &'static str)> {
+    let Some(server) = server else { return Some((NO_SECRET, SECRET_IS_MISSING)) };
+    match server.is_proved_on(connection).await {
+        Some(true) => None,
+        Some(false) => Some((WRONG_SECRET, SECRET_DIFFERS)),
+        None => Some((0, "no valid request")),
+    }
 }
 
 async fn read_request(connection: &Connection) -> Option<(SendStream, Proved<Request>)> {
