@@ -19,6 +19,7 @@ pub mod host_names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
@@ -61,6 +62,8 @@ struct State {
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
     /// The last process of each node, by its own word, and how far that has got.
     met: BTreeMap<PublicKey, Process>,
+    /// When each of those last changed.
+    advanced_at: BTreeMap<PublicKey, Instant>,
     /// All who were members at some time, so that whoever is one no more stays out for good. Who was it longest
     /// ago comes first.
     once_members: Vec<PublicKey>,
@@ -324,18 +327,39 @@ impl AddressBook {
     }
 
     /// The owner of a key said hello. Returns false if its data directory was rolled back: it lacks what it said
-    /// before, or the committed entry that it has acknowledged to this node.
-    pub(crate) fn met(&self, key: PublicKey, process: Process, acknowledged: Option<LogId>) -> bool {
-        self.lock().met.entry(key).or_default().accept_restart(process, acknowledged)
+    /// before, or the committed entry that it has acknowledged to this node. The hello was made after `began`.
+    pub(crate) fn met(
+        &self,
+        key: PublicKey,
+        process: Process,
+        acknowledged: Option<LogId>,
+        began: Instant,
+    ) -> bool {
+        let mut state = self.lock();
+        let is_newer = state.advanced_at.get(&key).is_some_and(|at| *at >= began);
+        let known = state.met.entry(key).or_default();
+        let before = *known;
+        // A later message of the same process, on another connection, may have overtaken the hello.
+        let is_overtaken = is_newer && (known.incarnation, known.boot) == (process.incarnation, process.boot);
+        let is_accepted = is_overtaken || known.accept_restart(process, acknowledged);
+        if *known != before {
+            state.advanced_at.insert(key, Instant::now());
+        }
+        is_accepted
     }
 
     /// A process of the owner of a key says how far it has got. Returns the furthest that it has said.
     pub(crate) fn advanced(&self, key: &PublicKey, boot: u64, reached: Reached) -> Reached {
-        match self.lock().met.get_mut(key).filter(|process| process.boot == boot) {
-            Some(process) => process.advance(reached),
-            // Another process of it has said hello since.
-            None => reached,
+        let mut state = self.lock();
+        // Another process of it may have said hello since.
+        let Some(process) = state.met.get_mut(key).filter(|process| process.boot == boot) else {
+            return reached;
+        };
+        let (before, furthest) = (process.reached, process.advance(reached));
+        if furthest != before {
+            state.advanced_at.insert(*key, Instant::now());
         }
+        furthest
     }
 
     /// Recalls the processes of other nodes that were known at the last stop.
@@ -482,6 +506,7 @@ impl State {
             !is_removed
         });
         self.met.retain(|key, _| !removed.contains(key));
+        self.advanced_at.retain(|key, _| !removed.contains(key));
         self.forget_what_strangers_said();
     }
 

@@ -134,7 +134,7 @@ impl Server {
 
     /// Serves one connection, which keeps its slot among the handshakes until it is admitted.
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, held: Place) {
-        let handlers = &self.handlers;
+        let (handlers, began) = (&self.handlers, Instant::now());
         let Some(connection) = self.shake_hands(incoming, source).await else { return };
         if protocol_of(&connection) == ALPN_JOIN {
             drop(held);
@@ -150,7 +150,7 @@ impl Server {
         if protocol_of(&connection) == ALPN_CLIENT {
             return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;
         }
-        let Some(connection) = self.welcome(connection).await else { return };
+        let Some(connection) = self.welcome(connection, began).await else { return };
         drop(held);
         self.gate.note_admitted(source);
         let_loose(&connection);
@@ -273,9 +273,9 @@ impl Server {
     }
 
     /// Sees a connection through its hello.
-    async fn welcome(&self, connection: Connection) -> Option<Connection> {
+    async fn welcome(&self, connection: Connection, began: Instant) -> Option<Connection> {
         let limit = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-        match tokio::time::timeout(limit, self.answer_hello(&connection)).await {
+        match tokio::time::timeout(limit, self.answer_hello(&connection, began)).await {
             Ok(Ok(true)) => return self.dialer.keep(&connection).then_some(connection),
             Ok(Ok(false)) => {
                 // The refusal is on its way; the caller closes once it has read it.
@@ -298,10 +298,11 @@ impl Server {
         lines.entry(caller).or_default().note(Instant::now())
     }
 
-    async fn answer_hello(&self, connection: &Connection) -> Result<bool, StreamError> {
+    async fn answer_hello(&self, connection: &Connection, began: Instant) -> Result<bool, StreamError> {
         let HelloMessage::Hello(WithChannels { inner, tx, .. }) =
             self.dialer.hellos.read_hello(connection).await?;
-        let (claimed, answer) = (inner.node_id, self.dialer.hellos.receive_hello(connection, inner).await);
+        let (claimed, answer) =
+            (inner.node_id, self.dialer.hellos.receive_hello(connection, inner, began).await);
         if let Err(refusal) = &answer
             && *refusal != Refusal::Restarted
         {

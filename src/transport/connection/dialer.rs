@@ -8,7 +8,7 @@
 //!   `DIAL_PLACES_MAX_COUNT` times.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aspen_model::ClusterVersion;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
@@ -201,6 +201,7 @@ impl Dialer {
         let client = irpc::Client::<HelloProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
         let hello = self.hellos.hello(target);
         let own = hello.info.clone();
+        let began = Instant::now();
         let answer = match client.rpc(hello).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -218,7 +219,8 @@ impl Dialer {
                 });
             }
         };
-        let checked = answer.and_then(|welcome| self.hellos.receive_welcome(connection, target, welcome));
+        let checked =
+            answer.and_then(|welcome| self.hellos.receive_welcome(connection, target, welcome, began));
         if checked == Err(Refusal::Restarted) {
             connection.close(VarInt::from_u32(DIAL_AGAIN), b"reconnecting");
             return Err(LinkError::Restarted);

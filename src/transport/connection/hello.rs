@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use aspen_model::{ClusterId, ClusterVersion, NodeId, Peer, PublicKey};
 use aspen_raft::RaftHandle;
@@ -83,11 +84,12 @@ impl Hellos {
         Ok(hello.with_remote_channels(recv, send))
     }
 
-    /// Decides on a hello that came in.
+    /// Decides on a hello that came in on a connection which `began` then.
     pub(crate) async fn receive_hello(
         &self,
         connection: &Connection,
         hello: Hello,
+        began: Instant,
     ) -> Result<Welcome, Refusal> {
         let key = public_key(&connection.remote_id());
         let known = self.endpoint.book.admitted(&key).ok_or(Refusal::Unknown)?;
@@ -103,7 +105,7 @@ impl Hellos {
         if hello.target != own {
             return Err(Refusal::NotMe { own, asked: hello.target });
         }
-        self.check_process(known, &key, hello.process, &hello.boots)?;
+        self.check_process(known, &key, hello.process, &hello.boots, began)?;
         self.agree_on_cluster(hello.cluster_id).await?;
         let mut left = Vec::new();
         if hello.info.public_key == key {
@@ -150,12 +152,13 @@ impl Hellos {
         is_in_the_way
     }
 
-    /// Checks the answer to a hello of this node.
+    /// Checks the answer to a hello that this node `began` to send then.
     pub(crate) fn receive_welcome(
         &self,
         connection: &Connection,
         target: NodeId,
         welcome: Welcome,
+        began: Instant,
     ) -> Result<(), Refusal> {
         let key = public_key(&connection.remote_id());
         if welcome.node_id != target {
@@ -167,7 +170,7 @@ impl Hellos {
         {
             return Err(Refusal::OtherCluster { own: theirs, theirs: own });
         }
-        self.check_process(target, &key, welcome.process, &welcome.boots)?;
+        self.check_process(target, &key, welcome.process, &welcome.boots, began)?;
         if welcome.info.public_key == key {
             self.endpoint.book.heard_from(target, welcome.info);
         }
@@ -182,6 +185,7 @@ impl Hellos {
         key: &PublicKey,
         process: Process,
         boots: &[u64],
+        began: Instant,
     ) -> Result<(), Refusal> {
         let (version, supports) = (self.cluster_version(), process.supports);
         if supports < version {
@@ -189,18 +193,25 @@ impl Hellos {
         }
         match self.known_incarnation(node_id, key) {
             Some(known) if known != process.incarnation => Err(Refusal::OtherIncarnation { node_id }),
-            _ if self.is_up_to_date(node_id, *key, process, boots) => Ok(()),
+            _ if self.is_up_to_date(node_id, *key, process, boots, began) => Ok(()),
             _ => Err(Refusal::RolledBack { node_id }),
         }
     }
 
     /// Whether the data directory that a node runs on is not known to have been further.
-    fn is_up_to_date(&self, node_id: NodeId, key: PublicKey, process: Process, boots: &[u64]) -> bool {
+    fn is_up_to_date(
+        &self,
+        node_id: NodeId,
+        key: PublicKey,
+        process: Process,
+        boots: &[u64],
+        began: Instant,
+    ) -> bool {
         if self.endpoint.book.process_of(&key).is_some_and(|known| known.is_forgotten_by(&process, boots)) {
             return false;
         }
         let look = |raft| observe::look(raft, |metrics| observe::acknowledged_by(metrics, node_id));
-        self.endpoint.book.met(key, process, self.raft.get().and_then(look))
+        self.endpoint.book.met(key, process, self.raft.get().and_then(look), began)
     }
 
     fn cluster_version(&self) -> ClusterVersion {
