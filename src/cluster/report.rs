@@ -34,6 +34,7 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
             serve_relay: parts.serve_relay.clone(),
             clock_ms: now_ms(),
             fsync_us: parts.disk.syncs().log_average_us(),
+            lag_ms: parts.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
         }),
     };
     report.count_lag_from(report.committed_index);

@@ -39,6 +39,7 @@ pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
             serve_relay: None,
             clock_ms: 0,
             fsync_us: Some(1_000),
+            lag_ms: 0,
         }),
     };
     let view = |id| NodeView {

@@ -118,6 +118,8 @@ pub struct NodeVitals {
     pub clock_ms: u64,
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
+    /// How much older its state is than its newest answer from the leader, in milliseconds.
+    pub lag_ms: u64,
 }
 
 impl NodeReport {

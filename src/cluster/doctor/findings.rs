@@ -13,6 +13,9 @@ const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 /// Average fsync time that is worth a note. A spinning disk takes a third of it.
 const FSYNC_MAX_US: u64 = 100_000;
 
+const LAG_ACTION: &str =
+    "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
+
 /// All findings, the most severe first.
 pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
     if topology.nodes.is_empty() {
@@ -29,6 +32,7 @@ pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
     findings.extend(voter_count(topology));
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, node)));
     findings.extend(relays(topology));
+    findings.extend(unused_relays(topology));
     findings.extend(paths(topology));
     findings.extend(topology.nodes.iter().filter_map(|node| clock(own, node)));
     findings.extend(topology.nodes.iter().filter_map(slow_disk));
@@ -102,12 +106,10 @@ fn health(own: NodeId, node: &Node<'_>) -> Option<Finding> {
             if state == DiskState::Stalled { "check the disk's health" } else { "free some space" }
                 .to_owned(),
         ),
-        Fault::Lags(entries) => (
-            "member_lags",
-            format!("is {entries} entries behind"),
-            "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader"
-                .to_owned(),
-        ),
+        Fault::Lags(entries) => {
+            ("member_lags", format!("is {entries} entries behind"), LAG_ACTION.to_owned())
+        }
+        Fault::IsLate(ms) => ("member_lags", format!("is {} s behind", ms / 1_000), LAG_ACTION.to_owned()),
     };
     let (severity, role) =
         if node.is_voter() { (Severity::Warning, "voter") } else { (Severity::Note, "learner") };
@@ -133,6 +135,15 @@ fn relays(topology: &Topology<'_>) -> Vec<Finding> {
         finding(Severity::Warning, "single_relay", message, action)
     });
     of_members.chain(of_outside).collect()
+}
+
+fn unused_relays(topology: &Topology<'_>) -> Vec<Finding> {
+    let of_server = |server: &Node<'_>| {
+        let message = format!("node {} serves a relay that no member uses", server.id());
+        let action = "set its iroh_relay to the URL at which the others reach that relay";
+        finding(Severity::Note, "unused_relay", message, action)
+    };
+    topology.relay_servers().filter(|server| topology.is_unused(server)).map(of_server).collect()
 }
 
 fn paths(topology: &Topology<'_>) -> Vec<Finding> {

@@ -81,9 +81,10 @@ fn it_takes_three_voters_and_a_fourth_adds_nothing() {
 #[test]
 fn an_unhealthy_voter_does_not_count_towards_a_majority() {
     type Break = fn(&mut NodeView);
-    let faults: [(&str, Break); 5] = [
+    let faults: [(&str, Break); 6] = [
         ("member_down", |view| view.report = None),
         ("member_lags", |view| report(view).lag_entries = 10_001),
+        ("member_lags", |view| vitals(view).lag_ms = 5_001),
         ("member_not_serving", |view| report(view).state = NodeState::Recovering),
         ("member_not_serving", |view| vitals(view).is_stopping = true),
         ("disk_unhealthy", |view| report(view).disk.as_mut().unwrap().state = DiskState::Full),
@@ -132,7 +133,7 @@ fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
     assert_eq!(behind_nat(0).diagnose().summary, "the cluster does not survive the loss of node 1");
 
     let mut two_relays = behind_nat(1).serving(4, "192.0.2.4:4602");
-    two_relays.expect(&["1"], &at_risk);
+    two_relays.expect(&["1"], &["relay_on_member", "unused_relay", "relayed_path"]);
     two_relays.members[3].relay_url = Some("http://192.0.2.4:4602/".to_owned());
     two_relays.expect(&[], &["relayed_path"]);
     two_relays.view(4).report = None;
@@ -151,7 +152,7 @@ fn a_relay_is_traced_to_its_member_by_address_url_or_port() {
     let named = |url| Cluster::new(3, 0).reroute(2, 3, Some(url)).serving(1, "0.0.0.0:4602");
     named("http://berlin.example.com:4602/").expect(&["1"], &at_risk);
     let mut proxied = named("https://berlin.example.com/");
-    proxied.expect(&[], &["relayed_path"]);
+    proxied.expect(&[], &["unused_relay", "relayed_path"]);
     proxied.members[0].relay_url = Some("https://berlin.example.com".to_owned());
     proxied.expect(&["1"], &at_risk);
 }

@@ -12,6 +12,9 @@ use aspen_model::{DiskState, Member, NodeId, NodeReport, NodeState, NodeView, No
 /// cluster shows a lag of some thousands.
 const LAG_MAX_ENTRIES: u64 = 10_000;
 
+/// Time that a healthy member may be behind. If it were needed for the majority, requests would wait for about as long.
+const LAG_MAX_MS: u64 = 5_000;
+
 /// A member that the leader has heard within this time is running.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
@@ -50,6 +53,8 @@ pub(super) enum Fault<'a> {
     /// With the member's own description of its state.
     NotServing(&'a str),
     Lags(u64),
+    /// By so many milliseconds.
+    IsLate(u64),
 }
 
 impl<'a> Node<'a> {
@@ -81,7 +86,10 @@ impl<'a> Node<'a> {
         if !matches!(report.state, NodeState::Serving | NodeState::NoLeader) {
             return Some(Fault::NotServing(&report.detail));
         }
-        (report.lag_entries > LAG_MAX_ENTRIES).then_some(Fault::Lags(report.lag_entries))
+        let late_ms = self.vitals().map(|vitals| vitals.lag_ms).filter(|ms| *ms > LAG_MAX_MS);
+        late_ms
+            .map(Fault::IsLate)
+            .or((report.lag_entries > LAG_MAX_ENTRIES).then_some(Fault::Lags(report.lag_entries)))
     }
 }
 
@@ -170,23 +178,27 @@ impl<'a> Topology<'a> {
         let is_lost = |url: &str| {
             outage.relay == Some(url) || (lost_server.is_some() && self.server_of(url) == lost_server)
         };
-        // Members learn of a relay that its server is reached through itself.
-        let is_announced = |server: &Node<'a>| {
-            server
-                .member
-                .relay_url
-                .as_deref()
-                .is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
-        };
         // A version without vitals knows only its configured relay, and so does a node whose relay has TLS.
         let can_fail_over = one.vitals().is_some()
             && other.vitals().is_some()
             && relays.iter().all(|url| url.starts_with("http://"))
-            && self.relay_servers().any(|server| Some(server.id()) != lost_server && is_announced(server));
+            && self
+                .relay_servers()
+                .any(|server| Some(server.id()) != lost_server && self.is_announced(server));
         can_fail_over || !relays.into_iter().any(is_lost)
     }
 
-    fn relay_servers(&self) -> impl Iterator<Item = &Node<'a>> {
+    /// Members learn of a relay that its server is reached through itself.
+    fn is_announced(&self, server: &Node<'a>) -> bool {
+        server.member.relay_url.as_deref().is_some_and(|url| self.server_of(plain(url)) == Some(server.id()))
+    }
+
+    /// Whether a node's relay is none of [`Self::relays`].
+    pub fn is_unused(&self, server: &Node<'a>) -> bool {
+        self.relays().into_iter().all(|url| self.server_of(url) != Some(server.id()))
+    }
+
+    pub fn relay_servers(&self) -> impl Iterator<Item = &Node<'a>> {
         let is_running = |node: &Node<'a>| node.vitals().is_some_and(|vitals| !vitals.is_stopping);
         self.nodes.iter().filter(move |node| node.serve_relay().is_some() && is_running(node))
     }

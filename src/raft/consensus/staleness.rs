@@ -148,6 +148,16 @@ impl Freshness {
         heard.fresh_at
     }
 
+    /// How much older the applied state is than the leader's newest confirmation.
+    pub fn lag(&self, applied_index: Option<u64>) -> Duration {
+        let mut heard = self.lock();
+        heard.settle(applied_index);
+        let Some((newest, (_, unreached))) = heard.confirmed_at.zip(heard.pending) else {
+            return Duration::ZERO;
+        };
+        newest - heard.fresh_at.unwrap_or(unreached)
+    }
+
     /// Time since a majority is known to have followed the leader; absent if that was never heard of.
     pub fn last_confirmed(&self) -> Option<Duration> {
         self.lock().confirmed_at.map(|at| at.elapsed())

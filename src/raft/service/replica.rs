@@ -85,6 +85,11 @@ impl Replica {
         &self.reader
     }
 
+    /// How much older its state is than its newest answer from the leader.
+    pub fn lag(&self) -> std::time::Duration {
+        self.freshness.lag(self.reader.applied_index())
+    }
+
     /// This node's id, and the term that it is in.
     pub fn member_and_term(&self) -> (u64, u64) {
         observe::look(&self.raft, |metrics| (metrics.id.0, metrics.current_term))
