@@ -60,6 +60,18 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
+/// Joins the events of a key that one transaction has written several times. Each must continue the one before.
+fn net_changes(events: &[Event]) -> Vec<Event> {
+    let place = |event: &Event| (revision_of(event), event.kv.clone().unwrap().key);
+    let result = |event: &Event| event.kv.clone().filter(|_| event.r#type() == EventType::Put);
+    let join = |chain: &[Event]| {
+        assert!(chain.windows(2).all(|pair| result(&pair[0]) == pair[1].prev_kv), "{chain:?}");
+        let net = Event { prev_kv: chain[0].prev_kv.clone(), ..chain[chain.len() - 1].clone() };
+        (chain.len() == 1 || result(&net) != net.prev_kv).then_some(net)
+    };
+    events.chunk_by(|one, other| place(one) == place(other)).filter_map(join).collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -103,7 +115,7 @@ proptest! {
                 let steps = (1_u64..).zip(history.windows(2)).filter(|(revision, _)| *revision >= from);
                 let expected = steps
                     .flat_map(|(revision, step)| changes(revision.cast_signed(), &step[0], &step[1], range));
-                assert_eq!(told, expected.collect::<Vec<_>>(), "watch {id} of {range:?} from {from}");
+                assert_eq!(net_changes(&told), expected.collect::<Vec<_>>(), "watch {id} of {range:?} from {from}");
             }
         });
     }
