@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{FAILED, assert_data_kept, assert_ends, assert_says, temporary_directory};
 use crate::support::disk::Disk;
 use crate::support::node::Node;
+use crate::support::wait_until;
 
 #[test]
 fn read_only_directory_is_refused_and_serves_again_once_it_is_writable() {
@@ -65,23 +66,28 @@ fn fill_up_and_make_room(size: &str) {
             }
         }
     });
-    match refusal {
-        Ok(answer) if answer.status == 507 => {
-            assert_eq!(answer.json()["error"]["code"], "disk_full");
-            println!("{size}: refused in time, after {acknowledged} writes");
-            assert_eq!(node.value("kept").as_deref(), Some("what was written before"), "{}", node.log());
-            disk.empty();
-            node.wait_until_writable();
-        }
-        ended => {
-            println!("{size}: the node ended, after {acknowledged} writes: {ended:?}");
-            let status = node.wait_for_end();
-            assert_eq!(status.code(), Some(FAILED), "{}", node.last_log());
-            assert_says(&node.last_log(), &["the node exits", "No space left on device"]);
-            assert!(!node.last_log().contains("is corrupt"), "{}", node.last_log());
-            disk.empty();
-            node.start_serving();
-        }
+    let has_ended = |node: &Node| node.last_log().contains("the node exits");
+    let is_refused = matches!(&refusal, Ok(answer) if answer.status == 507);
+    println!("{size}: after {acknowledged} writes: {refusal:?}");
+    if is_refused {
+        assert_eq!(refusal.unwrap().json()["error"]["code"], "disk_full");
+        // The checkpoint that the refusal causes may still meet the full disk.
+        let succeeds_or_ends = |path, body| {
+            wait_until(path, || {
+                has_ended(&node) || node.try_post(path, &body).is_ok_and(|it| it.status == 200)
+            });
+        };
+        succeeds_or_ends("/read", json!({ "get": { "key": "kept" } }));
+        disk.empty();
+        succeeds_or_ends("/write", json!({ "put": { "key": "is-writable", "value": "" } }));
+    }
+    if !is_refused || has_ended(&node) {
+        let status = node.wait_for_end();
+        assert_eq!(status.code(), Some(FAILED), "{}", node.last_log());
+        assert_says(&node.last_log(), &["the node exits", "No space left on device"]);
+        assert!(!node.last_log().contains("is corrupt"), "{}", node.last_log());
+        disk.empty();
+        node.start_serving();
     }
     for index in 0..acknowledged {
         assert!(node.value(&format!("k{index}")) == Some(value(index)), "k{index} of {acknowledged} is lost");
