@@ -12,15 +12,20 @@ use aspen_model::Peer;
 
 use super::dialer::Dialer;
 use super::links::ConnectionClass;
+use super::worn_out::Draining;
 
 /// Pause between two checks. It is longer than iroh takes to open a path.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
 /// Opens a short-lived connection to each node that has both direct and relayed connections. It never ends.
 pub async fn move_off_relay(dialer: Dialer) {
+    let mut draining = Draining::default();
     loop {
         tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-        for Peer { node_id, info } in dialer.endpoint.book.all() {
+        draining.close_drained();
+        for peer in dialer.endpoint.book.all() {
+            draining.replace_worn_out(&dialer, &peer).await;
+            let Peer { node_id, info } = peer;
             let connections = dialer.connections_of(info.public_key);
             let is_relayed = connections.iter().any(|connection| connection.is_relayed);
             let is_direct =

@@ -1,6 +1,7 @@
 //! The table of a node's connections, and what it has learned from them about each peer.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ type Slot = Arc<AsyncMutex<Option<Connection>>>;
 pub(crate) struct Links {
     slots: Mutex<HashMap<(NodeId, ConnectionClass), Slot>>,
     pub(super) failures: Failures,
+    /// How often a connection was replaced while it was still open.
+    pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
     /// Nodes that do not know this one, by their own word.
     shut_out_by: Mutex<BTreeSet<NodeId>>,

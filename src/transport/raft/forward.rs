@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, limits};
@@ -49,31 +50,34 @@ impl Forwarder for Forwarding {
     }
 }
 
-/// The lines to other nodes.
+/// The lines to other nodes, each with the number of replaced connections when it was opened. After a replacement, a line
+/// takes no new requests.
 #[derive(Default)]
-struct ForwardLines(Mutex<HashMap<NodeId, ForwardLine>>);
+struct ForwardLines(Mutex<HashMap<NodeId, (ForwardLine, u64)>>);
 
 impl ForwardLines {
-    fn open_to(&self, node_id: NodeId) -> Option<ForwardLine> {
-        self.lock().get(&node_id).filter(|line| line.is_open()).cloned()
+    fn open_to(&self, node_id: NodeId, replacements: u64) -> Option<ForwardLine> {
+        usable(self.lock().get(&node_id), replacements)
     }
 
     /// The line on a connection that has just been found open, unless another task was faster.
-    fn open(&self, node_id: NodeId, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
+    fn open(&self, node_id: NodeId, replacements: u64, open: impl FnOnce() -> ForwardLine) -> ForwardLine {
         let mut lines = self.lock();
-        match lines.get(&node_id).filter(|line| line.is_open()) {
-            Some(line) => line.clone(),
-            None => {
-                let line = open();
-                lines.insert(node_id, line.clone());
-                line
-            }
-        }
+        usable(lines.get(&node_id), replacements).unwrap_or_else(|| {
+            let line = open();
+            lines.insert(node_id, (line.clone(), replacements));
+            line
+        })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<NodeId, ForwardLine>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<NodeId, (ForwardLine, u64)>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
+}
+
+fn usable(kept: Option<&(ForwardLine, u64)>, replacements: u64) -> Option<ForwardLine> {
+    kept.filter(|(line, opened_at)| *opened_at >= replacements && line.is_open())
+        .map(|(line, _)| line.clone())
 }
 
 impl Forwarding {
@@ -83,12 +87,13 @@ impl Forwarding {
     }
 
     async fn forward_line(&self, leader: NodeId, until: Instant) -> Result<ForwardLine, ForwardError> {
-        if let Some(line) = self.lines.open_to(leader) {
+        let replacements = self.dialer.links.replacements.load(Ordering::Acquire);
+        if let Some(line) = self.lines.open_to(leader, replacements) {
             return Ok(line);
         }
         let connection = self.forward_connection(leader, until).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
-        Ok(self.lines.open(leader, || open_line(leader, connection, patience)))
+        Ok(self.lines.open(leader, replacements, || open_line(leader, connection, patience)))
     }
 
     /// Sends a request on a stream of its own, so that it does not wait behind forwarded writes.
