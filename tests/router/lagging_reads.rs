@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::support::AspenRouter;
+use crate::support::by_hand::{append, blanks, membership_entry, strange};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
@@ -21,6 +22,7 @@ in_memory!(
     long_reply_that_loses_a_chunk_ends_with_an_error,
     member_that_is_known_to_lag_waits_for_nothing,
     stale_read_does_not_go_back_while_there_is_a_leader,
+    new_member_serves_no_stale_read_before_its_first_state,
     read_waits_for_the_log_if_the_leader_does_not_serve_it,
     deposed_leader_answers_no_read_of_a_lagging_member,
 );
@@ -125,6 +127,25 @@ async fn stale_read_does_not_go_back_while_there_is_a_leader(storage: Storage) {
     assert_eq!(value(&member, true).await.unwrap(), "new");
     assert_eq!(value(&member, false).await.unwrap(), "new");
     assert_eq!(router.counts(3, 1, RpcKind::LeaderRead).sent, through_leader, "it reads its own state again");
+}
+
+async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.add_node(1).await;
+    let member = router.serve(1).await;
+    let last = strange(1, 1);
+    let mut entries = blanks(0, &[1]);
+    entries.push(membership_entry(last, &[1, 2, 3]));
+    router.raft(1).append_entries(append(None, entries, None)).await.unwrap();
+    router
+        .until(1, "it knows the members", |metrics| metrics.membership_config.voter_ids().count() == 3)
+        .await;
+    let read = async || member.kv.read(RangeRequest { serializable: true, ..RangeRequest::get("a") }).await;
+    assert_eq!(read().await.unwrap_err().code(), "recovering");
+
+    router.raft(1).append_entries(append(Some(last), Vec::new(), Some(last))).await.unwrap();
+    router.await_applied(&[1], last.index).await;
+    assert!(read().await.unwrap().range.kvs.is_empty());
 }
 
 async fn read_waits_for_the_log_if_the_leader_does_not_serve_it(storage: Storage) {

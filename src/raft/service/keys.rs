@@ -245,6 +245,13 @@ impl KvService {
         if !self.replica.is_recovered() {
             return Err(self.replica.with_own_cause(status::not_recovered(&self.replica)));
         }
+        // Raft adopts the membership of a snapshot before the state has installed it.
+        let has_history = |metrics: &observe::Metrics| {
+            metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
+        };
+        if self.replica.reader.applied_index().is_none() && observe::look(&self.replica.raft, has_history) {
+            return Err(KvError::Recovering);
+        }
         Ok(())
     }
 
