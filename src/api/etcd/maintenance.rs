@@ -111,7 +111,9 @@ pub(super) async fn hash_kv(
     etcd.ensure_all_keys(&caller, Access::Read)?;
     let service = etcd.service()?;
     let compacted: Revision = service.replica.reader().compacted_revision();
-    let at = if revision > 0 { revision.into() } else { service.replica.reader().revision() };
+    // `etcdctl` prints the hash under the header's revision, so that must not advance while the keys are read.
+    let current = service.replica.reader().revision();
+    let at = if revision > 0 { revision.into() } else { current };
     let (mut range, mut hash) = (KeyRange::all(), 0);
     loop {
         let page = RangeRequest { serializable: true, ..range.clone().into() };
@@ -122,7 +124,7 @@ pub(super) async fn hash_kv(
         let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
         range.key = next_key(&last.key);
     }
-    let header = etcd.header_applied()?;
+    let header = etcd.header(current.max(at))?;
     Ok(HashKvResponse { header, hash, compact_revision: compacted.into(), hash_revision: at.into() })
 }
 
