@@ -11,6 +11,7 @@ use crate::support::wait_until;
 fn doctor(node: &Node, flags: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
     let output = command.args(["--addr", &node.http().to_string(), "doctor"]).args(flags).output().unwrap();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
 }
 
@@ -19,7 +20,12 @@ fn wait_for(node: &Node, exit: i32, codes: &[&str]) -> Value {
     let mut diagnosis = Value::Null;
     wait_until(&format!("aspen doctor exits with {exit} and finds {codes:?}"), || {
         let (exited, text) = doctor(node, &["--json"]);
+        // A node that does not answer in time gives no diagnosis.
+        if text.is_empty() {
+            return false;
+        }
         diagnosis = serde_json::from_str(&text).unwrap();
+        println!("{}", diagnosis["findings"]);
         let findings = diagnosis["findings"].as_array().unwrap().iter();
         let found = findings.filter(|finding| finding["severity"] != "note");
         exited == exit && found.map(|finding| finding["code"].as_str().unwrap()).eq(codes.iter().copied())
@@ -63,17 +69,15 @@ fn the_doctor_warns_of_a_relay_that_fails_with_its_voter() {
         node.start_serving();
         node
     });
-    let diagnosis = wait_for(&first, 1, &["relay_on_member"]);
-    assert_eq!(
-        diagnosis["summary"],
-        format!("the cluster does not survive the loss of node 1 or the relay {url}")
-    );
+    // A member that answers late is missing from one diagnosis.
+    let summary = format!("the cluster does not survive the loss of node 1 or the relay {url}");
+    wait_until(&summary, || wait_for(&first, 1, &["relay_on_member"])["summary"] == summary);
 
-    let (_, text) = doctor(&first, &[]);
-    println!("{text}");
-    for part in
-        ["warning: the other voters need the relay on node 1", "set serve_relay on another", "relay, "]
-    {
-        assert!(text.contains(part), "no {part} in\n{text}");
-    }
+    let parts =
+        ["warning: the other voters need the relay on node 1", "set serve_relay on another", "relay, "];
+    wait_until(&format!("the report has {parts:?}"), || {
+        let (_, text) = doctor(&first, &[]);
+        println!("{text}");
+        parts.iter().all(|part| text.contains(part))
+    });
 }

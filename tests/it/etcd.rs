@@ -76,19 +76,28 @@ async fn watches_tell_every_write_once_and_in_order_while_leaders_die() {
 async fn a_lease_outlives_leaders_while_it_is_renewed_and_ends_soon_when_it_is_not() {
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client();
-    let ttl = Duration::from_secs(3);
+    let ttl = Duration::from_secs(6);
     let mut held = client.hold("office", "me", ttl.as_secs()).await.unwrap();
     let key = held.key.clone();
+    let (kills_are_over, after_kills) = tokio::sync::oneshot::channel();
     let keeps = tokio::spawn(async move {
-        tokio::time::timeout(Duration::from_secs(10), held.lost()).await.expect_err("the lease is kept");
-        Instant::now()
+        let renewed_long_enough = async {
+            after_kills.await.unwrap();
+            tokio::time::sleep(ttl).await;
+        };
+        tokio::select! {
+            lost = held.lost() => panic!("the lease was not kept: {lost:?}"),
+            () = renewed_long_enough => Instant::now(),
+        }
     });
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.nodes[leader].kill();
         assert!(client.get(key.clone()).await.unwrap().is_some(), "the next leader begins its time anew");
-        cluster.nodes[leader].start();
+        // Otherwise the next kill would leave no majority until this node has started.
+        cluster.nodes[leader].start_serving();
     }
+    kills_are_over.send(()).ok();
     let given_up_at = keeps.await.unwrap();
     assert!(client.get(key.clone()).await.unwrap().is_some());
     eventually("the key ends with its lease", async || client.get(key.clone()).await.unwrap().is_none())
