@@ -46,7 +46,12 @@ impl Reachability {
 
     /// Makes this the member's connection, even if an older one has not been seen to end.
     pub fn note_open(&self, peer: NodeId, connection: &Connection) {
-        self.lock().insert(peer, Member { connection: Some(connection.clone()), lost: None });
+        let mut members = self.lock();
+        // A closed connection keeps its buffers, and that of a removed member is never replaced.
+        for member in members.values_mut() {
+            member.connection.take_if(|older| older.close_reason().is_some());
+        }
+        members.insert(peer, Member { connection: Some(connection.clone()), lost: None });
     }
 
     /// A connection ended, at most `idle` after the member last sent a packet.

@@ -130,9 +130,12 @@ impl<N: RaftNetworkFactory<TypeConfig>> Clients<N> {
     async fn ask(mut self, voter: NodeId, node: NodeInfo, vote: Vote) -> bool {
         let kept = {
             let mut idle = self.idle.lock().expect(UNPOISONED);
-            let kept = idle.entry(voter).or_default();
-            kept.retain(|(_, used_at)| used_at.elapsed() < KEPT);
-            kept.pop()
+            // The clients of all nodes expire here, because a removed voter is never asked again.
+            idle.retain(|_, kept| {
+                kept.retain(|(_, used_at)| used_at.elapsed() < KEPT);
+                !kept.is_empty()
+            });
+            idle.get_mut(&voter).and_then(Vec::pop)
         };
         let mut client = match kept {
             Some((client, _)) => client,

@@ -157,6 +157,14 @@ impl Links {
         lock(&self.open).remove(&key);
         // If it is let in again, it knows nothing.
         lock(&self.told).remove(&key);
+        self.drop_closed();
+    }
+
+    /// Frees the closed connections, which keep their buffers. A slot that is in use is left for the next call.
+    fn drop_closed(&self) {
+        let is_open =
+            |slot: &Option<Connection>| slot.as_ref().is_some_and(|used| used.close_reason().is_none());
+        lock(&self.slots).retain(|_, slot| Arc::get_mut(slot).is_none_or(|slot| is_open(slot.get_mut())));
     }
 }
 

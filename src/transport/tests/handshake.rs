@@ -268,6 +268,23 @@ async fn a_removed_member_is_cut_off_and_does_not_come_back() {
 }
 
 #[tokio::test]
+async fn the_connections_to_a_removed_member_are_freed() {
+    let (first, second) = two_nodes().await;
+    first.transport.book().set_members(members([&second.peer()]));
+    let mut handles = Vec::new();
+    for class in [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Snapshot] {
+        handles.push(first.transport.connection(second.id(), class).await.unwrap().weak_handle());
+    }
+    first.transport.cut_off(&first.transport.book().set_members(members([])));
+    let freed = async {
+        while handles.iter().any(|handle| handle.upgrade().is_some()) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, freed).await.expect("nothing holds the connections");
+}
+
+#[tokio::test]
 async fn a_node_that_was_introduced_and_not_added_is_cut_off_and_one_that_was_known_before_is_not() {
     let (first, second) = (TestNode::start(1).await, TestNode::start(2).await);
     second.knows(&first.peer());
