@@ -10,4 +10,4 @@ pub(crate) mod links;
 pub(crate) mod rate_limit;
 pub(crate) mod stall;
 pub mod standby;
-mod worn_out;
+pub(crate) mod worn_out;

@@ -6,7 +6,7 @@
 //! When a node's router gets a new address, QUIC moves the connections that this node has accepted to it, but iroh still
 //! selects the old address, for as long as any of them is open. The other connections then stay on the relay.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aspen_model::Peer;
 
@@ -22,7 +22,7 @@ pub async fn move_off_relay(dialer: Dialer) {
     let mut draining = Draining::default();
     loop {
         tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-        draining.close_drained();
+        draining.close_drained(Instant::now());
         for peer in dialer.endpoint.book.all() {
             draining.replace_worn_out(&dialer, &peer).await;
             let Peer { node_id, info } = peer;

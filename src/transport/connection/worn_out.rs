@@ -6,10 +6,11 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use aspen_model::{Peer, limits};
+use aspen_model::{NodeId, Peer, limits};
 use iroh::endpoint::{Connection, Side};
 
 use super::dialer::Dialer;
+use super::errors::LinkError;
 use super::links::{ConnectionClass, DIAL_AGAIN, close};
 use crate::endpoint::quic::PATHS_MAX_COUNT;
 
@@ -18,38 +19,48 @@ const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;
 
 /// Replaced connections, each with the time until which its requests in flight may still be answered.
 #[derive(Default)]
-pub(super) struct Draining(Vec<(Connection, Instant)>);
+pub(crate) struct Draining(Vec<(Connection, Instant)>);
 
 impl Draining {
     /// Replaces those of this node's connections to a peer that are worn out and relayed.
     pub(super) async fn replace_worn_out(&mut self, dialer: &Dialer, peer: &Peer) {
         for old in dialer.links.connections_of(peer.info.public_key).into_iter().filter(is_worn_out) {
-            if self.0.iter().any(|(draining, _)| draining.stable_id() == old.stable_id()) {
-                continue;
-            }
-            let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
-            // The others are dialed again by their owners, once the old one is closed.
-            for class in [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Forward] {
-                let slot = dialer.links.slot(peer.node_id, class);
-                let is_here =
-                    slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
-                if is_here {
-                    let Ok(new) = dialer.dial_within_bound(peer.node_id, class).await else { return };
-                    *slot.lock().await = Some(new);
-                    dialer.links.replacements.fetch_add(1, Ordering::AcqRel);
-                    if class == ConnectionClass::Forward {
-                        drain_ms = limits::LARGE_DELETE_TIMEOUT_MS;
-                    }
-                }
-            }
-            tracing::debug!(peer = %peer.node_id, "a connection to node {} has few path IDs left", peer.node_id);
-            self.0.push((old, Instant::now() + Duration::from_millis(drain_ms)));
+            // The next check tries again.
+            let Ok(()) = self.replace(dialer, peer.node_id, old).await else { return };
         }
     }
 
+    /// Dials a successor for a connection, and lets the old one drain.
+    pub(crate) async fn replace(
+        &mut self,
+        dialer: &Dialer,
+        peer: NodeId,
+        old: Connection,
+    ) -> Result<(), LinkError> {
+        if self.0.iter().any(|(draining, _)| draining.stable_id() == old.stable_id()) {
+            return Ok(());
+        }
+        let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
+        // The others are dialed again by their owners, once the old one is closed.
+        for class in [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Forward] {
+            let slot = dialer.links.slot(peer, class);
+            let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
+            if is_here {
+                let new = dialer.dial_within_bound(peer, class).await?;
+                *slot.lock().await = Some(new);
+                dialer.links.replacements.fetch_add(1, Ordering::AcqRel);
+                if class == ConnectionClass::Forward {
+                    drain_ms = limits::LARGE_DELETE_TIMEOUT_MS;
+                }
+            }
+        }
+        tracing::debug!(%peer, "a connection to node {} has few path IDs left", peer);
+        self.0.push((old, Instant::now() + Duration::from_millis(drain_ms)));
+        Ok(())
+    }
+
     /// Closes the connections whose time is up.
-    pub(super) fn close_drained(&mut self) {
-        let now = Instant::now();
+    pub(crate) fn close_drained(&mut self, now: Instant) {
         let drained: Vec<Connection> =
             self.0.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| old).collect();
         close(&drained, DIAL_AGAIN, b"the connection has few path IDs left");

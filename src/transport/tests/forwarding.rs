@@ -8,6 +8,7 @@ use aspen_raft::peers::Peers;
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
 use crate::connection::links::ConnectionClass;
+use crate::connection::worn_out::Draining;
 use crate::discovery::peers::KnownPeers;
 
 async fn ask_read_index(from: &TestNode, to: NodeId) -> Result<ForwardReply, ForwardError> {
@@ -97,6 +98,37 @@ async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable(
         ask_read_index(&first, second.id()).await.unwrap();
     }
     assert_eq!(connection.close_reason(), None);
+}
+
+#[tokio::test]
+async fn a_replaced_connection_keeps_its_requests_in_flight_and_takes_no_new_ones() {
+    let (first, second) = two_nodes().await;
+    let old = first.transport.connection(second.id(), ConnectionClass::Forward).await.unwrap();
+    let send_unanswered = async || {
+        let (forwarding, before) = (first.forwarding.clone(), second.service.asked());
+        let pending =
+            tokio::spawn(async move { forwarding.forward(NodeId(2), unanswered(10), 60_000).await });
+        while second.service.asked() == before {
+            assert!(!pending.is_finished(), "the request arrives");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        pending
+    };
+    let on_old = send_unanswered().await;
+    let (mut draining, began) = (Draining::default(), Instant::now());
+    draining.replace(&first.transport, second.id(), old.clone()).await.unwrap();
+    let on_new = send_unanswered().await;
+
+    let longest_request = Duration::from_millis(limits::LARGE_DELETE_TIMEOUT_MS);
+    draining.close_drained(began + longest_request - Duration::from_millis(1));
+    ask_read_index(&first, second.id()).await.unwrap();
+    assert!(old.close_reason().is_none() && !on_old.is_finished());
+
+    draining.close_drained(Instant::now() + longest_request);
+    let cut = tokio::time::timeout(PATIENCE, on_old).await.expect("the caller is told").unwrap();
+    assert!(matches!(cut, Err(ForwardError::NoAnswer { .. })), "{cut:?}");
+    ask_read_index(&first, second.id()).await.unwrap();
+    assert!(!on_new.is_finished());
 }
 
 #[tokio::test]
