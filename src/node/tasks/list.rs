@@ -11,6 +11,7 @@ use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{monitor, reclaim};
 use aspen_raft::service::membership::{RaftCluster, promotion, removal};
 use aspen_raft::service::{Services, compactor, timers};
+use aspen_store::corruption::what_to_do;
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::connection::standby;
 use aspen_transport::discovery::announce::Announcer;
@@ -77,7 +78,13 @@ fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .
     tasks.keep("room", &services.replica, reclaim::make);
     tasks.keep_fallible("scrub", &started.scrubber, move |scrubber| scrub(scrubber, scrub_interval));
     let scrubber = started.scrubber.clone();
-    tasks.vital("storage", async move { Err(scrubber.damage().await.into()) });
+    let remedy = what_to_do(data_dir.path());
+    tasks.vital("storage", async move {
+        match scrubber.damage().await {
+            found if found.is_damage() => anyhow::bail!("{found}. {remedy}"),
+            found => Err(found.into()),
+        }
+    });
     if let Some(presence) = presence {
         tasks.vital("the data directory check", presence::watch(presence.clone()));
     }
