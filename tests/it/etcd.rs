@@ -301,3 +301,25 @@ async fn leases_are_listed_by_expiry_and_a_watch_from_a_negative_revision_is_ref
         "has been compacted",
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hash_is_reported_under_the_revision_that_was_hashed_while_keys_are_written() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = cluster.client();
+    let writer = tokio::spawn(async move {
+        for write in 0..1_000 {
+            client.put(format!("k/{write}"), "value").await.unwrap();
+        }
+    });
+    let hash = |body: &Value| call(&cluster.nodes[0], "maintenance/hashkv", body).json();
+    let mut hashes = vec![hash(&json!({}))];
+    while !writer.is_finished() {
+        hashes.push(hash(&json!({})));
+    }
+    writer.await.unwrap();
+    for found in &hashes {
+        assert_eq!(found["hash_revision"], found["header"]["revision"], "{found}");
+    }
+    let middle = &hashes[hashes.len() / 2];
+    assert_eq!(hash(&json!({"revision": middle["header"]["revision"]}))["hash"], middle["hash"]);
+}
