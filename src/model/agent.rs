@@ -119,6 +119,7 @@ pub struct NodeVitals {
     /// The moving average of its log's fsync time, in microseconds; absent before the first fsync.
     pub fsync_us: Option<u64>,
     /// How much older its state is than its newest answer from the leader, in milliseconds.
+    #[serde(default)]
     pub lag_ms: u64,
 }
 
