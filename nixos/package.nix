@@ -27,8 +27,8 @@ rustPlatform.buildRustPackage (finalAttrs: {
 
   buildFeatures = features;
   cargoBuildFlags = [
-    "--bins"
-    "--example=man-pages"
+    "--package=aspen"
+    "--package=aspen-man-pages"
   ];
 
   nativeBuildInputs = [ installShellFiles ];
@@ -51,9 +51,10 @@ rustPlatform.buildRustPackage (finalAttrs: {
     install -D --mode=444 ${../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
     install -D --mode=444 ${./monitoring/dashboard.json} $out/share/aspen/monitoring/dashboard.json
     install -D --mode=444 ${./monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
+    mv $out/bin/man-pages .
   ''
   + lib.optionalString (stdenv.buildPlatform.canExecute stdenv.hostPlatform) ''
-    target/${stdenv.hostPlatform.rust.cargoShortTarget}/release/examples/man-pages manual
+    ./man-pages manual
     installManPage manual/man/man1/*
     installShellCompletion --bash manual/bash-completion/completions/*
     installShellCompletion --zsh manual/zsh/site-functions/*

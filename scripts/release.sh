@@ -11,7 +11,7 @@
 #   DIR           a new or empty directory [default: target/dist]
 #
 # ASPEN_BINARIES is a directory with a static aspen-node and aspen of this commit, and ASPEN_MANUALS one that
-# scripts/tools/man-pages.rs has written; each saves a build. The script needs Debian 12 or Ubuntu 24.04 or later. As root it
+# scripts/tools/man-pages has written; each saves a build. The script needs Debian 12 or Ubuntu 24.04 or later. As root it
 # installs missing tools.
 set -euo pipefail
 shopt -s inherit_errexit
@@ -73,7 +73,7 @@ build_packages() {
   if [[ -z $manuals ]]; then
     manuals="$WORK/manuals"
     build_tested
-    "$TARGET/debug/examples/man-pages" "$manuals"
+    "$TARGET/debug/man-pages" "$manuals"
   fi
   mkdir "$WORK/dist"
   for arch in "${architectures[@]}"; do

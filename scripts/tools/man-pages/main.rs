@@ -1,7 +1,7 @@
 //! Writes what packages install beside the programs: completions for shells and pages of the manual.
 //!
 //! ```text
-//! cargo run --example man-pages -- DIR
+//! cargo run --package aspen-man-pages -- DIR
 //! ```
 //!
 //! DIR is laid out like `share` below a prefix: `man/man1`, `bash-completion/completions`,
