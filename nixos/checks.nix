@@ -16,6 +16,8 @@ let
     name: inputs: command:
     own.aspen-node.overrideAttrs (old: {
       pname = "aspen-${name}";
+      # The tests also read the documents, and check each file that those name.
+      src = self;
       nativeBuildInputs = old.nativeBuildInputs ++ inputs;
       buildPhase = command;
       installPhase = "touch $out";
@@ -34,19 +36,15 @@ in
   tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
     source scripts/tested-build.sh
     build_next_version
-    ${withRoot} cargo nextest run --offline ${features} --filterset 'not test(/^documents::/)'
+    ${withRoot} cargo nextest run --offline ${features}
     cargo test --offline ${features} --doc
   '';
 
-  # Clippy, rustdoc and the tests of the documents share one compilation. Those tests read files that the source of the
-  # package leaves out.
-  lints =
-    (cargo "lints" [ pkgs.clippy ] ''
-      cargo clippy --offline ${features} --all-targets -- --deny warnings
-      RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps
-      cargo test --offline ${features} --test it documents::
-    '').overrideAttrs
-      { src = self; };
+  # With an example, rustdoc gets the dependencies with the features that tests ask for, and clippy has checked those.
+  lints = cargo "lints" [ pkgs.clippy ] ''
+    cargo clippy --offline ${features} --all-targets -- --deny warnings
+    RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps --lib --example netwatch
+  '';
   fmt = cargo "fmt" [ pkgs.rustfmt ] ''
     cargo fmt --check
     cargo fmt --check --manifest-path tests/sim/Cargo.toml

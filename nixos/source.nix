@@ -1,29 +1,15 @@
-# The files that the crates are built, checked and tested with; a change of any other rebuilds nothing.
-# The tests of the documents look at all there are: checks.nix runs those.
+# The files that the programs, the tools and the simulation are built from; a change of any other does not rebuild them.
+# Cargo also needs every member of the workspace, and the targets whose paths it has to find.
 { lib }:
 lib.fileset.toSource {
   root = ../.;
   fileset = lib.fileset.unions [
-    ../.config/nextest.toml
     ../Cargo.lock
     ../Cargo.toml
-    ../aspen.example.toml
-    ../benches
-    ../clippy.toml
-    ../docs/backends.md
-    ../docs/http-api.md
-    ../docs/reference
-    ../docs/simulations
-    ../examples
-    ../fuzz/Cargo.toml
-    ../fuzz/corpus
-    ../fuzz/fuzz_targets
-    ../rustfmt.toml
-    ../scripts/tested-build.sh
+    ../benches/storage
     ../scripts/tools
     ../src
-    ../tests
-    ./monitoring/alerts.yml
-    ./monitoring/dashboard.json
+    ../tests/messages
+    ../tests/sim
   ];
 }
