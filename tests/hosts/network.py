@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from machine import run
+from driver import run
 
 # As on the networks of the NixOS test driver.
 PREFIX_LENGTH = 24

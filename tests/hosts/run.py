@@ -5,18 +5,17 @@ scripts/test-hosts.sh makes what this needs, and calls it.
 """
 
 import argparse
-import contextlib
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from machine import Machine, run
+from driver import run, subtest
+from machine import Machine
 from machines import NIXOS_TESTS, SCENARIOS, Host
 from network import Network, bridge, interface_files
 
@@ -58,17 +57,6 @@ def prepare(machine: Machine, host: Host) -> None:
     for unit in ("systemd-networkd.service", *host.all_units()):
         target = "timers" if unit.endswith(".timer") else "multi-user"
         machine.link_file(f"{UNIT_DIRECTORY}/{target}.target.wants/{unit}", f"/usr/lib/systemd/system/{unit}")
-
-
-@contextlib.contextmanager
-def subtest(name: str) -> Iterator[None]:
-    began = time.monotonic()
-    try:
-        yield
-    except BaseException:
-        print(f"  FAIL {time.monotonic() - began:6.1f} s  {name}", flush=True)
-        raise
-    print(f"  ok   {time.monotonic() - began:6.1f} s  {name}", flush=True)
 
 
 def play(scenario: str, debian: Path, package: Path, scratch: Path, logs: Path) -> Result:
