@@ -7,11 +7,17 @@
 #   scripts/test-hosts.sh --list           their names
 #   scripts/test-hosts.sh --check          makes what they need, boots one host, and runs none
 #   scripts/test-hosts.sh --root           makes the Debian system of the hosts, and prints its directory
+#   scripts/test-hosts.sh --vm [...]       any of the above with virtual machines
+#
+# With --vm the hosts are QEMU guests with Debian's kernel, and a crash loses their page cache. They are emulated, so
+# KVM is not needed, but this machine must be x86-64. The scenarios are cluster, partition and crash, and before them
+# guests, which checks the kernel, cgroup v2, the firewall and the loss of unsynced data.
 #
 # Needs root, Linux with systemd-nspawn, and Debian's archive for the first run; on Debian or Ubuntu it installs what is
 # missing. The hosts' system is made once and kept in ~/.cache/aspen (ASPEN_HOSTS_CACHE). The hosts are in a
 # network namespace of their own, and all is removed at the end; the journals of a scenario that failed are kept.
-# ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
+# ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev, or
+# release with --vm.
 # Exit code: 0 all passed, 1 one failed, 2 a scenario is unknown, 77 hosts cannot be run here.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -24,14 +30,27 @@ cannot() {
   exit 77
 }
 
+vm=
+TOOLS=(python3:python3 mmdebstrap:mmdebstrap ip:iproute2 nsenter:util-linux)
+if [[ ${1:-} == --vm ]]; then
+  shift
+  vm=--vm
+  PACKAGES+=,linux-image-cloud-amd64,qemu-guest-agent
+  TOOLS+=(qemu-system-x86_64:qemu-system-x86 mkfs.ext4:e2fsprogs setpriv:util-linux)
+else
+  TOOLS+=(systemd-nspawn:systemd-container)
+fi
+
 source scripts/debian.sh
 if [[ ${1:-} == --list ]]; then
   install_missing python3:python3
-  exec python3 -c 'import sys; sys.path.insert(0, "tests/hosts"); import machines; print(*machines.SCENARIOS, sep="\n")'
+  exec python3 -c 'import sys; sys.path.insert(0, "tests/hosts"); import run
+print(*(run.GUEST_SCENARIOS if sys.argv[1] else run.SCENARIOS), sep="\n")' "$vm"
 fi
 ((EUID == 0)) || cannot "it takes root"
-install_missing python3:python3 systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 nsenter:util-linux
-for tool in python3 systemd-nspawn mmdebstrap ip nsenter; do
+[[ -z $vm || $(uname -m) == x86_64 ]] || cannot "--vm needs an x86-64 machine"
+install_missing "${TOOLS[@]}"
+for tool in "${TOOLS[@]%%:*}"; do
   command -v "$tool" >/dev/null || cannot "$tool is missing"
 done
 
@@ -43,7 +62,8 @@ if [[ ! -d $DEBIAN ]]; then
   mkdir -p "$CACHE"
   making="$(mktemp -d "$CACHE/making-XXXXXX")"
   trap 'rm -rf --one-file-system "$making"' EXIT
-  mmdebstrap --quiet --variant=minbase --include="$PACKAGES" "$SUITE" "$making/root" ||
+  # The guests' kernel boots without an initrd.
+  INITRD=No mmdebstrap --quiet --variant=minbase --include="$PACKAGES" "$SUITE" "$making/root" ||
     cannot "the system of the hosts could not be made"
   mv "$making/root" "$DEBIAN" 2>/dev/null || [[ -d $DEBIAN ]]
   rm -rf --one-file-system "$making"
@@ -57,9 +77,9 @@ if [[ ${1:-} == --check ]]; then
   ASPEN_BINARIES=.
 fi
 source scripts/tested-build.sh
-find_binaries
+if [[ -n $vm ]]; then find_release_binaries; else find_binaries; fi
 
 scratch="$(mktemp -d "$CACHE/run-XXXXXX")"
 trap 'rm -rf --one-file-system "$scratch"' EXIT
 python3 tests/hosts/run.py --debian "$DEBIAN" --binaries "$ASPEN_BINARIES" --units nixos --scratch "$scratch" \
-  --logs "${ASPEN_HOSTS_LOGS:-$CACHE/logs}" "$@"
+  --logs "${ASPEN_HOSTS_LOGS:-$CACHE/logs}" ${vm:+"$vm"} "$@"

@@ -78,9 +78,7 @@ class Machine(Driver):
     def execute(self, command: str, timeout: float | None = DEFAULT_TIMEOUT_S) -> tuple[int, str]:
         words = [*self._nsenter(), "env", "-i", *ENVIRONMENT, *SHELL, command]
         try:
-            done = subprocess.run(
-                words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=timeout
-            )
+            done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=timeout)
         except subprocess.TimeoutExpired:
             return TIMED_OUT, ""
         self.errors = done.stderr.decode(errors="replace")

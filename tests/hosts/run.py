@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the scenarios of nixos/tests on Debian hosts under systemd-nspawn, one after the other.
+"""Runs the scenarios of nixos/tests on Debian hosts under systemd-nspawn or QEMU, one after the other.
 
 scripts/test-hosts.sh makes what this needs, and calls it.
 """
@@ -14,7 +14,9 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
-from driver import run, subtest
+import guest_check
+from driver import Driver, run, subtest
+from guest import Guest
 from machine import Machine
 from machines import NIXOS_TESTS, SCENARIOS, Host
 from network import Network, bridge, interface_files
@@ -22,6 +24,9 @@ from network import Network, bridge, interface_files
 # The exit code for hosts that cannot be run.
 CANNOT = 77
 UNIT_DIRECTORY = "/etc/systemd/system"
+# Scenarios for virtual machines. The first checks the machines themselves.
+GUEST_CHECK = "guests"
+GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
 
 
 @dataclass
@@ -47,7 +52,7 @@ def place(layer: Path, package: Path, units: Path) -> None:
     script.chmod(0o755)
 
 
-def prepare(machine: Machine, host: Host) -> None:
+def prepare(machine: Driver, host: Host) -> None:
     for path in host.needs:
         assert machine.has_file(path), f"{machine.name} has no {path}"
     links = [(name, vlan) for name, vlan in zip(machine.links, host.vlans, strict=True)]
@@ -59,28 +64,34 @@ def prepare(machine: Machine, host: Host) -> None:
         machine.link_file(f"{UNIT_DIRECTORY}/{target}.target.wants/{unit}", f"/usr/lib/systemd/system/{unit}")
 
 
-def play(scenario: str, debian: Path, package: Path, scratch: Path, logs: Path) -> Result:
+def run_script(scenario: str, machines: dict[str, Driver]) -> None:
+    def start_all() -> None:
+        for machine in machines.values():
+            machine.start()
+
+    source = (NIXOS_TESTS / "common.py").read_text() + (NIXOS_TESTS / f"{scenario}.py").read_text()
+    code = compile(source, f"nixos/tests/common.py + {scenario}.py", "exec")
+    exec(code, machines | {"start_all": start_all, "subtest": subtest})  # noqa: S102
+
+
+def play(scenario: str, kind: type[Driver], debian: Path, package: Path, scratch: Path, logs: Path) -> Result:
     """Runs one scenario on fresh hosts. They are gone afterwards; their journals stay if it failed."""
     print(f"{scenario}:", flush=True)
     began = time.monotonic()
-    hosts = SCENARIOS[scenario]()
+    hosts = guest_check.hosts() if scenario == GUEST_CHECK else SCENARIOS[scenario]()
     state = Path(tempfile.mkdtemp(prefix=f"{scenario}-", dir=scratch))
-    machines: dict[str, Machine] = {}
+    machines: dict[str, Driver] = {}
     error = None
     with Network({vlan for host in hosts.values() for vlan in host.vlans}) as network:
         try:
             for name, host in hosts.items():
-                links = {f"eth{index}": bridge(vlan) for index, vlan in enumerate(host.vlans, 1)}
-                machines[name] = Machine(name, links, network.name, [package, debian], state / name)
+                links = {f"eth{index}": bridge(vlan) for index, vlan in enumerate(host.vlans, kind.FIRST_INTERFACE)}
+                machines[name] = kind(name, links, network.name, [package, debian], state / name)
                 prepare(machines[name], host)
-
-            def start_all() -> None:
-                for machine in machines.values():
-                    machine.start()
-
-            source = (NIXOS_TESTS / "common.py").read_text() + (NIXOS_TESTS / f"{scenario}.py").read_text()
-            code = compile(source, f"nixos/tests/common.py + {scenario}.py", "exec")
-            exec(code, machines | {"start_all": start_all, "subtest": subtest})  # noqa: S102
+            if scenario == GUEST_CHECK:
+                guest_check.check(machines)
+            else:
+                run_script(scenario, machines)
         except Exception as failure:
             error = str(failure) or type(failure).__name__
             traceback.print_exc()
@@ -95,12 +106,12 @@ def play(scenario: str, debian: Path, package: Path, scratch: Path, logs: Path) 
     return Result(scenario, time.monotonic() - began, error)
 
 
-def probe(debian: Path, scratch: Path) -> str | None:
+def probe(kind: type[Driver], debian: Path, scratch: Path) -> str | None:
     """Why a host cannot be booted here, if it cannot."""
     state = Path(tempfile.mkdtemp(prefix="probe-", dir=scratch))
     try:
         with Network({1}) as network:
-            machine = Machine("probe", {"eth1": bridge(1)}, network.name, [state, debian], state / "probe")
+            machine = kind("probe", {"eth1": bridge(1)}, network.name, [debian], state / "probe")
             try:
                 machine.start()
             finally:
@@ -117,14 +128,16 @@ def main() -> int:
     parser.add_argument("--units", type=Path, required=True, help="where the units are")
     parser.add_argument("--scratch", type=Path, required=True, help="where the hosts' disks are kept meanwhile")
     parser.add_argument("--logs", type=Path, required=True, help="where journals go if a scenario fails")
+    parser.add_argument("--vm", action="store_true", help="boot virtual machines instead of containers")
     parser.add_argument("--probe", action="store_true", help="boot one host, and run no scenario")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)}; all if none")
     arguments = parser.parse_args()
-    unknown = [name for name in arguments.scenarios if name not in SCENARIOS]
+    kind, known = (Guest, GUEST_SCENARIOS) if arguments.vm else (Machine, tuple(SCENARIOS))
+    unknown = [name for name in arguments.scenarios if name not in known]
     if unknown:
-        parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(SCENARIOS)}")
+        parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(known)}")
     if arguments.probe:
-        reason = probe(arguments.debian, arguments.scratch)
+        reason = probe(kind, arguments.debian, arguments.scratch)
         if reason is not None:
             print(f"hosts cannot be run here: {reason.splitlines()[0]}", file=sys.stderr)
         return CANNOT if reason is not None else 0
@@ -132,8 +145,8 @@ def main() -> int:
     results = []
     with tempfile.TemporaryDirectory(prefix="package-", dir=arguments.scratch) as package:
         place(Path(package), arguments.binaries, arguments.units)
-        for scenario in arguments.scenarios or SCENARIOS:
-            results.append(play(scenario, arguments.debian, Path(package), arguments.scratch, arguments.logs))
+        for scenario in arguments.scenarios or known:
+            results.append(play(scenario, kind, arguments.debian, Path(package), arguments.scratch, arguments.logs))
     print(f"\n{'SCENARIO':<12} {'SECONDS':>8}  RESULT")
     for result in results:
         summary = "ok" if result.error is None else "FAIL: " + result.error.splitlines()[0][:100]
