@@ -24,6 +24,10 @@ const PACKET_WEIGHT: f64 = 1.0 / 512.0;
 /// link's rate, and would delay a vote by a round trip. The window still limits a slower link.
 const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 
+/// Packets are paced this much faster than BBR says. noq's pacer saves up only 2 ms of sending, so a busy thread sends less
+/// than it may, and BBR would take that for the link's rate. The window keeps the link's queue near one round trip.
+const PACING_PERCENT: u64 = 150;
+
 /// Makes the controller of each path.
 #[derive(Debug)]
 pub(super) struct ByDistance;
@@ -136,7 +140,9 @@ impl Controller for PathController {
 
     fn metrics(&self) -> ControllerMetrics {
         let mut metrics = self.inner.metrics();
-        metrics.pacing_rate = metrics.pacing_rate.map(|rate| rate.max(PACING_MIN_BYTES_PER_S));
+        metrics.pacing_rate = metrics
+            .pacing_rate
+            .map(|rate| (rate.saturating_mul(PACING_PERCENT) / 100).max(PACING_MIN_BYTES_PER_S));
         metrics
     }
 
