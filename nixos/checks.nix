@@ -19,6 +19,11 @@ let
       # The tests also read the documents, and check each file that those name.
       src = self;
       nativeBuildInputs = old.nativeBuildInputs ++ inputs;
+      # As in scripts/test.sh: neither is of use in a single build, and both take gigabytes.
+      env = old.env // {
+        CARGO_INCREMENTAL = 0;
+        CARGO_PROFILE_DEV_DEBUG = "false";
+      };
       buildPhase = command;
       installPhase = "touch $out";
       # Fortification turns on the C compiler's optimizer, which aws-lc's source of entropy refuses.
@@ -33,10 +38,11 @@ in
   simulation = pkgs.callPackage ./simulation.nix { };
 
   # The steps `test` and `doctests` of scripts/test.sh. Tests that need root, etcd or libfaketime skip themselves.
+  # With a progress bar, Nix's log would show nothing of nextest's output.
   tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
     source scripts/tested-build.sh
     build_next_version
-    ${withRoot} cargo nextest run --offline ${features}
+    ${withRoot} cargo nextest run --offline ${features} --show-progress=counter
     cargo test --offline ${features} --doc
   '';
 

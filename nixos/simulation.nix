@@ -11,6 +11,7 @@ rustPlatform.buildRustPackage {
   # As scripts/simulate.sh builds it: with all assertions, and with the simulator instead of Tokio.
   buildType = "debug";
   env.RUSTFLAGS = "--cfg madsim --cfg tokio_unstable";
+  env.CARGO_INCREMENTAL = 0;
 
   checkPhase = ''
     runHook preCheck
