@@ -78,6 +78,9 @@ class Driver(ABC):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.symlink_to(target)
 
+    def power_on(self) -> None:  # noqa: B027
+        """Begins a boot that `start` then waits for. Hosts that boot slowly do this, so that several boot at once."""
+
     @abstractmethod
     def start(self) -> None:
         """Boots the host unless it runs, and waits until it is up."""

@@ -15,8 +15,8 @@ KERNEL_ARGUMENTS = (
     # Debian's cloud kernel has NVMe and ext4 built in, so it needs no initrd.
     "root=/dev/nvme0n1 rootwait rw",
     "console=ttyS0 quiet panic=-1 net.ifnames=0",
-    # The kernel's check of its timer fails at random on a busy machine.
-    "no_timer_check",
+    # On a busy machine, the kernel's check of its timer fails at random, and systemd's own units start slowly.
+    "no_timer_check systemd.default_timeout_start_sec=600",
     # These save CPU time. With random addresses, QEMU translates the shared libraries again for each process.
     "norandmaps mitigations=off cryptomgr.notests",
 )
@@ -25,6 +25,7 @@ MASKED_UNITS = """
     getty.target serial-getty@ttyS0.service systemd-logind.service e2scrub_reap.service e2scrub_all.timer fstrim.timer
     apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer systemd-pstore.service ldconfig.service
     modprobe@.service dev-hugepages.mount sys-kernel-debug.mount sys-kernel-tracing.mount
+    systemd-update-utmp.service systemd-update-utmp-runlevel.service
 """.split()
 
 
@@ -40,6 +41,7 @@ class Guest(Driver):
         super().__init__(name, links, network, layers, state)
         self.disk = state / "disk"
         self.agent: GuestAgent | None = None
+        self.booted = False
         for inside in links:
             self._in_network("ip", "tuntap", "add", self._outside(inside), "mode", "tap")
         self.write_file("/etc/hostname", f"{name}\n")
@@ -51,7 +53,7 @@ class Guest(Driver):
         for unit in MASKED_UNITS:
             self.link_file(f"/etc/systemd/system/{unit}", "/dev/null")
 
-    def start(self) -> None:
+    def power_on(self) -> None:
         if self.process is not None:
             return
         if not self.disk.exists():
@@ -69,11 +71,20 @@ class Guest(Driver):
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
             )
+
+    def start(self) -> None:
+        if self.booted:
+            return
+        self.power_on()
+        assert self.agent is not None
         try:
             self.agent.await_start(self.BOOT_TIMEOUT_S)
         except OSError as error:
             raise CommandFailed(f"{self.name} did not boot: {error}\n{self._console_text()}") from error
+        # Polling would slow down the boot.
+        self.execute("systemctl is-system-running --wait", self.BOOT_TIMEOUT_S)
         self._await_boot()
+        self.booted = True
 
     def _make_disk(self) -> None:
         self._mount_root()
@@ -121,8 +132,11 @@ class Guest(Driver):
         self.process.wait()
         self.agent.close()
         self.process = self.agent = None
+        self.booted = False
 
     def journal(self) -> str:
+        if not self.booted:
+            return self._console_text()
         try:
             return super().journal()
         except CommandFailed as failure:

@@ -7,7 +7,9 @@ import socket
 import time
 from typing import Any
 
-POLL_S = 0.1
+# Each poll takes CPU time from the guest, so the pauses grow while a program runs.
+FIRST_POLL_S = 0.1
+LONGEST_POLL_S = 1
 # The agent replies at once, even while a command runs. A guest that takes this long has hung.
 REPLY_TIMEOUT_S = 60
 
@@ -28,10 +30,12 @@ class GuestAgent:
         until = time.monotonic() + (math.inf if timeout is None else timeout)
         program = {"path": words[0], "arg": words[1:], "env": environment, "capture-output": True}
         started = self._call("guest-exec", program)
+        pause = FIRST_POLL_S
         while not (status := self._call("guest-exec-status", {"pid": started["pid"]}))["exited"]:
             if time.monotonic() >= until:
                 return None
-            time.sleep(POLL_S)
+            time.sleep(pause)
+            pause = min(pause * 1.5, LONGEST_POLL_S)
         if status.get("out-truncated"):
             raise OSError("the output is larger than the guest agent returns")
         code = status["exitcode"] if "exitcode" in status else 128 + status["signal"]

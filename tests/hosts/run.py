@@ -67,6 +67,8 @@ def prepare(machine: Driver, host: Host) -> None:
 def run_script(scenario: str, machines: dict[str, Driver]) -> None:
     def start_all() -> None:
         for machine in machines.values():
+            machine.power_on()
+        for machine in machines.values():
             machine.start()
 
     source = (NIXOS_TESTS / "common.py").read_text() + (NIXOS_TESTS / f"{scenario}.py").read_text()
