@@ -14,9 +14,9 @@ pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 /// need less.
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// Unread bytes on one stream: 100 Mbit/s for two round trips of 90 ms, as the repair of a lost packet takes. It must stay
+/// Unread bytes on one stream: 100 Mbit/s for two round trips of 80 ms, as the repair of a lost packet takes. It must stay
 /// below 2,048 packets of the least size, because noq closes a connection whose stream has buffered more.
-const WIRE_STREAM_WINDOW_BYTES: u32 = 2_200_000;
+const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
 /// Paths of one connection. It needs few, but loses some IDs for good (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
