@@ -41,7 +41,6 @@ in_memory!(
     a_change_goes_through_while_a_follower_hangs,
     a_learner_that_is_added_again_stays_as_it_is,
     a_new_node_that_is_not_added_is_let_in_no_more,
-    a_change_waits_for_one_that_is_about_to_end,
     an_unreachable_follower_can_be_removed,
     a_leader_whose_removal_is_refused_leads_on,
 );
@@ -117,13 +116,13 @@ async fn a_new_node_that_is_not_added_is_let_in_no_more(storage: Storage) {
         let service = service.clone();
         async move { service.forwarded.handle(ForwardRequest::AddLearner(peer)).await }
     };
-    let entries = router.hold(3, RpcKind::Append);
+    router.isolate(2);
     let first = tokio::spawn(add(3));
     let is_under_way = |metrics: &Metrics| metrics.membership_config.get_node(&NodeId(3)).is_some();
     router.until(1, "the change is proposed", is_under_way).await;
     assert_eq!(add(4).await.unwrap_err(), ClusterError::ChangeInProgress);
     assert_eq!(router.let_go(), [NodeId(4)]);
-    entries.open();
+    router.rejoin(2);
     first.await.expect("it does not panic").expect("node 3 is added");
     assert_eq!(router.let_go(), [NodeId(4)]);
 
@@ -139,30 +138,6 @@ async fn a_new_node_that_is_not_added_is_let_in_no_more(storage: Storage) {
     assert!(matches!(behind, ClusterError::CatchingUp { node_id: NodeId(4), .. }), "{behind}");
     assert_eq!(router.let_go(), [NodeId(4), NodeId(3)]);
     entries.open();
-}
-
-async fn a_change_waits_for_one_that_is_about_to_end(storage: Storage) {
-    let mut router = AspenRouter::new(storage);
-    router.new_cluster(&[1], &[]).await;
-    router.add_nodes(&[2]).await;
-    let service = router.serve(1).await;
-    let entries = router.hold(2, RpcKind::Append);
-    let add =
-        service.forwarded.handle(ForwardRequest::AddLearner(Peer { node_id: NodeId(2), info: info(2) }));
-    let promote = async {
-        router
-            .until(1, "node 2 is added", |metrics| metrics.membership_config.get_node(&NodeId(2)).is_some())
-            .await;
-        let change = MembershipChange { voters: Some(ids(&[1, 2])), ..Default::default() };
-        let catch_up = async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            entries.open();
-        };
-        tokio::join!(service.forwarded.handle(ForwardRequest::ChangeMembership(change)), catch_up).0
-    };
-    let (added, promoted) = tokio::join!(add, promote);
-    added.unwrap();
-    promoted.unwrap();
 }
 
 /// An operator who is told that a node cannot be reached looks at its network; this one only needs time.

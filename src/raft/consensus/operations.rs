@@ -3,8 +3,8 @@
 //! On a node they pass the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
 //!
 //! # Invariants
-//! - One operation runs at a time; a second one is refused after `TURN_TIMEOUT`. The node also records changed addresses by
-//!   itself. An operation waits for that instead of being refused.
+//! - One operation runs at a time; a second one is refused at once. The node also records changed addresses by itself. An
+//!   operation waits for that instead of being refused.
 //! - An operation that has begun goes on when its caller gives up.
 
 use std::fmt;
@@ -16,10 +16,6 @@ use tokio::sync::{Mutex, oneshot};
 
 use super::{membership, observe};
 use crate::RaftHandle;
-
-/// Time for the operation before to end. A new member serves a moment before the leader has seen it catch up, and its
-/// operator may promote it right then.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An operation gave no answer in time. It may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,22 +86,16 @@ impl Sequencer {
         Self { raft, requested: Arc::default(), change: Arc::default() }
     }
 
-    /// Starts an operation in a task of its own, which refuses it if another one stays in progress. It does not wait.
+    /// Starts an operation in a task of its own, or refuses it because another one is in progress. It does not wait.
     pub fn begin(&self, operation: Operation, reply: OperationReply) {
         let is_requested = !matches!(operation, Operation::NoteAddresses(_));
         let lock = if is_requested { &self.requested } else { &self.change };
-        let (raft, change, lock) = (self.raft.clone(), self.change.clone(), lock.clone());
-        let free = lock.clone().try_lock_owned().ok();
+        let Ok(permit) = lock.clone().try_lock_owned() else {
+            reply.send(Err(ClusterError::ChangeInProgress)).ok();
+            return;
+        };
+        let (raft, change) = (self.raft.clone(), self.change.clone());
         tokio::spawn(async move {
-            // The addresses to record could be out of date after a wait.
-            let permit = match free {
-                None if is_requested => tokio::time::timeout(TURN_TIMEOUT, lock.lock_owned()).await.ok(),
-                free => free,
-            };
-            if permit.is_none() {
-                reply.send(Err(ClusterError::ChangeInProgress)).ok();
-                return;
-            }
             let turn = if is_requested { Some(change.lock().await) } else { None };
             let result = operation.apply(&raft).await;
             // Before the reply, so that the caller's next operation is not refused.

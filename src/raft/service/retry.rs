@@ -7,6 +7,10 @@ use tokio::time::Instant;
 
 use super::REQUEST_RETRY_INTERVAL_MS;
 
+/// Time for which a membership change is tried again while another one is in progress. A new member serves a moment before
+/// the leader has seen it catch up, and its operator may promote it right then.
+const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
+
 /// How an attempt ended.
 #[derive(Debug)]
 pub(crate) enum Attempt<T> {
@@ -78,6 +82,9 @@ impl Retry {
         let reason = match attempt {
             // The change in progress may be an earlier attempt of this request, so try again until it has ended.
             Attempt::Done(Err(error @ ClusterError::ChangeInProgress)) if self.unknown => error.to_string(),
+            Attempt::Done(Err(error @ ClusterError::ChangeInProgress)) if self.awaits_other_change() => {
+                error.to_string()
+            }
             Attempt::Done(Err(error)) => return Err(self.refusal(error)),
             Attempt::Done(Ok(answer)) => return Ok(Some(answer)),
             Attempt::NotDelivered(reason) => {
@@ -102,6 +109,11 @@ impl Retry {
         }
         tokio::time::sleep(pause).await;
         Ok(None)
+    }
+
+    fn awaits_other_change(&self) -> bool {
+        let left_ms = self.left_ms();
+        left_ms > OTHER_CHANGE_TIMEOUT_MS && self.bound_ms.saturating_sub(left_ms) < OTHER_CHANGE_TIMEOUT_MS
     }
 
     /// What a refusal says about the request as a whole.
@@ -187,6 +199,19 @@ mod tests {
         assert_eq!(second.settle(unknown(), true).await, Ok(None));
         assert_eq!(second.settle(busy(), true).await, Ok(None), "it waits for its own");
         assert_eq!(second.settle(gone(), true).await.unwrap_err().code(), "outcome_unknown");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_refused_only_if_another_one_stays_in_progress() {
+        let (mut retry, began) = (Retry::within_ms(limits::MEMBERSHIP_TIMEOUT_MS), Instant::now());
+        let refusal = loop {
+            match retry.settle::<()>(Attempt::Done(Err(ClusterError::ChangeInProgress)), true).await {
+                Ok(answer) => assert_eq!(answer, None),
+                Err(refusal) => break refusal,
+            }
+        };
+        assert_eq!(refusal, ClusterError::ChangeInProgress);
+        assert_eq!(began.elapsed().as_secs(), OTHER_CHANGE_TIMEOUT_MS / 1_000);
     }
 
     #[tokio::test(start_paused = true)]
