@@ -41,6 +41,7 @@ in_memory!(
     a_change_goes_through_while_a_follower_hangs,
     a_learner_that_is_added_again_stays_as_it_is,
     a_new_node_that_is_not_added_is_let_in_no_more,
+    a_repeated_change_is_not_acknowledged_before_it_is_committed,
     an_unreachable_follower_can_be_removed,
     a_leader_whose_removal_is_refused_leads_on,
 );
@@ -138,6 +139,27 @@ async fn a_new_node_that_is_not_added_is_let_in_no_more(storage: Storage) {
     assert!(matches!(behind, ClusterError::CatchingUp { node_id: NodeId(4), .. }), "{behind}");
     assert_eq!(router.let_go(), [NodeId(4), NodeId(3)]);
     entries.open();
+}
+
+async fn a_repeated_change_is_not_acknowledged_before_it_is_committed(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.new_cluster(&[1, 2], &[]).await;
+    router.add_nodes(&[3]).await;
+    let raft = router.raft(1).clone();
+    let peer = || Peer { node_id: NodeId(3), info: info(3) };
+    router.isolate(2);
+    let first = tokio::spawn(async move { membership::add_learner(&raft, peer()).await });
+    router
+        .until(1, "it is proposed", |metrics| metrics.membership_config.get_node(&NodeId(3)).is_some())
+        .await;
+    let raft = router.raft(1);
+    let (added, unchanged) = tokio::join!(
+        membership::add_learner(raft, peer()),
+        membership::change(raft, MembershipChange::default())
+    );
+    assert_eq!(added.unwrap_err().code(), "no_quorum");
+    assert_eq!(unchanged.unwrap_err().code(), "no_quorum");
+    first.abort();
 }
 
 /// An operator who is told that a node cannot be reached looks at its network; this one only needs time.

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A new voter is one whose log is known to be close behind the leader's: a mistyped address never
 //!   counts towards a quorum.
+//! - Only a committed membership is reported as the result of a change.
 //! - The last voter is never removed, nor so many that too few are left that answer, unless forced.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +59,7 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
         if known.public_key != peer.info.public_key {
             return Err(ClusterError::NodeIdTaken { node_id: peer.node_id });
         }
-        return Ok(current(&metrics));
+        return once_committed(raft, &metrics).await;
     }
     let node_id = peer.node_id;
     let changed = within_bound(raft.add_learner(node_id, peer.info, false)).await?;
@@ -73,7 +74,11 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
 /// [`ClusterError::NoVoters`], [`ClusterError::UnknownNode`], [`ClusterError::CatchingUp`] or
 /// [`ClusterError::Unreachable`] for a new voter that is not caught up, and those of losing the leadership.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
+    let checked = observe::metrics(raft);
     let voters = ensure_possible(raft, &change).await?;
+    if voters.is_none() && change.remove.is_empty() {
+        return once_committed(raft, &checked).await;
+    }
     let metrics = observe::metrics(raft);
     let before = *metrics.membership_config.log_id();
     let changed = write_in_steps(raft, current(&metrics), voters, change.remove).await;
@@ -116,6 +121,18 @@ pub async fn ensure_possible(
         tracing::warn!("forcing a membership change: {stake}");
     }
     Ok(Some(voters))
+}
+
+/// Answers a change that is made already. An earlier attempt may have written it, and a new leader may still discard that.
+async fn once_committed(raft: &RaftHandle, seen: &Metrics) -> Result<MembershipChanged, ClusterError> {
+    let written = seen.membership_config.log_id();
+    let is_current = |metrics: &Metrics| metrics.membership_config.log_id() == written;
+    let is_settled = |metrics: &Metrics| !is_current(metrics) || metrics.last_applied >= *written;
+    let wait = raft.wait(Some(Duration::from_millis(limits::REQUEST_TIMEOUT_MS)));
+    match wait.metrics(is_settled, "the membership is committed").await {
+        Ok(settled) if is_current(&settled) => Ok(current(seen)),
+        _ => Err(no_leader("the last membership change is not committed").into()),
+    }
 }
 
 /// First the votes, in two entries, then the members.
