@@ -23,6 +23,7 @@ in_memory!(
     member_that_is_known_to_lag_waits_for_nothing,
     stale_read_does_not_go_back_while_there_is_a_leader,
     new_member_serves_no_stale_read_before_its_first_state,
+    late_initial_member_serves_no_stale_read_before_its_first_state,
     read_waits_for_the_log_if_the_leader_does_not_serve_it,
     deposed_leader_answers_no_read_of_a_lagging_member,
 );
@@ -146,6 +147,18 @@ async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage
     router.raft(1).append_entries(append(Some(last), Vec::new(), Some(last))).await.unwrap();
     router.await_applied(&[1], last.index).await;
     assert!(read().await.unwrap().range.kvs.is_empty());
+}
+
+async fn late_initial_member_serves_no_stale_read_before_its_first_state(storage: Storage) {
+    let mut router = AspenRouter::new(storage);
+    router.add_node(1).await;
+    let member = router.serve(1).await;
+    let mut entries = vec![membership_entry(strange(1, 0), &[1, 2, 3])];
+    entries.extend(blanks(1, &[1, 1]));
+    router.raft(1).append_entries(append(None, entries, None)).await.unwrap();
+    router.until(1, "it has the entries", |metrics| metrics.last_log_index == Some(2)).await;
+    let read = member.kv.read(RangeRequest { serializable: true, ..RangeRequest::get("a") }).await;
+    assert_eq!(read.unwrap_err().code(), "recovering");
 }
 
 async fn read_waits_for_the_log_if_the_leader_does_not_serve_it(storage: Storage) {

@@ -248,6 +248,8 @@ impl KvService {
         // Raft adopts the membership of a snapshot before the state has installed it.
         let has_history = |metrics: &observe::Metrics| {
             metrics.membership_config.log_id().as_ref().is_some_and(|log_id| log_id.index() > 0)
+                // A new cluster begins with its membership and its first leader's empty entry.
+                || metrics.last_log_index > Some(1)
         };
         if self.replica.reader.applied_index().is_none() && observe::look(&self.replica.raft, has_history) {
             return Err(KvError::Recovering);
