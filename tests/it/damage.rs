@@ -324,6 +324,7 @@ fn damage_under_a_running_node_ends_it_with_file_and_offset() {
         assert_eq!(status.code(), Some(1), "{log}");
         let last = log.trim_end().lines().last().unwrap();
         assert!(last.contains("the node exits") && last.contains(&format!("{file}, offset ")), "{log}");
+        assert!(last.contains("aspen-node repair --data-dir "), "{log}");
     }
 }
 

@@ -311,12 +311,14 @@ async fn a_hash_is_reported_under_the_revision_that_was_hashed_while_keys_are_wr
             client.put(format!("k/{write}"), "value").await.unwrap();
         }
     });
-    let hash = |body: &Value| call(&cluster.nodes[0], "maintenance/hashkv", body).json();
+    let hash = |body: &Value| call(&cluster.nodes[0], "maintenance/hashkv", body).ok();
     let mut hashes = vec![hash(&json!({}))];
     while !writer.is_finished() {
         hashes.push(hash(&json!({})));
     }
     writer.await.unwrap();
+    hashes.push(hash(&json!({})));
+    assert_eq!(hashes[hashes.len() - 1]["hash_revision"], "1001");
     for found in &hashes {
         assert_eq!(found["hash_revision"], found["header"]["revision"], "{found}");
     }
