@@ -21,6 +21,8 @@ RECEIVED_MAX_SHARE = 1.35
 # The transfer may take this many times what the link needs for the data.
 SLOWDOWN_MAX = 4
 PAUSE_MAX_S = 5
+# The exit code of `aspen node snapshot` if the node has not finished yet. The transfer then begins later.
+STILL_RUNNING = 4
 
 
 def play() -> None:
@@ -32,7 +34,7 @@ def play() -> None:
     for site in founders:
         testbed.set(site, new, Link(OPTIONS.round_trip, loss_percent=OPTIONS.loss, mbit_s=OPTIONS.mbit))
     with keeping_logs(OPTIONS.logs), Aspen(founders, OPTIONS.node_flags) as cluster:
-        with phase(f"three voters store {OPTIONS.mib} MiB of random bytes, and take snapshots"):
+        with phase(f"three voters store {OPTIONS.mib} MiB of random bytes, and the leader takes a snapshot"):
             leader, _ = cluster.leadership()
             for name, value_bytes, keys in (("data", VALUE_BYTES, count), ("small", 1, SMALL_WRITES_COUNT)):
                 fill = leader.load(name, f"--value-bytes {value_bytes} fill {keys}")
@@ -40,7 +42,8 @@ def play() -> None:
             filled = leader.revision()
             for site in founders:
                 wait_for("the data at each voter", lambda site=site: site.revision() >= filled, poll_s=1)
-                site.host.run(f"aspen --timeout 100 node snapshot {site.number}")
+            taken = leader.host.attempt(f"aspen --timeout 100 node snapshot {leader.number}")
+            assert taken.returncode in (0, STILL_RUNNING), taken.stderr
             leadership = cluster.leadership()
             writers = Writers(founders)
 
