@@ -11,6 +11,9 @@ use super::REQUEST_RETRY_INTERVAL_MS;
 /// the leader has seen it catch up, and its operator may promote it right then.
 const OTHER_CHANGE_TIMEOUT_MS: u64 = 2_000;
 
+/// Pause between those attempts. Each one is logged, and may connect to a new member.
+const OTHER_CHANGE_RETRY_INTERVAL_MS: u64 = 400;
+
 /// How an attempt ended.
 #[derive(Debug)]
 pub(crate) enum Attempt<T> {
@@ -79,6 +82,10 @@ impl Retry {
         repeatable: bool,
     ) -> Result<Option<T>, ClusterError> {
         let undelivered_since = self.undelivered_since.take();
+        let pause = Duration::from_millis(match attempt {
+            Attempt::Done(Err(ClusterError::ChangeInProgress)) => OTHER_CHANGE_RETRY_INTERVAL_MS,
+            _ => REQUEST_RETRY_INTERVAL_MS,
+        });
         let reason = match attempt {
             // The change in progress may be an earlier attempt of this request, so try again until it has ended.
             Attempt::Done(Err(error @ ClusterError::ChangeInProgress)) if self.unknown => error.to_string(),
@@ -100,7 +107,6 @@ impl Retry {
                 return Err(self.outcome_unknown());
             }
         };
-        let pause = Duration::from_millis(REQUEST_RETRY_INTERVAL_MS);
         let patience_ms = self.bound_ms.min(limits::REQUEST_TIMEOUT_MS);
         let gives_up_at = self.undelivered_since.map(|since| since + Duration::from_millis(patience_ms));
         if Instant::now() + pause >= gives_up_at.map_or(self.ends_at, |at| at.min(self.ends_at)) {
