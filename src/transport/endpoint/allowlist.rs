@@ -160,7 +160,7 @@ impl EndpointHooks for HandshakeCheck {
                 let allowed_keys = self.allowed_keys.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(JOINING_GRACE_MS)).await;
-                    if allowed_keys.book.admitted(&key).is_none() {
+                    if allowed_keys.book.admitted(&key).is_none() && !allowed_keys.book.was_member(&key) {
                         tracing::warn!(%key, "rejected a connection: {reason}");
                     }
                 });
