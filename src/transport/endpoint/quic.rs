@@ -18,7 +18,7 @@ const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// below 2,048 packets of the least size, because noq closes a connection whose stream has buffered more.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
-/// Paths of one connection. It needs few, but loses some IDs for good (`connection/worn_out.rs`).
+/// Paths of one connection. It needs few, but loses some IDs permanently (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
 /// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
