@@ -46,10 +46,9 @@ in
     cargo test --offline ${features} --doc
   '';
 
-  # With an example, rustdoc gets the dependencies with the features that tests ask for, and clippy has checked those.
   lints = cargo "lints" [ pkgs.clippy ] ''
     cargo clippy --offline ${features} --all-targets -- --deny warnings
-    RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps --lib --example netwatch
+    RUSTDOCFLAGS='--deny warnings' cargo doc --offline ${features} --no-deps
   '';
   fmt = cargo "fmt" [ pkgs.rustfmt ] ''
     cargo fmt --check
