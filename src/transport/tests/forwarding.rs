@@ -106,29 +106,29 @@ async fn a_replaced_connection_keeps_its_requests_in_flight_and_takes_no_new_one
     let old = first.transport.connection(second.id(), ConnectionClass::Forward).await.unwrap();
     let send_unanswered = async || {
         let (forwarding, before) = (first.forwarding.clone(), second.service.asked());
-        let pending =
-            tokio::spawn(async move { forwarding.forward(NodeId(2), unanswered(10), 60_000).await });
+        let mut pending = tokio::task::JoinSet::new();
+        pending.spawn(async move { forwarding.forward(NodeId(2), unanswered(10), 60_000).await });
         while second.service.asked() == before {
-            assert!(!pending.is_finished(), "the request arrives");
+            assert!(pending.try_join_next().is_none(), "the request arrives");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         pending
     };
-    let on_old = send_unanswered().await;
+    let mut on_old = send_unanswered().await;
     let (mut draining, began) = (Draining::default(), Instant::now());
     draining.replace(&first.transport, second.id(), old.clone()).await.unwrap();
-    let on_new = send_unanswered().await;
+    let mut on_new = send_unanswered().await;
 
     let longest_request = Duration::from_millis(limits::LARGE_DELETE_TIMEOUT_MS);
     draining.close_drained(began + longest_request - Duration::from_millis(1));
     ask_read_index(&first, second.id()).await.unwrap();
-    assert!(old.close_reason().is_none() && !on_old.is_finished());
+    assert!(old.close_reason().is_none() && on_old.try_join_next().is_none());
 
     draining.close_drained(Instant::now() + longest_request);
-    let cut = tokio::time::timeout(PATIENCE, on_old).await.expect("the caller is told").unwrap();
-    assert!(matches!(cut, Err(ForwardError::NoAnswer { .. })), "{cut:?}");
+    let cut = tokio::time::timeout(PATIENCE, on_old.join_next()).await.expect("the caller is told");
+    assert!(matches!(cut, Some(Ok(Err(ForwardError::NoAnswer { .. })))), "{cut:?}");
     ask_read_index(&first, second.id()).await.unwrap();
-    assert!(!on_new.is_finished());
+    assert!(on_new.try_join_next().is_none());
 }
 
 #[tokio::test]
