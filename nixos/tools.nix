@@ -10,13 +10,9 @@ rustPlatform.buildRustPackage {
   src = import ./source.nix { inherit lib; };
   cargoLock.lockFile = ../Cargo.lock;
 
-  cargoBuildFlags = [ "--example=netwatch" ];
-  # The check `tests` runs the tests.
+  cargoBuildFlags = [ "--package=aspen-netwatch" ];
+  # It has no tests.
   doCheck = false;
-
-  postInstall = ''
-    install -D --target-directory=$out/bin target/*/release/examples/netwatch
-  '';
 
   meta = {
     description = "Tools to look at the network as Aspen sees it";

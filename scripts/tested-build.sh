@@ -7,14 +7,14 @@ TESTED_BUILD=(--workspace --features hiqlite)
 
 # build_tested: builds both programs as `cargo test` does. An example takes what tests take: without one, some of the
 # crates below had fewer features.
-build_tested() { cargo build --locked "${TESTED_BUILD[@]}" --bins --example netwatch; }
+build_tested() { cargo build --locked "${TESTED_BUILD[@]}" --bins --example handshake-flood; }
 
 # build_next_version: builds the program of the next version, which the tests of an upgrade upgrade to, and sets
 # ASPEN_NEXT_VERSION to it. It has no backend hiqlite, so that one build shows both. With the whole workspace and an
 # example it shares all dependencies with the tested build, whose programs take their place back with the next one.
 build_next_version() {
   local target="${CARGO_TARGET_DIR:-$PWD/target}"
-  cargo build --locked --workspace --bin aspen-node --example netwatch --features next-version &&
+  cargo build --locked --workspace --bin aspen-node --example handshake-flood --features next-version &&
     mkdir -p "$target/next-version" &&
     cp "$target/debug/aspen-node" "$target/next-version/" &&
     export ASPEN_NEXT_VERSION="$target/next-version/aspen-node"

@@ -1,7 +1,7 @@
 //! Prints this machine's interfaces, their addresses and the default route, and each change of them.
 //!
 //! ```text
-//! cargo run --example netwatch
+//! cargo run --package aspen-netwatch
 //! ```
 //!
 //! It looks through the library that iroh looks through, so it shows what a node has to go by: which
