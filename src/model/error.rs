@@ -122,8 +122,8 @@ pub enum KvError {
     /// The node belongs to no cluster.
     #[error("the node does not belong to a cluster yet")]
     NotInitialized,
-    /// The node replays its log.
-    #[error("the node is still replaying its log after startup")]
+    /// The node replays its log, or installs its first snapshot.
+    #[error("the node is still replaying its log or installing its first snapshot")]
     Recovering,
     /// Too many requests at once.
     #[error("the node is overloaded: it is at its limit of {in_work} requests in flight")]
