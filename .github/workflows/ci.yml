@@ -150,7 +150,7 @@ jobs:
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" scripts/test-hosts.sh
-      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh nat console monitoring openapi
+      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh console monitoring openapi
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
       - if: failure()
@@ -159,6 +159,24 @@ jobs:
           name: hosts
           path: hosts-logs
           retention-days: 14
+
+  integrations:
+    name: etcd's clients, Kubernetes and S3
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      # The scripts install Kubernetes, docker-compose and SeaweedFS with it.
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          post-cleanup: none
+      - run: >-
+          sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
+          scripts/test.sh etcd-clients nat kubernetes deploy s3
 
   nix:
     name: nix flake check
@@ -280,7 +298,7 @@ jobs:
   publish:
     name: publish a tag
     if: github.event_name == 'push' && startsWith(github.ref, 'refs/tags/v')
-    needs: [lint, test, storage, simulation, smoke, hosts, nix, release]
+    needs: [lint, test, storage, simulation, smoke, hosts, integrations, nix, release]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
