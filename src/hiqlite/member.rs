@@ -14,6 +14,10 @@ use super::ticket::Ticket;
 const TICKET_FILE: &str = "node";
 /// Is there once the node has been a member. The name must stay stable.
 const MEMBER_FILE: &str = "member";
+/// Hiqlite keeps its Raft log here.
+const LOG_DIR: &str = "logs";
+/// Hiqlite deletes its Raft log at the start if this variable is `true`.
+const RESET_VARIABLE: &str = "HQL_DANGER_RAFT_STATE_RESET";
 
 /// An embedded node's directory.
 #[derive(Clone, Debug)]
@@ -86,6 +90,12 @@ impl Membership {
     /// Whether the node has been a member.
     pub fn was_member(&self) -> bool {
         self.dir.join(MEMBER_FILE).exists()
+    }
+
+    /// Whether the node starts as a member. One that has lost its Raft log must join again.
+    pub fn is_still_member(&self) -> bool {
+        let has_log = fs::read_dir(self.dir.join(LOG_DIR)).is_ok_and(|mut files| files.next().is_some());
+        self.was_member() && has_log && !std::env::var(RESET_VARIABLE).is_ok_and(|reset| reset == "true")
     }
 
     /// Writes down that it is one.

@@ -178,7 +178,6 @@ pub(super) async fn run(
     }
 }
 
-/// A directory holds the data of one backend: two would each acknowledge writes that the other one never saw.
 /// Refuses a data directory or a machine on which the node cannot run. It changes nothing.
 pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let home = config.data_dir.join(HIQLITE_DIR);
@@ -188,7 +187,7 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let node_id = config.node_id.unwrap_or(NodeId(1));
     let joins = mode == HiqliteMode::Embedded && {
         let membership = Membership::open(&home, Ticket { node_id, raft_addr, api_addr });
-        !membership.map_err(|error| NodeError::Hiqlite(error.to_string()))?.was_member()
+        !membership.map_err(|error| NodeError::Hiqlite(error.to_string()))?.is_still_member()
             && node_id != NodeId(1)
     };
     let (purpose, alternative) = match tls {
@@ -208,6 +207,7 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     })
 }
 
+/// A directory holds the data of one backend: two would each acknowledge writes that the other one never saw.
 fn refuse_other_backend(dir: &Path, home: &Path, mode: HiqliteMode) -> Result<(), NodeError> {
     let other = [LOG_DIR, STATE_FILE, METADATA_FILE].into_iter().find(|name| dir.join(name).exists());
     if let Some(holds) = other {

@@ -362,6 +362,7 @@ fn without_ca_certificates_a_node_starts_or_says_what_is_missing() {
         let (status, log) = (node.wait_for_end(), node.last_log());
         assert_eq!(status.code(), Some(1), "{log}");
         assert!(log.contains("Install the package ca-certificates") && !log.contains("panicked"), "{log}");
+        node
     };
 
     let mut first = embedded(1, "off").found();
@@ -384,4 +385,13 @@ fn without_ca_certificates_a_node_starts_or_says_what_is_missing() {
     learner.node.start();
     leader.add(&learner.node);
     learner.node.wait_until_ready();
+
+    println!("a member needs none, unless it has to join again");
+    learner.node.terminate();
+    let mut member = learner.node.with_env(TLS, "off");
+    member.start();
+    member.kill();
+    let member = assert_refused(member.with_env("HQL_DANGER_RAFT_STATE_RESET", "true"));
+    std::fs::remove_dir_all(member.dir.join("hiqlite/logs")).unwrap();
+    assert_refused(member.with_env("HQL_DANGER_RAFT_STATE_RESET", "false"));
 }
