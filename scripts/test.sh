@@ -3,7 +3,7 @@
 #
 #   scripts/test.sh            format, lints, unit tests, and a cluster that loses its leader
 #   scripts/test.sh --all      all steps
-#   scripts/test.sh STEP...    only these, by the names in the summary
+#   scripts/test.sh STEP...    only these, by the names in the summary; one that cannot run here fails
 #
 # Needs Rust (rust-version of Cargo.toml) with rustfmt and clippy, a C compiler, git, curl and protoc; on Debian, as
 # root, it installs what else is missing. It prints each step with its wall time and CPU time, the output of a step that
@@ -75,7 +75,8 @@ if [[ $# == 0 ]]; then
   # The backend Hiqlite takes as long to build as a third of all others.
   TESTED_BUILD=()
 fi
-[[ ${1:-} != --all ]] || selected=()
+is_named=${1:-}
+[[ ${1:-} != --all ]] || selected=() is_named=
 known=()
 
 is_selected() {
@@ -148,9 +149,14 @@ tell_skipped_tests() {
   done < <(sed -n 's/^.*skipped: //p' "$2" | sort -u)
 }
 
-# skip NAME WHY: says that a step was left out.
+# skip NAME WHY: says that a step was left out. A step that was asked for by its name fails instead.
 skip() {
   wanted "$1" || return 0
+  if [[ -n $is_named ]]; then
+    echo "$1" >>"$LOGS/failed"
+    printf 'FAIL          %s: %s\n' "$1" "$2"
+    return
+  fi
   echo "$1" >>"$LOGS/skipped"
   printf 'skip          %s: %s\n' "$1" "$2"
 }
