@@ -1,9 +1,9 @@
 # Evaluates the module in complete NixOS systems, and compares what reaches the daemon, the units and the firewall.
-# Building it has the daemon check each system's settings.
+# Building it has the daemon check each system's settings, and looks into a file that the module has written.
 {
   lib,
   nixos,
-  linkFarm,
+  runCommand,
   module,
 }:
 let
@@ -84,6 +84,7 @@ let
   inherit (systems) berlin home named;
 
   settings = system: system.services.aspen.settings;
+  file = system: system.environment.etc."aspen/aspen.toml".source;
   expect = expr: expected: { inherit expr expected; };
   expectLines =
     unit: lines:
@@ -123,6 +124,14 @@ let
   };
 in
 assert lib.debug.throwTestFailures { inherit failures; } == null;
-linkFarm "aspen-configurations" (
-  lib.mapAttrs (_: system: system.environment.etc."aspen/aspen.toml".source) systems
-)
+runCommand "aspen-configurations" { } ''
+  mkdir $out
+  ${lib.concatLines (lib.mapAttrsToList (name: system: "cp ${file system} $out/${name}") systems)}
+  # Generators of TOML differ in their spaces and line breaks.
+  has() { tr -d ' \n' < $out/$1 | grep --fixed-strings --quiet "$2" || { echo "$1 lacks $2" && false; }; }
+  has named 'advertise_client_urls=["http://paris.example.com:4600"'
+  has named 'initial_cluster=["berlin.example.com","paris.example.com","rome.example.com:4611"'
+  has named 'leader_priority=2'
+  has berlin 'serve_relay="0.0.0.0:4602"'
+  has home 'iroh_relay="http://192.0.2.1:4602"'
+''
