@@ -56,6 +56,8 @@
         pkgs: own: {
           default = pkgs.mkShell {
             inputsFrom = [ own.aspen-node ];
+            # Debug builds need this; see nixos/checks.nix.
+            hardeningDisable = [ "fortify" ];
             packages = [
               own.aspen-tools
               pkgs.cargo-deny

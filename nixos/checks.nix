@@ -26,7 +26,7 @@ let
       };
       buildPhase = command;
       installPhase = "touch $out";
-      # Fortification turns on the C compiler's optimizer, which aws-lc's source of entropy refuses.
+      # Without optimization glibc warns about fortification, and aws-lc probes the compiler with -Werror.
       hardeningDisable = [ "fortify" ];
       doInstallCheck = false;
       dontFixup = true;
