@@ -89,6 +89,16 @@ lib.mapAttrs scenario {
   crash = members;
   upgrade = members;
 
+  names = lib.genAttrs fleet (_: {
+    imports = [
+      (mkNode {
+        initialCluster = fleet;
+        clusterSecretFile = "/etc/aspen-cluster-secret";
+      })
+    ];
+    environment.etc."aspen-cluster-secret".text = "for-tests-alone-as-everyone-can-read-it";
+  });
+
   cluster =
     lib.genAttrs fleet (mkMember {
       clients.monitor = {

@@ -112,6 +112,17 @@ def cluster() -> dict[str, Host]:
     return hosts | {"laptop": Host(4, {}, starts=False, open_ports="", files=key)}
 
 
+def names() -> dict[str, Host]:
+    """Like NixOS and Debian, each machine resolves its own name to a loopback address."""
+    secret = {"/etc/credstore/aspen.cluster-secret": "for-tests-alone-as-everyone-can-read-it\n"}
+    addresses = {name: address(1, number) for number, name in enumerate(FLEET, 1)}
+    hosts = {}
+    for number, own in enumerate(FLEET, 1):
+        table = "".join(f"{ip} {name}\n" for name, ip in (addresses | {own: "127.0.0.2"}).items())
+        hosts[own] = Host(number, {"initial_cluster": FLEET}, files=secret | {"/etc/hosts": table})
+    return hosts
+
+
 def lifecycle() -> dict[str, Host]:
     settings = {"node_id": 9, "bootstrap": "manual", "peers": peers()}
     return members() | {
@@ -177,6 +188,7 @@ def trouble() -> dict[str, Host]:
 
 SCENARIOS: dict[str, Callable[[], dict[str, Host]]] = {
     "cluster": cluster,
+    "names": names,
     "partition": members,
     "crash": members,
     "lifecycle": lifecycle,
