@@ -1,15 +1,19 @@
+# The driver and common.py define the other names. scripts/check-nix.sh checks them.
+# ruff: noqa: F821
+#
 # All machines have the same settings: three host names and a secret. Each resolves its own name to loopback.
-fleet = [node1, node2, node3]
+VOTER = '"role":"(leader|follower)"'
 
 
-def has_voters(machine, count):
-    wait(machine, f"test $(aspen --json member list | grep -oE '\"(leader|follower)\"' | wc -l) = {count}")
+def wait_for_count(machine, pattern, count):
+    """Waits until so many members match the pattern."""
+    wait(machine, f"test $(aspen --json member list | tr -d ' ' | grep -oE '{pattern}' | wc -l) = {count}")
 
 
 with subtest("the machines form one cluster"):
     start_all()
-    wait_until_serving(*fleet)
-    has_voters(node1, 3)
+    wait_until_serving(node1, node2, node3)
+    wait_for_count(node1, VOTER, 3)
     put(node1, "formed", "by-names")
     assert get(node2, "formed") == get(node3, "formed") == "by-names"
     founders = set(members(node1))
@@ -20,9 +24,8 @@ with subtest("a machine that lost its data replaces its old member"):
     node3.succeed("systemctl start --no-block aspen")
     wait_until_serving(node3)
     wait_until_applied(node3, "formed", "by-names")
-    with_old_ids = "|".join(map(str, founders))
-    wait(node1, f"test $(aspen --json member list | tr -d ' ' | grep -oE '\"node_id\":({with_old_ids}),' | wc -l) = 2")
-    has_voters(node1, 3)
+    wait_for_count(node1, '"node_id":(' + "|".join(map(str, founders)) + "),", 2)
+    wait_for_count(node1, VOTER, 3)
     assert len(members(node1)) == 3
 
 with subtest("the new member's vote keeps the cluster going"):
