@@ -45,7 +45,6 @@ manuals="${ASPEN_MANUALS:+$(realpath -e "$ASPEN_MANUALS")}"
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/debian.sh
-source scripts/tested-build.sh
 source scripts/packages/programs.sh
 source scripts/packages/archive.sh
 source scripts/packages/deb.sh
@@ -72,8 +71,7 @@ build_packages() {
   done
   if [[ -z $manuals ]]; then
     manuals="$WORK/manuals"
-    build_tested
-    "$TARGET/debug/man-pages" "$manuals"
+    cargo run --release --locked --package aspen-man-pages -- "$manuals"
   fi
   mkdir "$WORK/dist"
   for arch in "${architectures[@]}"; do
