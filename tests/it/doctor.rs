@@ -5,11 +5,12 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, free_tcp_port};
+use crate::support::node::{Node, coverage_file, free_tcp_port};
 use crate::support::wait_until;
 
 fn doctor(node: &Node, flags: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    command.env_clear().envs(coverage_file());
     let output = command.args(["--addr", &node.http().to_string(), "doctor"]).args(flags).output().unwrap();
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())

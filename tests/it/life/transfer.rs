@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 
 use super::{cluster, voters, wait_for_log, wait_until_missed};
 use crate::support::cluster::Cluster;
-use crate::support::node::Node;
+use crate::support::node::{Node, coverage_file};
 use crate::support::{eventually, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,6 +33,8 @@ async fn the_leadership_goes_to_whom_it_is_handed_and_to_nobody_who_cannot_take_
         wait_until("a follower lists how far each member has got", || {
             let listed = Command::new(env!("CARGO_BIN_EXE_aspen"))
                 .args(["--addr", &through.http().to_string(), "--json", "member", "list"])
+                .env_clear()
+                .envs(coverage_file())
                 .output()
                 .expect("the client's binary starts");
             let listed: Json = serde_json::from_slice(&listed.stdout).expect("members are listed in JSON");
