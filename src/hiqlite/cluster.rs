@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::management::{CallError, Learner, Management};
 use super::unsupported;
-use crate::connection::{LOOK_INTERVAL_MS, Link, Stage};
+use crate::connection::{LOOK_INTERVAL_MS, Link, Stage, no_quorum};
 use crate::management::PING_TIMEOUT_MS;
 use crate::raft_metrics::View;
 
@@ -49,7 +49,7 @@ impl HiqliteCluster {
         match self.link.stage() {
             Stage::Waiting { .. } => Err(KvError::NotInitialized.into()),
             Stage::Connecting { .. } | Stage::Up(_) => {
-                self.link.view().map_err(|reason| KvError::NoQuorum { waited_ms: 0, reason }.into())
+                self.link.view().map_err(|reason| KvError::hiqlite_unavailable(0, &reason).into())
             }
         }
     }
@@ -60,10 +60,7 @@ impl HiqliteCluster {
         if view.leader().is_none() {
             let soon = deadline.min(Instant::now() + Duration::from_millis(limits::REQUEST_TIMEOUT_MS));
             let led = self.link.await_view(soon, |view| view.leader().is_some()).await;
-            view = led.ok_or_else(|| KvError::NoQuorum {
-                waited_ms: limits::REQUEST_TIMEOUT_MS,
-                reason: "the Hiqlite cluster has no leader".to_owned(),
-            })?;
+            view = led.ok_or_else(|| no_quorum("its cluster has no leader"))?;
         }
         let leader = view.leader().expect("it was just looked for");
         let addr = view.addresses(leader).map(|addresses| addresses.addr_api.clone());

@@ -198,7 +198,7 @@ impl Link {
                 Ok(_) => "the cluster responds, but does not accept connections yet".to_owned(),
             },
         };
-        Err(no_quorum(reason))
+        Err(no_quorum(&reason))
     }
 
     /// Looks at the store as it is at one moment, until it works or the time is up. A linearizable look sees
@@ -222,7 +222,7 @@ impl Link {
                 Some(Err(Fault::Refused(error))) => return Err(error),
                 Some(Err(Fault::NoTables)) => self.make_tables(&client, deadline).await?,
                 Some(Err(Fault::NotApplied(reason) | Fault::Unknown(reason))) => last = reason,
-                None => return Err(no_quorum(last)),
+                None => return Err(no_quorum(&last)),
             }
             pause(deadline, &last).await?;
         }
@@ -304,8 +304,7 @@ impl Link {
     /// Makes the tables. To do it twice changes nothing.
     pub(super) async fn make_tables(&self, client: &Client, deadline: Instant) -> Result<(), KvError> {
         let made = timeout_at(deadline, client.batch(schema())).await;
-        let made = made
-            .map_err(|_| no_quorum("no leader responded to the request to create the tables".to_owned()))?;
+        let made = made.map_err(|_| no_quorum("no leader responded to the request to create the tables"))?;
         let failed = match made {
             Ok(results) => results.into_iter().find_map(Result::err),
             Err(error) => Some(error),
@@ -344,14 +343,14 @@ async fn look_once(
 pub(super) async fn pause(deadline: Instant, last: &str) -> Result<(), KvError> {
     let pause = Duration::from_millis(RETRY_PAUSE_MS);
     if Instant::now() + pause >= deadline {
-        return Err(no_quorum(last.to_owned()));
+        return Err(no_quorum(last));
     }
     tokio::time::sleep(pause).await;
     Ok(())
 }
 
-pub(super) fn no_quorum(reason: String) -> KvError {
-    KvError::NoQuorum { waited_ms: limits::REQUEST_TIMEOUT_MS, reason }
+pub(super) fn no_quorum(reason: &str) -> KvError {
+    KvError::hiqlite_unavailable(limits::REQUEST_TIMEOUT_MS, reason)
 }
 
 /// What an error of Hiqlite means for the statement.

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuthError, ClusterVersion, JoinRefusal, NodeId, RestoreId, Revision};
 
+/// How the reason of a [`KvError::NoQuorum`] begins if the backend is Hiqlite, whose cluster needs other advice.
+const HIQLITE_UNAVAILABLE: &str = "Hiqlite is unavailable: ";
+
 /// Where the leader is, as far as the answering node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderHint {
@@ -371,6 +374,11 @@ pub enum KvError {
 }
 
 impl KvError {
+    /// The [`Self::NoQuorum`] of a node that cannot reach its Hiqlite cluster, or finds no leader there.
+    pub fn hiqlite_unavailable(waited_ms: u64, reason: &str) -> Self {
+        Self::NoQuorum { waited_ms, reason: format!("{HIQLITE_UNAVAILABLE}{reason}") }
+    }
+
     /// The error's stable name, for programs.
     pub fn code(&self) -> &'static str {
         match self {
@@ -442,6 +450,9 @@ impl KvError {
             Self::Compacted { .. } => "use a newer revision",
             Self::FutureRevision { .. } => "use a revision that exists",
             Self::NotLeader { .. } => "send the request to the leader, or try again",
+            Self::NoQuorum { reason, .. } if reason.starts_with(HIQLITE_UNAVAILABLE) => {
+                "check that a majority of Hiqlite's voters is running and reachable, and that all nodes agree on hiqlite.tls and the secrets"
+            }
             Self::NoQuorum { .. } => {
                 "restart or reconnect members until a majority of the voters can reach each other. Only if a majority is permanently lost, stop a surviving node and run `aspen-node recover --data-dir DIR` with its data directory"
             }

@@ -111,7 +111,8 @@ pub(super) async fn run(
             let membership =
                 Membership::open(&home, ticket).map_err(|error| NodeError::Hiqlite(error.to_string()))?;
             let (founding, founded) = founding(&config, node_id, &membership);
-            let link = Arc::new(Link::new(node_id, true, first_stage(node_id, &membership)));
+            let link =
+                Arc::new(Link::new(node_id, true, first_stage(node_id, config.bootstrap, &membership)));
             let secret_raft = config.read_hiqlite_secret_raft()?.expose().to_owned();
             let raft = raft_config(config.network_profile);
             let settings = node_config(&ticket, &home, &membership, tls, raft, (secret_raft, secret_api));
@@ -201,8 +202,12 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     };
     // This builds the same kind of client.
     Management::new(String::new(), true, true).map(drop).map_err(|reason| {
+        let (source, unset) = match std::env::var_os("SSL_CERT_FILE") {
+            Some(file) => (format!("{}, which SSL_CERT_FILE names", file.display()), "unset it and "),
+            None => ("this machine's store".to_owned(), ""),
+        };
         NodeError::Hiqlite(format!(
-            "cannot load this machine's CA certificates ({reason}), and {purpose}. Install the package ca-certificates, or set SSL_CERT_FILE to a PEM file with a CA certificate{alternative}"
+            "cannot load CA certificates from {source} ({reason}), and {purpose}. Set SSL_CERT_FILE to a PEM file with a CA certificate, or {unset}install the package ca-certificates{alternative}"
         ))
     })
 }
@@ -236,11 +241,12 @@ fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Found
     (Founding::OnInit(founded.clone()), Some(founded))
 }
 
-fn first_stage(node_id: NodeId, membership: &Membership) -> Stage {
+fn first_stage(node_id: NodeId, bootstrap: Bootstrap, membership: &Membership) -> Stage {
     if membership.was_member() {
         return Stage::Connecting { reason: "the node is replaying its log after startup".to_owned() };
     }
     let reason = match node_id {
+        NodeId(1) if bootstrap == Bootstrap::Auto => format!("node {node_id} is bootstrapping a new cluster"),
         NodeId(1) => {
             format!("node {node_id} does not belong to a cluster yet: run `aspen init` here to bootstrap one")
         }

@@ -247,6 +247,8 @@ fn expect_no_quorum(node: &mut Node, why: &str) {
     let error = &answer.json()["error"];
     assert_eq!((answer.status, &error["code"]), (503, &json!("no_quorum")), "{answer:?}");
     assert!(error["message"].as_str().unwrap().contains(why), "{answer:?}");
+    let action = error["action"].as_str().unwrap();
+    assert!(action.contains("hiqlite.tls") && !action.contains("aspen-node recover"), "{action}");
     assert!(node.terminate().success());
 }
 
@@ -361,7 +363,8 @@ fn without_ca_certificates_a_node_starts_or_says_what_is_missing() {
         node.spawn();
         let (status, log) = (node.wait_for_end(), node.last_log());
         assert_eq!(status.code(), Some(1), "{log}");
-        assert!(log.contains("Install the package ca-certificates") && !log.contains("panicked"), "{log}");
+        assert!(log.contains("install the package ca-certificates") && !log.contains("panicked"), "{log}");
+        assert!(log.contains(&empty), "{log}");
         node
     };
 
