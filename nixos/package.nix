@@ -49,6 +49,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
     substituteInPlace $out/lib/systemd/system/aspen-backup.service \
       --replace-fail /usr/libexec/aspen-backup $out/libexec/aspen-backup
     install -D --mode=444 ${../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
+    install -D --mode=444 ${../docs/reference/configuration.md} $out/share/doc/aspen/docs/reference/configuration.md
     install -D --mode=444 ${./monitoring/dashboard.json} $out/share/aspen/monitoring/dashboard.json
     install -D --mode=444 ${./monitoring/alerts.yml} $out/share/aspen/monitoring/alerts.yml
     mv $out/bin/man-pages .

@@ -32,6 +32,8 @@ def put_credential(host: Machine, name: str, secret: str) -> None:
 
 def check_shared_files(host: Machine, share: str, zsh: str) -> None:
     host.succeed(*(f"test -s {share}/{file}" for file in [*SHARED_FILES, f"zsh/{zsh}/_aspen"]))
+    for page, text in {"aspen-put": "ASPEN_ADDR", "aspen-backup": "GLOBAL OPTIONS", "aspen-node": "aspen node"}.items():
+        expect(host, f"zcat {share}/man/man1/{page}.1.gz", text)
     host.succeed(f"grep -q 'GNU LESSER GENERAL PUBLIC LICENSE' {share}/doc/aspen/copyright")
     complete = "COMP_WORDS=(aspen mem); COMP_CWORD=1; _aspen aspen mem aspen; echo $COMPREPLY"
     expect(host, f"source {share}/bash-completion/completions/aspen; {complete}", "member")

@@ -15,14 +15,15 @@ use aspen_cli::Cli;
 use aspen_node::config::Flags;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
+use clap_mangen::Man;
 
 fn main() -> anyhow::Result<()> {
     let Some(dir) = std::env::args_os().nth(1) else {
         bail!("name the directory to write to");
     };
     let dir = Path::new(&dir);
-    // The daemon last: its page has the name of that for `aspen node`, and more to say.
-    for command in [Cli::command(), Flags::command()] {
+    // The daemon last: its page has the name of that for `aspen node`, and replaces it.
+    for command in [Cli::command(), daemon()?] {
         pages(&command, &dir.join("man/man1"))?;
         for (shell, place) in [
             (Shell::Bash, "bash-completion/completions"),
@@ -35,11 +36,38 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The daemon's command line, with references to the pages below `aspen node`.
+fn daemon() -> anyhow::Result<Command> {
+    let (client, daemon) = (Cli::command(), Flags::command());
+    let node = client.find_subcommand("node").context("aspen has no command `node`")?;
+    let pages: Vec<String> =
+        visible(node).map(|command| format!("aspen-node-{}(1)", command.get_name())).collect();
+    let help =
+        daemon.get_after_long_help().or(daemon.get_after_help()).map(ToString::to_string).unwrap_or_default();
+    Ok(daemon.after_long_help(format!("{help}\n\nFor the command `aspen node`, see {}.", pages.join(", "))))
+}
+
+fn visible(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|command| !command.is_hide_set())
+}
+
 /// A page for the program and one for each of its commands.
 fn pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
     make(dir)?;
-    clap_mangen::generate_to(command.clone(), dir)
-        .with_context(|| format!("cannot write pages to {}", dir.display()))
+    let mut program = command.clone().disable_help_subcommand(true).mut_args(|argument| {
+        if argument.is_global_set() { argument.help_heading("Global options") } else { argument }
+    });
+    program.build();
+    let footer = format!("{} {}", program.get_name(), program.get_version().unwrap_or_default());
+    let mut left = vec![&program];
+    while let Some(command) = left.pop() {
+        Man::new(command.clone())
+            .source(&footer)
+            .generate_to(dir)
+            .with_context(|| format!("cannot write pages to {}", dir.display()))?;
+        left.extend(visible(command));
+    }
+    Ok(())
 }
 
 fn completions(mut command: Command, shell: Shell, dir: &Path) -> anyhow::Result<()> {
