@@ -5,6 +5,19 @@
 # the store by AWS_ENDPOINT_URL and AWS_REGION.
 set -eu
 
+# The errors of `aspen` advise flags and commands that do not reach this service. systemd sets EXIT_STATUS.
+if [ "${1:-}" = --advise ]; then
+  case "${EXIT_STATUS:-0}" in
+    2 | 4)
+      echo 'This service takes no flags. Its settings are services.aspen.backup on NixOS. Elsewhere they are variables' \
+        'such as BACKUP_KEEP and BACKUP_RECIPIENTS (`systemctl edit aspen-backup.service`), and the files' \
+        'aspen.http-token, aspen-backup.s3-credentials and aspen-backup.s3-ca-cert in /etc/credstore.' >&2
+      ;;
+    3) echo "If another cluster answered and you intend that, delete $BACKUP_DIRECTORY/.state." >&2 ;;
+  esac
+  exit 0
+fi
+
 cd "$BACKUP_DIRECTORY"
 # What a backup that was cut off has left behind: the unit runs once at a time.
 rm -f aspen-*.backup.partial aspen-*.backup.age.partial

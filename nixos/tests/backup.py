@@ -36,3 +36,17 @@ with subtest("a fresh machine has all of it after a restore"):
 with subtest("the restored cluster takes writes"):
     put(fresh, "after", "restore")
     assert get(fresh, "after") == "restore"
+
+with subtest("the service refuses another cluster, and its advice helps"):
+    known = f"{DIRECTORY}/.state/aspen/clusters/127.0.0.1:4600"
+    source.succeed(f"test -s {known}", f"cat /proc/sys/kernel/random/uuid > {known}")
+    source.fail("systemctl start aspen-backup.service")
+    wait(source, f"journalctl --unit aspen-backup | grep --fixed-strings 'delete {DIRECTORY}/.state'")
+    source.succeed(f"rm -r {DIRECTORY}/.state", "systemctl start aspen-backup.service")
+
+with subtest("an invalid setting is explained in the service's terms"):
+    override = "/run/systemd/system/aspen-backup.service.d"
+    source.succeed(f"mkdir -p {override}", f"printf '[Service]\\nEnvironment=BACKUP_KEEP=0\\n' > {override}/zero.conf")
+    source.succeed("systemctl daemon-reload")
+    source.fail("systemctl start aspen-backup.service")
+    wait(source, "journalctl --unit aspen-backup | grep 'takes no flags.*BACKUP_KEEP'")
