@@ -111,8 +111,7 @@ pub(super) async fn run(
             let membership =
                 Membership::open(&home, ticket).map_err(|error| NodeError::Hiqlite(error.to_string()))?;
             let (founding, founded) = founding(&config, node_id, &membership);
-            let link =
-                Arc::new(Link::new(node_id, true, first_stage(node_id, config.bootstrap, &membership)));
+            let link = Arc::new(Link::new(node_id, true, first_stage(&config, node_id, &membership)));
             let secret_raft = config.read_hiqlite_secret_raft()?.expose().to_owned();
             let raft = raft_config(config.network_profile);
             let settings = node_config(&ticket, &home, &membership, tls, raft, (secret_raft, secret_api));
@@ -235,18 +234,25 @@ fn founding(config: &Config, node_id: NodeId, membership: &Membership) -> (Found
         return (Founding::Never(waits_for.to_owned()), None);
     }
     let founded = Arc::new(Notify::new());
-    if config.bootstrap == Bootstrap::Auto || membership.is_known {
+    if bootstraps_now(config, membership) {
         founded.notify_one();
     }
     (Founding::OnInit(founded.clone()), Some(founded))
 }
 
-fn first_stage(node_id: NodeId, bootstrap: Bootstrap, membership: &Membership) -> Stage {
-    if membership.was_member() {
+/// Whether node 1 starts without waiting for `aspen init`.
+fn bootstraps_now(config: &Config, membership: &Membership) -> bool {
+    config.bootstrap == Bootstrap::Auto || membership.is_known
+}
+
+fn first_stage(config: &Config, node_id: NodeId, membership: &Membership) -> Stage {
+    if membership.is_still_member() {
         return Stage::Connecting { reason: "the node is replaying its log after startup".to_owned() };
     }
     let reason = match node_id {
-        NodeId(1) if bootstrap == Bootstrap::Auto => format!("node {node_id} is bootstrapping a new cluster"),
+        NodeId(1) if bootstraps_now(config, membership) => {
+            format!("node {node_id} is bootstrapping a new cluster")
+        }
         NodeId(1) => {
             format!("node {node_id} does not belong to a cluster yet: run `aspen init` here to bootstrap one")
         }
@@ -268,7 +274,7 @@ fn node_config(
     let own =
         |id: u64| Node { id, addr_raft: ticket.raft_addr.to_string(), addr_api: ticket.api_addr.to_string() };
     let mut nodes = vec![own(ticket.node_id.0)];
-    if ticket.node_id != NodeId(1) && !membership.was_member() {
+    if ticket.node_id != NodeId(1) && !membership.is_still_member() {
         // A node that waits to be added asks all others without a pause, and would do nothing else where
         // there are none. This one, itself, has it pause between two times. The leader is never asked: who
         // comes in is decided there.

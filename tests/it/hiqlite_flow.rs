@@ -396,5 +396,11 @@ fn without_ca_certificates_a_node_starts_or_says_what_is_missing() {
     member.kill();
     let member = assert_refused(member.with_env("HQL_DANGER_RAFT_STATE_RESET", "true"));
     std::fs::remove_dir_all(member.dir.join("hiqlite/logs")).unwrap();
-    assert_refused(member.with_env("HQL_DANGER_RAFT_STATE_RESET", "false"));
+    let member = assert_refused(member.with_env("HQL_DANGER_RAFT_STATE_RESET", "false"));
+
+    println!("with certificates it waits to be added");
+    let mut member = verifying(member).with_env(TLS, "off");
+    member.start();
+    let health = member.get("/health").json();
+    assert!(health["detail"].as_str().unwrap().contains("aspen member add-learner"), "{health}");
 }
