@@ -11,8 +11,8 @@
 #   DIR           a new or empty directory [default: target/dist]
 #
 # ASPEN_BINARIES is a directory with a static aspen-node and aspen of this commit, and ASPEN_MANUALS one that
-# scripts/tools/man-pages has written; each saves a build. The script needs Debian 12 or Ubuntu 24.04 or later. As root it
-# installs missing tools.
+# scripts/tools/man-pages has written; with both, nothing is compiled. The script needs Debian 12 or Ubuntu 24.04 or
+# later. As root it installs missing tools.
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022
