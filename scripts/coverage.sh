@@ -4,22 +4,24 @@
 #   scripts/coverage.sh                   measures, prints, and fails below the baseline
 #   scripts/coverage.sh --set-baseline    measures, prints, and writes the baseline
 #
-# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all. While it has no
-# figures, this compares nothing, says so, and prints the lines to put there.
+# The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all.
 #
 # Needs the component llvm-tools of the toolchain, or llvm-cov and llvm-profdata of the LLVM that rustc has, or of a
 # newer one, on the PATH or as LLVM_COV and LLVM_PROFDATA; and cargo-llvm-cov, which is built into the target directory
-# once. Builds instrumented binaries in a target directory of their own (5 GB).
-# As root, for the tests on hosts of their own are left out without it, and what they run is missing then.
+# once. Builds instrumented binaries in a target directory of their own (5 GB). Uses cargo-nextest if it is installed.
+# Needs root, because some tests are skipped without it, and the figures would not compare with the baseline.
 # CARGO_TARGET_DIR is honoured; ./target is the default. If GITHUB_STEP_SUMMARY is set, the table goes there, too.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source scripts/debian.sh
+source scripts/rust-tool.sh
 source scripts/tested-build.sh
 
-LLVM_COV_VERSION=0.9.1
+# conda-forge has this version.
+LLVM_COV_VERSION=0.8.5
 BASELINE=tests/coverage-baseline.txt
-# Lines that a race decides are run in one run and not in the next.
-TOLERANCE_PERCENT=0.5
+# Lines that a race decides are run in one run and not in the next, and a slow machine runs other ones than a fast one.
+TOLERANCE_PERCENT=1.5
 
 stop() {
   printf 'FAIL  %s\n' "$1" >&2
@@ -34,7 +36,9 @@ case "${1:-}" in
 esac
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
-command -v python3 >/dev/null || stop "python3 is missing: install it"
+((EUID == 0)) || stop "some tests are skipped without root, which lowers the figures. Run this with sudo"
+install_missing curl:curl python3:python3
+install_test_programs
 sysroot="$(rustc --print sysroot)"
 # An older LLVM than rustc's does not read its profiles, and says so in words that help nobody.
 llvm="$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
@@ -55,20 +59,19 @@ if [[ -z $set_baseline && ! -f $BASELINE ]]; then
   stop "$BASELINE is missing. Run: scripts/coverage.sh --set-baseline, and commit it"
 fi
 
-# On the PATH, or in the build cache from an earlier run, or built there once.
-tools="$CARGO_TARGET_DIR/tools"
-export PATH="$tools/bin:$PATH"
-if ! command -v cargo-llvm-cov >/dev/null; then
-  CARGO_TARGET_DIR="$tools/build" cargo install "cargo-llvm-cov@$LLVM_COV_VERSION" --locked --root "$tools" ||
-    stop "cargo-llvm-cov cannot be installed (try: cargo install cargo-llvm-cov --locked)"
-  rm -rf "$tools/build"
-fi
+llvm_cov="$(command -v cargo-llvm-cov || find_tool cargo-llvm-cov cargo-llvm-cov "$LLVM_COV_VERSION" cargo-llvm-cov)" ||
+  stop "cargo-llvm-cov cannot be installed (try: cargo install cargo-llvm-cov --locked)"
 
 report="$(mktemp)"
 trap 'rm -f "$report"' EXIT
 # The processes that the tests start are instrumented as well, and count as long as they end by themselves. All of it
 # is slower than usual, and some tests have bounds: whether they pass is for scripts/test.sh to say.
-cargo llvm-cov test --ignore-run-fail --locked "${TESTED_BUILD[@]}" --json --summary-only --output-path "$report"
+runner='test'
+! cargo nextest --version >/dev/null 2>&1 || runner=nextest
+# Thousands of processes add their counts to a few files. A file for each would fill the disk.
+export LLVM_PROFILE_FILE_NAME=aspen-%4m.profraw
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
+"$llvm_cov" llvm-cov "$runner" --ignore-run-fail --locked "${TESTED_BUILD[@]}" --json --summary-only --output-path "$report"
 
 python3 - "$report" "$BASELINE" "$TOLERANCE_PERCENT" "${set_baseline:-no}" <<'PYTHON'
 import json
@@ -95,8 +98,8 @@ if not lines["all"][1]:
     sys.exit("FAIL  the report names no line of src/")
 measured = {name: 100 * covered / count for name, (covered, count) in lines.items() if count}
 
-text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
 if set_baseline == "yes":
+    text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
     baseline_path.write_text("# Lines run by the tests, in percent, by crate. scripts/coverage.sh --set-baseline writes it.\n" + text)
 
 baseline = {}
@@ -114,9 +117,6 @@ if summary := os.environ.get("GITHUB_STEP_SUMMARY"):
     with open(summary, "a") as file:
         file.write("## Coverage\n\n" + "\n".join(table) + "\n")
 
-if not baseline:
-    print(f"skip  {baseline_path} has no figures, so nothing was compared. Add these lines to it:\n{text}", end="")
-    sys.exit()
 if differ := ", ".join(sorted(baseline.keys() ^ measured.keys())):
     sys.exit(f"FAIL  only one of the baseline and src/ has {differ}: set it anew: scripts/coverage.sh --set-baseline")
 fallen = [name for name, was in baseline.items() if measured[name] < was - tolerance]

@@ -387,12 +387,7 @@ source scripts/debian.sh
 install_missing cc:gcc git:git curl:curl protoc:protobuf-compiler python3:python3
 # ip: for tests with several hosts, which take root. Others leave them out.
 [[ $(id -u) != 0 ]] || install_missing ip:iproute2
-# etcdctl: for the tests that paste the commands of hints. etcd: for those that move data to it and from it.
-[[ $(id -u) != 0 ]] || ! is_selected test || install_missing etcdctl:etcd-client etcd:etcd-server
-# libfaketime: for the tests that move a node's clock.
-if is_selected test && [[ $(id -u) == 0 ]]; then
-  install_missing "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1:libfaketime"
-fi
+[[ $(id -u) != 0 ]] || ! is_selected test || install_test_programs
 require_rust
 
 step format cargo fmt --check

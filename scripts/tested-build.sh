@@ -20,6 +20,13 @@ build_next_version() {
     export ASPEN_NEXT_VERSION="$target/next-version/aspen-node"
 }
 
+# install_test_programs: installs the programs without which some tests skip themselves. It needs root and debian.sh.
+install_test_programs() {
+  # ip makes hosts, etcdctl runs the commands of hints, etcd exchanges data with Aspen, and libfaketime moves clocks.
+  install_missing ip:iproute2 etcdctl:etcd-client etcd:etcd-server \
+    "/usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1:libfaketime"
+}
+
 # find_binaries: sets ASPEN_BINARIES to the directory of aspen-node and aspen, and builds them unless it is set.
 find_binaries() {
   [[ -z ${ASPEN_BINARIES:-} ]] || return 0
