@@ -114,7 +114,7 @@ units() {
   (($(systemctl --version | awk 'NR == 1 { print $2 }') < 254)) && since=$SINCE_254
   mkdir -p "$WORK/units"
   for unit in nixos/*.service nixos/*.timer; do
-    sed -E "s#^(ExecStart=)/usr/[^ ]+#\1/bin/true#; /$since/d" "$unit" >"$WORK/units/${unit##*/}"
+    sed -E "s#^(Exec[A-Za-z]+=)/usr/[^ ]+#\1/bin/true#; /$since/d" "$unit" >"$WORK/units/${unit##*/}"
   done
 }
 verify_units() {
