@@ -254,8 +254,11 @@ pub(crate) fn read_block(input: &mut impl Read, part: Part) -> Result<Option<(u3
         return Err(BlockError::malformed(part, format!("invalid length of {length} bytes")));
     }
     let checksum = read_u32(input)?;
-    let mut block = vec![0; length];
-    read_exact(input, &mut block)?;
+    // The length is not verified yet, so a larger buffer grows only with the bytes that arrive.
+    let mut block = Vec::with_capacity(length.min(2 * SNAPSHOT_CHUNK_MAX_BYTES));
+    if input.take(length as u64).read_to_end(&mut block).map_err(read_error)? < length {
+        return Err(BlockError::Truncated);
+    }
     if crc32c::crc32c(&block) != checksum {
         return Err(BlockError::Checksum(part));
     }
@@ -299,8 +302,39 @@ fn read_u32(input: &mut impl Read) -> Result<u32, BlockError> {
 }
 
 fn read_exact(input: &mut impl Read, bytes: &mut [u8]) -> Result<(), BlockError> {
-    input.read_exact(bytes).map_err(|error| match error.kind() {
+    input.read_exact(bytes).map_err(read_error)
+}
+
+fn read_error(error: io::Error) -> BlockError {
+    match error.kind() {
         io::ErrorKind::UnexpectedEof => BlockError::Truncated,
         _ => BlockError::Io(error),
-    })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Remembers the largest buffer that it was asked to fill.
+    struct Watched<'a>(&'a [u8], usize);
+
+    impl Read for Watched<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.1 = self.1.max(buffer.len());
+            self.0.read(buffer)
+        }
+    }
+
+    #[test]
+    fn a_large_block_gets_its_memory_only_as_its_bytes_arrive() {
+        let content = vec![7; SNAPSHOT_CHUNK_READ_MAX_BYTES];
+        let length = u32::try_from(content.len()).unwrap();
+        let file = [&length.to_le_bytes()[..], &crc32c::crc32c(&content).to_le_bytes(), &content].concat();
+        assert!(read_block(&mut &file[..], Part::Header).unwrap().is_some_and(|(_, block)| block == content));
+
+        let mut truncated = Watched(&file[..100], 0);
+        assert!(matches!(read_block(&mut truncated, Part::Header), Err(BlockError::Truncated)));
+        assert!(truncated.1 <= 2 * SNAPSHOT_CHUNK_MAX_BYTES, "{}", truncated.1);
+    }
 }
