@@ -20,8 +20,8 @@ source scripts/tested-build.sh
 # conda-forge has this version.
 LLVM_COV_VERSION=0.8.5
 BASELINE=tests/coverage-baseline.txt
-# Lines that a race decides are run in one run and not in the next, and a slow machine runs other ones than a fast one.
-TOLERANCE_PERCENT=1.5
+# Lines that a race decides are run in one run and not in the next.
+TOLERANCE_PERCENT=0.5
 
 stop() {
   printf 'FAIL  %s\n' "$1" >&2
