@@ -159,7 +159,8 @@ def main() -> None:
     release_directory, current_directory, accepted_file = map(Path, sys.argv[1:])
     release = read(release_directory)
     found = breaks(release, read(current_directory))
-    accepted = {line for line in accepted_file.read_text().splitlines() if line and not line.startswith("#")}
+    lines = accepted_file.read_text().splitlines() if accepted_file.exists() else []
+    accepted = {line for line in lines if line and not line.startswith("#")}
     for line in sorted(found - accepted):
         print(f"BREAK  {line}")
     for line in sorted(accepted - found):
