@@ -54,6 +54,7 @@ mod client_api;
 mod cluster_version;
 mod elect;
 mod lagging_reads;
+mod leases;
 mod life_cycle;
 mod membership;
 mod metrics;

@@ -58,17 +58,9 @@ impl Etcd {
         request: LeaseRevokeRequest,
     ) -> Result<Reply, Refusal> {
         let mut reply = self.write(caller, request).await?;
-        while matches!(&reply.outcome, Some(Outcome::LeaseRevoke(LeaseRevocation { more: true }))) {
-            reply = match self.write(caller, request).await {
-                // The first request has revoked the lease, and the leader has deleted the rest of its keys since.
-                Err(Refusal::Kv(KvError::LeaseNotFound)) => {
-                    return Ok(Reply {
-                        revision: self.service()?.leader_reads.refresh().await?.into(),
-                        ..reply
-                    });
-                }
-                written => written?,
-            };
+        if matches!(&reply.outcome, Some(Outcome::LeaseRevoke(LeaseRevocation { more: true }))) {
+            reply.revision =
+                self.service()?.leases.await_end(request.id, reply.revision.into()).await?.into();
         }
         Ok(reply)
     }

@@ -1,6 +1,7 @@
 //! The two things that only a leader can do: append to the log, and confirm with a majority that it leads.
 
 mod disk_admission;
+mod grants;
 mod proposals;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::Instant;
 
 use self::disk_admission::DiskAdmission;
+use self::grants::Grants;
 use self::proposals::Proposals;
 use super::replica::Replica;
 use super::retry::Attempt;
@@ -24,6 +26,7 @@ use crate::consensus::read_quorum::Voters;
 pub(super) struct Leader {
     pub(super) replica: Arc<Replica>,
     pub(super) disk_admission: DiskAdmission,
+    pub(super) grants: Grants,
     voters: Voters,
     proposals: Proposals,
 }
@@ -32,7 +35,8 @@ impl Leader {
     pub(super) fn start(replica: Arc<Replica>, voters: Voters) -> Self {
         let news = replica.freshness.commit_news.clone();
         let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), news);
-        Self { disk_admission: DiskAdmission { replica: replica.clone() }, replica, voters, proposals }
+        let disk_admission = DiskAdmission { replica: replica.clone() };
+        Self { replica, disk_admission, grants: Grants::default(), voters, proposals }
     }
 
     /// Has a request applied. The answer is its log index and the reply.
@@ -43,7 +47,8 @@ impl Leader {
             Err(refused) => return refused,
         };
         let _in_backlog = self.replica.freshness.announced.propose(proposal.0.len());
-        match self.proposals.write(proposal).await {
+        let grant = self.grants.register(&proposal).await;
+        match self.proposals.write(proposal, grant).await {
             Some(Ok(written)) => match written.data {
                 Applied::Request(result) => {
                     let index = written.log_id.index();

@@ -5,8 +5,9 @@
 //! that another one granted is over.
 //!
 //! # Invariants
-//! A lease is revoked only in the term in which it was found expired: another leader may have renewed it since. The renewal
-//! of an idle lease is acknowledged only once it is committed.
+//! - A lease is revoked only in the term in which it was found expired: another leader may have renewed it since.
+//! - The revocation never ends a later lease with the same ID (`leader/grants.rs`).
+//! - The renewal of an idle lease is acknowledged only once it is committed.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -14,10 +15,11 @@ use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
 use aspen_model::request::Op;
-use aspen_model::{KvError, LeaseRevocation, LeaseRevokeRequest, Noop, Reply, Request, reply};
+use aspen_model::{KvError, LeaseRevokeRequest, Noop, Request};
+use aspen_store::disk_space::ReservedRoom;
 use aspen_store::mvcc::encoding::encode_request;
-use aspen_store::types::{Applied, LogId, Vote};
-use futures::{StreamExt, stream};
+use aspen_store::types::{Applied, LogId, Proposal, Vote};
+use futures::future::join_all;
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
 use tokio::time::MissedTickBehavior;
@@ -69,12 +71,9 @@ impl LeaseKeeper {
                 aspen_store::testing::planted::Bug::LeaseNeverExpires,
                 expired,
             );
-            let end = |id| async move {
-                if let Err(reason) = self.end_lease(id, last_applied).await {
-                    tracing::debug!("lease {id:x} has expired, and was not revoked yet: {reason}");
-                }
-            };
-            stream::iter(expired).for_each_concurrent(REVOCATIONS_MAX_COUNT, end).await;
+            for ids in expired.chunks(REVOCATIONS_MAX_COUNT) {
+                self.revoke(ids, last_applied).await;
+            }
         }
     }
 
@@ -111,7 +110,9 @@ impl LeaseKeeper {
         let idle = clock.idle_among(ids);
         if !idle.is_empty() {
             let request = Request { renewed_leases: idle, ..Request::new(Op::Noop(Noop {})) };
-            if let Err(reason) = Box::pin(self.write_in_term(&request, last_applied)).await {
+            let logged =
+                async { self.propose_in_term(self.admit(request).await?, last_applied).await?.await };
+            if let Err(reason) = Box::pin(logged).await {
                 return Attempt::NotDelivered(reason);
             }
         }
@@ -155,35 +156,52 @@ impl LeaseKeeper {
         self.leads_leases().filter(|now| now.leader_id == before.leader_id).ok_or_else(not_ready)
     }
 
-    /// Revokes a lease, if the leader of an entry still leads.
-    async fn end_lease(&self, id: i64, of_leader: LogId) -> Result<(), String> {
-        loop {
-            let mut request = Request::new(LeaseRevokeRequest { id });
-            self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
-            match self.write_in_term(&request, of_leader).await? {
-                Applied::Request(Ok(Reply {
-                    outcome: Some(reply::Outcome::LeaseRevoke(LeaseRevocation { more: true })),
-                    ..
-                })) => {}
-                Applied::Request(Ok(_) | Err(KvError::LeaseNotFound)) => return Ok(()),
-                other => return Err(format!("{other:?}")),
+    /// Revokes expired leases, if the leader of an entry still leads. The next check finds a lease again if its
+    /// revocation fails or leaves keys.
+    async fn revoke(&self, ids: &[i64], of_leader: LogId) {
+        let admitted =
+            join_all(ids.iter().map(|&id| self.admit(Request::new(LeaseRevokeRequest { id })))).await;
+        let mut proposed = Vec::new();
+        let paused = self.leader.grants.pause().await;
+        for (&id, admitted) in ids.iter().zip(admitted) {
+            if self.replica.reader.leases().awaits_revocation(id) {
+                proposed.push((id, async { self.propose_in_term(admitted?, of_leader).await }.await));
             }
+        }
+        drop(paused);
+        for (id, applied) in proposed {
+            let reason = match async { applied?.await }.await {
+                Ok(Applied::Request(Ok(_) | Err(KvError::LeaseNotFound))) => continue,
+                Ok(other) => format!("{other:?}"),
+                Err(reason) => reason,
+            };
+            tracing::debug!("lease {id:x} has expired, and was not revoked yet: {reason}");
         }
     }
 
-    /// Has a request applied, if the leader of an entry still leads.
-    async fn write_in_term(&self, request: &Request, of_leader: LogId) -> Result<Applied, String> {
-        let proposal = encode_request(request).map_err(|error| error.to_string())?;
-        // Held until the request is applied.
-        let _room = match self.leader.disk_admission.reserve_room(&proposal).await {
-            Ok(room) => room,
-            Err(refused) => return Err(format!("{refused:?}")),
-        };
+    /// Encodes a request, and reserves disk space for it.
+    async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedRoom), String> {
+        self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
+        let proposal = encode_request(&request).map_err(|error| error.to_string())?;
+        let room = self.leader.disk_admission.reserve_room(&proposal).await;
+        Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))
+    }
+
+    /// Hands a proposal to Raft, which logs it ahead of all later ones if the leader of an entry still leads. The
+    /// returned future waits until it is applied.
+    async fn propose_in_term(
+        &self,
+        (proposal, room): (Proposal, ReservedRoom),
+        of_leader: LogId,
+    ) -> Result<impl Future<Output = Result<Applied, String>> + use<>, String> {
         let (responder, completed) = ProgressResponder::complete_only();
         let write = self.replica.raft.write(proposal).with_leader(of_leader.leader_id).responder(responder);
         write.await.map_err(|fatal| fatal.to_string())?;
-        let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
-        Ok(written.map_err(|error| error.to_string())?.data)
+        Ok(async move {
+            let _room = room;
+            let written = completed.await.map_err(|_| "the leadership was lost".to_owned())?;
+            Ok(written.map_err(|error| error.to_string())?.data)
+        })
     }
 }
 

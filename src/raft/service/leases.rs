@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aspen_model::ClusterVersion;
-use aspen_model::{KeyRange, KvError, ReplyShare, limits};
+use aspen_model::{KeyRange, KvError, ReplyShare, Revision, limits};
 use aspen_store::apply::lease_clock::LeaseTime;
 use bytes::Bytes;
 
@@ -20,6 +20,9 @@ use crate::forward::{ForwardReply, ForwardRequest};
 
 /// Keys of a lease that are listed without waiting for memory.
 const FEW_KEYS_MAX_COUNT: usize = 1_024;
+
+/// Time for the leader to delete the keys that the first step of a revocation has left, about a million in each step.
+const REVOCATION_TIMEOUT_MS: u64 = 4 * limits::LARGE_DELETE_TIMEOUT_MS;
 
 /// What a client is told of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,6 +133,27 @@ impl Leases {
             .read_in_time(deadline(), self.replica.reader.sample_lease(id, ranges))
             .await?
             .map_err(unreadable)
+    }
+
+    /// Waits until the leader has deleted the keys that a revocation left at `revoked_at`, and returns a revision without
+    /// them. A second revocation by the caller could end a new lease with the same ID.
+    ///
+    /// # Errors
+    /// [`KvError::OutcomeUnknown`], if this node has not applied the end of the lease in time.
+    pub async fn await_end(&self, id: i64, revoked_at: Revision) -> Result<Revision, KvError> {
+        let Replica { reader, timings, .. } = &*self.replica;
+        let ended = async {
+            while reader.revision() < revoked_at || reader.leases().is_ending(id) {
+                tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
+            }
+            // The clock learns of an entry a moment before readers do.
+            self.state.catch_up().await
+        };
+        match tokio::time::timeout(Duration::from_millis(REVOCATION_TIMEOUT_MS), ended).await {
+            Ok(Ok(())) => Ok(reader.revision()),
+            Ok(Err(_)) => Err(KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS }),
+            Err(_) => Err(KvError::OutcomeUnknown { waited_ms: REVOCATION_TIMEOUT_MS }),
+        }
     }
 
     /// The ids of all leases.

@@ -66,7 +66,7 @@ struct Held {
     is_idle: bool,
     /// No entry after this log index has granted or renewed it.
     logged_until: u64,
-    /// This node has found it expired, as the leader, and asks for its end.
+    /// This node has found it expired, as the leader, and asks for its end. It means nothing once another node leads.
     has_expired: bool,
     /// It was revoked, and has keys left.
     is_ending: bool,
@@ -236,12 +236,27 @@ impl LeaseClock {
         expired.collect()
     }
 
-    /// The ids of all leases, in the order in which they expire by this node's clock. etcd lists them so.
+    /// Whether a lease that [`Self::expired`] returned is still to be revoked. A new lease with the same ID is not.
+    pub fn awaits_revocation(&self, id: i64) -> bool {
+        self.lock().get(&id).is_some_and(|held| !held.lives())
+    }
+
+    /// Whether a lease was revoked, and has keys left.
+    pub fn is_ending(&self, id: i64) -> bool {
+        self.lock().get(&id).is_some_and(|held| held.is_ending)
+    }
+
+    /// The IDs of all leases that the log has not revoked, in the order in which they expire by this node's clock. etcd
+    /// lists them so.
     pub fn ids(&self) -> Vec<i64> {
         let now = Instant::now();
         let left = |held: &Held| held.ttl.saturating_sub(now.duration_since(held.renewed_at));
-        let mut ends: Vec<_> =
-            self.lock().iter().filter(|(_, held)| held.lives()).map(|(id, held)| (left(held), *id)).collect();
+        let mut ends: Vec<_> = self
+            .lock()
+            .iter()
+            .filter(|(_, held)| !held.is_ending)
+            .map(|(id, held)| (left(held), *id))
+            .collect();
         ends.sort_unstable();
         ends.into_iter().map(|(_, id)| id).collect()
     }

@@ -11,7 +11,7 @@ use aspen_store::types::{Proposal, TypeConfig};
 use openraft::alias::WriteResponderOf;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedRwLockReadGuard, mpsc};
 use tokio::time::Instant;
 
 use crate::RaftHandle;
@@ -36,11 +36,21 @@ impl Proposals {
         Self(sender)
     }
 
-    /// Proposes a write and returns Raft's answer; none if Raft stopped without one.
-    pub(super) async fn write(&self, proposal: Proposal) -> Option<ClientWriteResult<TypeConfig>> {
+    /// Proposes a write and returns Raft's answer; none if Raft stopped without one. `grant` is held until then.
+    pub(super) async fn write(
+        &self,
+        proposal: Proposal,
+        grant: Option<OwnedRwLockReadGuard<()>>,
+    ) -> Option<ClientWriteResult<TypeConfig>> {
         let (responder, completed) = ProgressResponder::complete_only();
         self.0.send((proposal, responder)).await.ok()?;
-        completed.await.ok()
+        let Some(grant) = grant else { return completed.await.ok() };
+        // In a task, because the entry stays in the log if the caller stops waiting.
+        let answer = tokio::spawn(async move {
+            let _grant = grant;
+            completed.await.ok()
+        });
+        answer.await.ok()?
     }
 }
 

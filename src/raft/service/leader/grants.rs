@@ -1,0 +1,61 @@
+//! Orders the leader's revocations of expired leases with the requests that create leases.
+//!
+//! A revocation names its lease only by ID, and an ID can be used again. If a grant or a restore were in the log but not
+//! applied yet, a revocation after it would end the new lease instead of the expired one.
+//!
+//! # Invariants
+//! While grants are paused, every request of this term that may create a lease is either applied or not proposed yet.
+
+use std::sync::Arc;
+
+use aspen_store::types::Proposal;
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard};
+
+/// The requests in flight that may create a lease. The lock is fair, so a stream of grants cannot keep leases from
+/// expiring.
+#[derive(Default)]
+pub(crate) struct Grants(Arc<RwLock<()>>);
+
+impl Grants {
+    /// Registers a proposal that may create a lease. The guard must be held until Raft has answered the proposal.
+    pub(super) async fn register(&self, proposal: &Proposal) -> Option<OwnedRwLockReadGuard<()>> {
+        if may_create_lease(proposal) { Some(self.0.clone().read_owned().await) } else { None }
+    }
+
+    /// Waits for the grants in flight, and holds further ones back until the guard is dropped.
+    pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.0.write().await
+    }
+}
+
+/// Two fields of a `Request`. Decoding only these takes no longer for a large write than for a small one.
+#[derive(Message)]
+struct CreatingOps {
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    restore: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "10")]
+    lease_grant: Option<Bytes>,
+}
+
+fn may_create_lease(proposal: &Proposal) -> bool {
+    !matches!(CreatingOps::decode(proposal.0.clone()), Ok(CreatingOps { restore: None, lease_grant: None }))
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::{LeaseGrantRequest, LeaseRevokeRequest, Request, RestoreStep};
+    use aspen_store::mvcc::encoding::encode_request;
+
+    use super::*;
+
+    #[test]
+    fn only_grants_and_restores_may_create_leases() {
+        let creates = |request: Request| may_create_lease(&encode_request(&request).unwrap());
+        assert!(creates(Request::new(LeaseGrantRequest { id: 7, ttl: 60 })));
+        assert!(creates(Request::new(RestoreStep::default())));
+        assert!(!creates(Request::new(LeaseRevokeRequest { id: 7 })));
+        assert!(!creates(Request::put("k", "v")));
+    }
+}
