@@ -468,6 +468,13 @@ async fn health_and_readiness_follow_the_node() {
 }
 
 #[tokio::test]
+async fn node_that_refuses_stale_reads_until_it_has_caught_up_is_alive() {
+    let router = api(FakeStore::failing(KvError::Recovering));
+    assert_eq!(text(&router, get("/livez/serializable_read")).await.0, 200);
+    assert_eq!(text(&router, get("/readyz/serializable_read")).await.0, 503);
+}
+
+#[tokio::test]
 async fn membership_requests_reach_the_controller_or_are_refused() {
     let router = api(FakeStore::default());
     let empty = post("/change-membership", r#"{"voters":[]}"#);

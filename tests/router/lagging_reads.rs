@@ -8,13 +8,14 @@ use aspen_raft::backend::KeyValueStore;
 use aspen_raft::service::Services;
 use aspen_raft::service::answer::Answer;
 use bytes::Bytes;
+use futures::FutureExt;
 use tokio::time::Instant;
 
-use crate::support::AspenRouter;
 use crate::support::by_hand::{append, blanks, membership_entry, strange};
 use crate::support::faults::{Failure, Fate, Gate};
 use crate::support::rpc::RpcKind;
 use crate::support::storage::Storage;
+use crate::support::{AspenRouter, PATIENCE};
 
 in_memory!(
     lagging_member_gives_the_answers_of_the_leader,
@@ -22,11 +23,15 @@ in_memory!(
     long_reply_that_loses_a_chunk_ends_with_an_error,
     member_that_is_known_to_lag_waits_for_nothing,
     stale_read_does_not_go_back_while_there_is_a_leader,
+    stale_read_asks_the_leader_again_and_fails_rather_than_going_back,
+    stale_read_does_not_go_back_during_an_election,
     new_member_serves_no_stale_read_before_its_first_state,
     late_initial_member_serves_no_stale_read_before_its_first_state,
     read_waits_for_the_log_if_the_leader_does_not_serve_it,
     deposed_leader_answers_no_read_of_a_lagging_member,
 );
+
+on_disk!(stale_read_does_not_go_back_after_a_restart, age_covers_what_a_follower_applied_before_the_leader);
 
 const KEYS: usize = 24;
 
@@ -128,6 +133,73 @@ async fn stale_read_does_not_go_back_while_there_is_a_leader(storage: Storage) {
     assert_eq!(value(&member, true).await.unwrap(), "new");
     assert_eq!(value(&member, false).await.unwrap(), "new");
     assert_eq!(router.counts(3, 1, RpcKind::LeaderRead).sent, through_leader, "it reads its own state again");
+}
+
+async fn stale_read_asks_the_leader_again_and_fails_rather_than_going_back(storage: Storage) {
+    let (router, _leader, member, gate) = lagging(storage).await;
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    router.fail(1, RpcKind::LeaderRead, Failure::Lost, Some(15));
+    assert_eq!(value(&member, true).await.unwrap(), "new");
+
+    router.fail(1, RpcKind::LeaderRead, Failure::Lost, None);
+    assert_eq!(value(&member, true).await.unwrap_err().code(), "read_timed_out");
+    let (read, ()) = tokio::join!(value(&member, true), async { gate.open() });
+    assert_eq!(read.unwrap(), "new", "its own state ends the wait too");
+}
+
+async fn stale_read_does_not_go_back_during_an_election(storage: Storage) {
+    let (mut router, _leader, member, _gate) = lagging(storage).await;
+    router.serve(2).await;
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    router.isolate(1);
+    let election = async {
+        router.elect(2).await;
+        router.rejoin(1);
+    };
+    let (read, ()) = tokio::join!(value(&member, true), election);
+    assert_eq!(read.unwrap(), "new");
+}
+
+async fn stale_read_does_not_go_back_after_a_restart(storage: Storage) {
+    let (mut router, _leader, member, gate) = lagging(storage).await;
+    assert_eq!(value(&member, false).await.unwrap(), "new");
+    assert_eq!(value(&member, true).await.unwrap(), "new");
+    drop(member);
+    router.restart(3).await;
+    let member = router.serve(3).await;
+    tokio::time::timeout(PATIENCE, member.replica.recover()).await.unwrap();
+    let refused = value(&member, true).await.unwrap_err();
+    assert!(matches!(refused, KvError::Recovering | KvError::NoQuorum { .. }), "{refused}");
+
+    gate.open();
+    router.eventually_async("it has caught up", async |_| value(&member, true).await.is_ok()).await;
+    router.isolate(3);
+    assert_eq!(value(&member, true).await.unwrap(), "new");
+}
+
+/// Ages are measured on the real clock.
+async fn age_covers_what_a_follower_applied_before_the_leader(storage: Storage) {
+    let (router, leader, member, gate) = lagging(storage).await;
+    gate.open();
+    router.await_applied(&[3], leader.replica.reader().applied_index().unwrap()).await;
+    let _gate = router.hold(3, RpcKind::Append);
+    let (_resume, resumed) = tokio::sync::oneshot::channel::<()>();
+    let stalled = router.raft(1).external_state_machine_request(|_| Box::pin(resumed.map(drop)));
+    stalled.await.unwrap();
+    router.await_applied(&[2], router.propose(1, 1).await).await;
+    let (seen, seen_at) = (router.reader(2).revision(), Instant::now());
+
+    let polls = |router: &AspenRouter| router.counts(3, 1, RpcKind::LeaderView).delivered;
+    let before = polls(&router);
+    router.eventually("the leader is confirmed again", |router| polls(router) > before + 3).await;
+    for service in [leader, member] {
+        let seen_ago = seen_at.elapsed();
+        let reply =
+            service.kv.read(RangeRequest { serializable: true, ..RangeRequest::get("a") }).await.unwrap();
+        assert!(reply.revision < seen);
+        let age = reply.staleness.unwrap().age_ms.map(Duration::from_millis);
+        assert!(age.is_none_or(|age| age >= seen_ago), "{age:?} old, without a write seen {seen_ago:?} ago");
+    }
 }
 
 async fn new_member_serves_no_stale_read_before_its_first_state(storage: Storage) {

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use aspen_model::{NodeState, RangeRequest, Role};
+use aspen_model::{KvError, NodeState, RangeRequest, Role};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
@@ -64,6 +64,10 @@ impl Check {
         };
         let request = RangeRequest { serializable, count_only: true, ..RangeRequest::get("health") };
         let read = shared.api.kv.read(request).await;
+        // A node that catches up after its start is alive, and another restart would not help it.
+        if matches!(read, Err(KvError::Recovering)) {
+            return if matches!(self, Self::LiveRead) { Ok(()) } else { Err(Recovering.as_str()) };
+        }
         has_failed.store(read.is_err(), Ordering::Relaxed);
         read.map(drop).map_err(|error| error.code())
     }

@@ -1,6 +1,6 @@
 //! How old this node's applied state may be, for reads that do not ask the leader.
 //!
-//! A leader's state holds every write that was acknowledged before a majority of the voters last followed it. What
+//! A leader's log holds every write that any client saw before a majority of the voters last followed it. What
 //! this node learns of that comes as pairs of a log index and a moment: once the index is applied, the state is as
 //! fresh as the moment. All moments are on this node's own clock.
 
@@ -161,6 +161,11 @@ impl Freshness {
     /// Time since a majority is known to have followed the leader; absent if that was never heard of.
     pub fn last_confirmed(&self) -> Option<Duration> {
         self.lock().confirmed_at.map(|at| at.elapsed())
+    }
+
+    /// When the leader last spoke; absent if it never did.
+    pub(crate) fn heard_at(&self) -> Option<Instant> {
+        self.lock().heard_at
     }
 
     /// Time since the leader last spoke; absent if it never did.

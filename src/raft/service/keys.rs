@@ -14,6 +14,7 @@ use aspen_model::{
 use aspen_store::etcd_snapshot::Export;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
 use async_trait::async_trait;
+use futures::TryFutureExt;
 use tokio::time::Instant;
 
 use super::answer::Steps;
@@ -25,7 +26,7 @@ use super::millis;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::reply_memory::{ReplyMemory, Reserved};
-use super::{compactor, deadline, deadline_of};
+use super::{compactor, deadline, deadline_of, left};
 use crate::backend::{BackupStream, KeyValueStore};
 use crate::consensus::observe;
 use crate::leader_read::SentQuery;
@@ -36,8 +37,9 @@ const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 /// Memory that an operation of a transaction takes while it is answered: its request, its listing and its response.
 const OPERATION_BYTES: usize = 1_024;
 
-/// Time that a stale read waits for the leader, if this node's state is older than what its clients have seen.
-const STALE_READ_LEADER_WAIT_MS: u64 = 1_000;
+/// Time that a stale read waits for the leader's commit index after a restart. Liveness probes read so, and often allow
+/// only a second.
+const RESTART_LEADER_WAIT_MS: u64 = 500;
 
 /// Serves the reads and writes of this node's clients.
 pub struct KvService {
@@ -200,13 +202,16 @@ impl KvService {
     ) -> Result<Option<Answer>, KvError> {
         if is_serializable {
             self.ensure_readable()?;
+            self.ensure_caught_up_since_start().await?;
             // Revisions must not go back for a client, but a stale read must also work without a leader.
-            if self.state.lag.shown_ahead().is_none() || !self.replica.has_leader() {
-                return Ok(None);
-            }
-            let wait = Duration::from_millis(STALE_READ_LEADER_WAIT_MS);
-            let asked = Box::pin(tokio::time::timeout(wait, self.ask_leader(query, until))).await;
-            return asked.ok().flatten().transpose();
+            let Some(shown) = self.state.lag.shown_ahead() else { return Ok(None) };
+            return Box::pin(async {
+                let here = tokio::time::timeout(left(until), self.state.lag.applied_or_cut_off(shown));
+                let (node_id, waited_ms) = (self.replica.node_id(), limits::REQUEST_TIMEOUT_MS);
+                let here = here.map_err(|_| KvError::ReadTimedOut { node_id, waited_ms });
+                first_of(here, self.keep_asking_leader(query, until)).await
+            })
+            .await;
         }
         if self.state.await_unless_lagging(until).await? {
             return Ok(None);
@@ -255,6 +260,18 @@ impl KvService {
             return Err(KvError::Recovering);
         }
         Ok(())
+    }
+
+    /// Refuses a stale read that could return less than this node returned before its restart.
+    async fn ensure_caught_up_since_start(&self) -> Result<(), KvError> {
+        if self.state.lag.has_caught_up_since_start() {
+            return Ok(());
+        }
+        let until = Instant::now() + Duration::from_millis(RESTART_LEADER_WAIT_MS);
+        match Box::pin(self.state.await_unless_lagging(until)).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(self.replica.with_own_cause(status::not_recovered(&self.replica))),
+        }
     }
 
     /// [`Self::answer`] for a query that may have very many operations, each of which takes memory beside its keys.
@@ -326,11 +343,13 @@ impl KeyValueStore for KvService {
         let began = is_serializable.then(std::time::Instant::now);
         let (fresh_at, mut answer) = match self.await_readable(is_serializable, &query, until).await? {
             Some(of_leader) => (began.map(Some), of_leader),
-            // What is applied after this moment can only make the answer fresher.
-            None => (
-                is_serializable.then(|| self.state.router.views.fresh_at()),
-                self.answer(query, until).await?,
-            ),
+            None if is_serializable => {
+                let views = &self.state.router.views;
+                views.note_own_confirmation().await;
+                // What is applied after this moment can only make the answer fresher.
+                (Some(views.fresh_at()), self.answer(query, until).await?)
+            }
+            None => (None, self.answer(query, until).await?),
         };
         if !answer.missing.is_empty() {
             answer = Box::pin(answer.into_page()).await?;

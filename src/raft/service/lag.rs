@@ -1,16 +1,25 @@
 //! What a member knows of its own lag: whether it is worth waiting for, and which revision its clients have seen.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aspen_model::Revision;
+use aspen_model::{Revision, limits};
 
 use super::replica::Replica;
+use crate::consensus::observe;
 
 /// Time that a read waits for this node's state before it goes to the leader. A member that keeps up needs far less, even
 /// if a packet is lost between sites. In the simulation it is short, so that many reads go through the leader.
 const APPLY_WAIT_MS: u64 = if cfg!(madsim) { 3 } else { 250 };
+
+/// Time that a stale read allows for an election once the leader counts as lost, before it returns an older state than
+/// clients have seen.
+const ELECTION_WAIT_MS: u64 = 1_000;
+
+/// Longest silence of the leader that a stale read waits out, whatever the election timeout is. The rest of the request's
+/// time is for the read itself.
+const SILENCE_MAX_MS: u64 = limits::REQUEST_TIMEOUT_MS - 1_000;
 
 /// How far this node is behind what it has learned from the leader.
 pub(super) struct Lag {
@@ -21,15 +30,19 @@ pub(super) struct Lag {
     overdue_term: AtomicU64,
     /// The highest revision that a client got before this node had applied it.
     shown: AtomicU64,
+    /// Set if this node started without a log, or has applied all that was committed when it started.
+    has_caught_up: AtomicBool,
 }
 
 impl Lag {
     pub(super) fn new(replica: Arc<Replica>) -> Self {
+        let is_new = observe::look(&replica.raft, |metrics| metrics.last_log_index.is_none());
         Self {
             replica,
             overdue_index: AtomicU64::new(0),
             overdue_term: AtomicU64::new(0),
             shown: AtomicU64::new(0),
+            has_caught_up: AtomicBool::new(is_new),
         }
     }
 
@@ -70,5 +83,50 @@ impl Lag {
     pub(super) fn shown_ahead(&self) -> Option<Revision> {
         Some(Revision(self.shown.load(Ordering::Acquire)))
             .filter(|shown| *shown > self.replica.reader.revision())
+    }
+
+    /// Waits until this node has applied a revision, or has heard no leader for longer than an election takes.
+    pub(super) async fn applied_or_cut_off(&self, revision: Revision) {
+        let Replica { reader, freshness, timings, started_at, .. } = &*self.replica;
+        let applied = async {
+            loop {
+                let next_index = reader.applied_index().map_or(0, |index| index + 1);
+                if reader.revision() >= revision {
+                    return;
+                }
+                reader.applied(next_index).await;
+            }
+        };
+        let silence =
+            Duration::from_millis(SILENCE_MAX_MS.min(timings.quorum_lost_after_ms() + ELECTION_WAIT_MS));
+        let cut_off = async {
+            loop {
+                let heard_at = freshness.heard_at();
+                tokio::time::sleep(silence.saturating_sub(heard_at.unwrap_or(*started_at).elapsed())).await;
+                if self.replica.is_leader() {
+                    tokio::time::sleep(Duration::from_millis(timings.heartbeat_interval_ms)).await;
+                } else if freshness.heard_at() == heard_at {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = applied => {}
+            () = cut_off => {}
+        }
+    }
+
+    /// Notes that this node has applied all that was committed at some moment after its start.
+    pub(super) fn note_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Release);
+    }
+
+    /// Whether the state includes all that clients got from this node before it restarted. No file records that revision,
+    /// but it was committed before the start.
+    pub(super) fn has_caught_up_since_start(&self) -> bool {
+        let Replica { reader, freshness, started_at, .. } = &*self.replica;
+        self.has_caught_up.load(Ordering::Acquire)
+            || freshness.fresh_at(reader.applied_index()) > Some(*started_at)
     }
 }

@@ -7,15 +7,22 @@
 //! One question is under way at a time, and after each there is a pause of one heartbeat interval.
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use aspen_model::{KvError, LeaderView, MemberProgress, NodeId};
+use aspen_store::types::Vote;
 use openraft::ServerState;
 
 use super::millis;
 use super::replica::Replica;
 use crate::consensus::membership;
 use crate::consensus::observe::{self, Metrics};
+
+/// Least time between two confirmations that a leader notes for itself, so that few of its stale reads ask Raft.
+const OWN_CONFIRMATION_INTERVAL_MS: u64 = 5;
+
+/// Time that a stale read on the leader waits for the commit index. Raft does not answer while it waits for a disk.
+const OWN_CONFIRMATION_TIMEOUT_MS: u64 = 50;
 
 /// This node's own view while it leads, and otherwise the last one that it got from a leader.
 pub(super) struct LeaderViews {
@@ -30,12 +37,13 @@ impl LeaderViews {
     }
 
     /// What this node knows as the leader.
-    pub(super) fn leader_view(&self) -> Result<LeaderView, KvError> {
+    pub(super) async fn leader_view(&self) -> Result<LeaderView, KvError> {
         let unconfirmed = || KvError::NoQuorum {
             waited_ms: 0,
             reason: "no majority of the voters has confirmed the leader yet".to_owned(),
         };
-        let (applied_index, confirmed_at) = self.confirmation().ok_or_else(unconfirmed)?;
+        let (vote, confirmed_at) = self.confirmation().ok_or_else(unconfirmed)?;
+        let applied_index = self.visible_index(vote).await.ok_or_else(unconfirmed)?;
         let members = observe::look(&self.replica.raft, |metrics| {
             metrics.membership_config.nodes().map(|(node_id, _)| progress(metrics, *node_id)).collect()
         });
@@ -44,7 +52,6 @@ impl LeaderViews {
 
     /// The moment from before which this node's state holds every acknowledged write; absent if it does not know.
     pub(super) fn fresh_at(&self) -> Option<Instant> {
-        self.note_own_confirmation();
         let replica = &self.replica;
         replica.freshness.fresh_at(replica.reader.applied_index())
     }
@@ -77,31 +84,48 @@ impl LeaderViews {
         *self.heard.lock().expect("no code panics while it holds this lock") = Some((asked_at, view));
     }
 
-    pub(super) fn note_own_confirmation(&self) {
-        if let Some((index, moment)) = self.confirmation() {
-            self.replica.freshness.confirmed(index, moment, self.replica.reader.applied_index());
+    /// Brings [`Self::fresh_at`] up to date if this node leads.
+    pub(super) async fn note_own_confirmation(&self) {
+        let Replica { freshness, reader, .. } = &*self.replica;
+        let Some((vote, moment)) = self.confirmation() else { return };
+        let interval = Duration::from_millis(OWN_CONFIRMATION_INTERVAL_MS);
+        if freshness.last_confirmed().is_some_and(|noted_ago| noted_ago < moment.elapsed() + interval) {
+            return;
+        }
+        let timeout = Duration::from_millis(OWN_CONFIRMATION_TIMEOUT_MS);
+        if let Ok(Some(index)) = Box::pin(tokio::time::timeout(timeout, self.visible_index(vote))).await {
+            freshness.confirmed(index, moment, reader.applied_index());
         }
     }
 
-    /// If this node leads: a state that is applied up to this index holds every write that was acknowledged before this moment.
-    fn confirmation(&self) -> Option<(u64, Instant)> {
+    /// If this node leads: its vote, and the last moment at which a majority followed it.
+    fn confirmation(&self) -> Option<(Vote, Instant)> {
         let replica = &self.replica;
-        let (confirmed_at, leader) = observe::look(&replica.raft, |metrics| {
+        let (confirmed_at, vote) = observe::look(&replica.raft, |metrics| {
             // What earlier leaders have committed is applied once an entry of this leader is.
             let is_caught_up =
                 metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id());
             if metrics.state != ServerState::Leader || !is_caught_up {
                 return None;
             }
-            Some((replica.freshness.quorum.confirmed_at(metrics)?, *metrics.vote.leader_id()))
+            Some((replica.freshness.quorum.confirmed_at(metrics)?, metrics.vote))
         })?;
         #[cfg(madsim)]
         if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::UnconfirmedTakenForFresh) {
-            return Some((replica.reader.applied_index()?, Instant::now()));
+            return Some((vote, Instant::now()));
         }
-        // Every write that is acknowledged by now is applied here, or was announced to the follower that acknowledged it.
-        let index = replica.reader.applied_index().max(replica.freshness.announced.index_under(&leader));
-        Some((index?, confirmed_at))
+        Some((vote, confirmed_at))
+    }
+
+    /// The last log index that any member may have applied under this node's vote; absent if the vote has changed. A
+    /// follower can apply an entry, and answer its clients, before the leader does.
+    async fn visible_index(&self, vote: Vote) -> Option<u64> {
+        // Followers learn of a commit before Raft's metrics show it.
+        let committed = self.replica.raft.with_raft_state(move |state| {
+            state.local_committed().filter(|_| *state.vote_ref() == vote).map(|committed| committed.index)
+        });
+        let committed = committed.await.ok()??;
+        Some(committed).max(self.replica.freshness.announced.index_under(vote.leader_id()))
     }
 }
 

@@ -76,7 +76,9 @@ impl ReplicatedState {
             Ok(ForwardReply::Proposed { index, reply }) => {
                 let bound = left(until).min(Duration::from_millis(OWN_APPLY_TIMEOUT_MS));
                 // The write stands also where this node lags behind.
-                if !self.lag.applies_within(index, bound).await {
+                if self.lag.applies_within(index, bound).await {
+                    self.note_caught_up();
+                } else {
                     self.lag.show(reply.revision.into());
                 }
                 Ok((index, reply))
@@ -126,6 +128,7 @@ impl ReplicatedState {
     }
 
     fn note_caught_up(&self) {
+        self.lag.note_caught_up();
         // All that this node had applied before its last stop was committed.
         if !self.replica.is_recovered() {
             self.replica.recovered.store(true, Ordering::Release);

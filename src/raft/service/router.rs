@@ -134,7 +134,7 @@ impl Router {
                     Attempt::Done(Ok(ForwardReply::IdleLeases(idle)))
                 }
                 ForwardRequest::LeaderView => {
-                    let view = self.views.leader_view().map(ForwardReply::LeaderView);
+                    let view = self.views.leader_view().await.map(ForwardReply::LeaderView);
                     Attempt::Done(view.map_err(ClusterError::from))
                 }
                 ForwardRequest::ReportDisk { node_id, status } => {
@@ -152,7 +152,7 @@ impl Router {
     }
 
     async fn poll_leader(&self) {
-        self.views.note_own_confirmation();
+        self.views.note_own_confirmation().await;
         let Route::Remote(leader) = self.replica.route() else { return };
         let (asked_at, repeatable) = (Instant::now(), true);
         let bound_ms = self.replica.timings.election_timeout_max_ms;
