@@ -9,8 +9,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Admission, ClusterId, ClusterVersion, MemberRecord, MemberRecords, NodeId, NodeInfo, PublicKey,
-    TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
+    Admission, ClusterId, ClusterVersion, DepartureChange, MemberRecord, MemberRecords, NodeId, NodeInfo,
+    PublicKey, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
 };
 
 /// Hash of a ticket's secret, all that the cluster keeps of it.
@@ -153,6 +153,20 @@ impl Admission {
     /// Raises the cluster's version, unless a member does not support it.
     pub fn raise_version(ClusterVersion(version): ClusterVersion) -> Self {
         Self { op: Some(admission::Op::RaiseVersion(VersionRaise { version })) }
+    }
+
+    /// Records that a member is to be removed, or replaced by a `successor`, which need not be a member yet. It overwrites
+    /// the member's earlier departure, and has no effect on a node that is not a member.
+    pub fn depart(node_id: NodeId, successor: Option<NodeId>) -> Self {
+        let change =
+            DepartureChange { node_id: node_id.0, successor: successor.map(|id| id.0), stays: false };
+        Self { op: Some(admission::Op::ChangeDeparture(change)) }
+    }
+
+    /// Deletes a member's departure, if it has one.
+    pub fn stay(node_id: NodeId) -> Self {
+        let change = DepartureChange { node_id: node_id.0, successor: None, stays: true };
+        Self { op: Some(admission::Op::ChangeDeparture(change)) }
     }
 }
 

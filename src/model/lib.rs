@@ -51,11 +51,11 @@ pub use diagnosis::{Diagnosis, Finding, Loss, MemberCheck, Severity};
 pub use error::{KvError, LeaderHint};
 pub use messages::aspen::{
     Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupCatalog, BackupLease,
-    BackupTotals, Client, ClientRedemption, ClientRevocation, HistoryPurge, HistoryPurgeReply,
-    LeaseRevocation, MemberRecord, MemberRecords, Noop, Reply, Request, RestoreAbort, RestoreBegin,
-    RestoreCatalog, RestoreChunk, RestoreMirror, RestoreReply, RestoreReport, RestoreStep, RevisionRaise,
-    Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission, auth_change, reply,
-    request, restore_step,
+    BackupTotals, Client, ClientRedemption, ClientRevocation, DepartureChange, HistoryPurge,
+    HistoryPurgeReply, LeaseRevocation, MemberRecord, MemberRecords, Noop, Reply, Request, RestoreAbort,
+    RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreReply, RestoreReport, RestoreStep,
+    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
+    auth_change, reply, request, restore_step,
 };
 pub use messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 pub use messages::etcdserverpb::{

@@ -24,10 +24,10 @@ use super::request_op::Request as OneOf;
 use super::restore_step::Step;
 use super::{
     Admission, AuditRecord, AuthChange, AuthEnabling, BackupTotals, Client, ClientRedemption,
-    ClientRevocation, CompactionRequest, Compare, DeleteRangeRequest, HistoryPurge, LeaseGrantRequest,
-    LeaseRevokeRequest, MemberRecord, MemberRecords, Noop, PutRequest, RangeRequest, Request, RequestOp,
-    RestoreAbort, RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep, RevisionRaise,
-    Session, TicketIssue, TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
+    ClientRevocation, CompactionRequest, Compare, DeleteRangeRequest, DepartureChange, HistoryPurge,
+    LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, MemberRecords, Noop, PutRequest, RangeRequest,
+    Request, RequestOp, RestoreAbort, RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep,
+    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
 /// A version of a cluster. It says nothing of formats on disk, and is not the version of a program: many programs
@@ -48,12 +48,15 @@ impl ClusterVersion {
     /// another store.
     pub const THIRD: Self = Self(3);
 
+    /// The version whose state records departures, so that any leader can complete the removal or replacement of a member.
+    pub const FOURTH: Self = Self(4);
+
     /// The newest one that this program supports, and all before it.
-    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::THIRD };
+    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FOURTH };
 }
 
 /// What the feature `next-version` supports: it makes the program that tests of an upgrade upgrade to.
-const NEXT: ClusterVersion = ClusterVersion(4);
+const NEXT: ClusterVersion = ClusterVersion(5);
 
 impl Default for ClusterVersion {
     fn default() -> Self {
@@ -94,10 +97,10 @@ impl Request {
         if *runs_twice {
             return NEXT;
         }
-        if *nonce != 0 || !renewed_leases.is_empty() {
-            return ClusterVersion::THIRD;
-        }
         let of_op = of_op(op.as_ref());
+        if *nonce != 0 || !renewed_leases.is_empty() {
+            return of_op.max(ClusterVersion::THIRD);
+        }
         if *follows_version_2
             || *may_defer_keys
             || *cuts_ranges
@@ -241,6 +244,9 @@ fn of_admission(op: &AdmissionOp) -> ClusterVersion {
         })
         | AdmissionOp::RevokeTicket(TicketRevocation { id: _ })
         | AdmissionOp::RaiseVersion(VersionRaise { version: _ }) => V1,
+        AdmissionOp::ChangeDeparture(DepartureChange { node_id: _, successor: _, stays: _ }) => {
+            ClusterVersion::FOURTH
+        }
         AdmissionOp::RecordMembers(MemberRecords { members }) => {
             let of_member = |member: &MemberRecord| {
                 let MemberRecord { node_id: _, public_key: _, incarnation: _, starts: _, supports: _ } =
@@ -248,6 +254,22 @@ fn of_admission(op: &AdmissionOp) -> ClusterVersion {
                 V1
             };
             members.iter().map(of_member).max().unwrap_or(V1)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeId;
+
+    #[test]
+    fn departures_need_version_4_even_with_fields_of_earlier_versions() {
+        for admission in [Admission::depart(NodeId(1), None), Admission::stay(NodeId(1))] {
+            for (nonce, follows_version_2) in [(0, false), (0, true), (7, false)] {
+                let request = Request { nonce, follows_version_2, ..Request::new(admission.clone()) };
+                assert_eq!(request.needs(), ClusterVersion::FOURTH);
+            }
         }
     }
 }

@@ -29,7 +29,7 @@ use super::snapshot::{SnapshotInbox, format};
 use crate::etcd_snapshot::{self, Export};
 use crate::format::blocks::{self, Magic, START_BYTES, TRAILER_BYTES, Totals};
 use crate::format::record;
-use crate::mvcc::admissions::{FormerMember, IssuedTicket};
+use crate::mvcc::admissions::{Departure, FormerMember, IssuedTicket};
 use crate::mvcc::check;
 use crate::mvcc::encoding::{self, Change, Changed, Live, decode_request, encode_request};
 use crate::mvcc::error::StateError;
@@ -447,6 +447,7 @@ pub fn records(input: &[u8]) -> bool {
         22 => in_state::<FormerMember>(Table::Admissions, record),
         23 => log_write(record),
         24 => in_state::<ClusterVersion>(Table::Admissions, record),
+        25 => in_state::<Departure>(Table::Admissions, record),
         _ => false,
     }
 }
@@ -589,6 +590,7 @@ pub fn record_seeds() -> Seeds {
             in_state(22, Table::Admissions, &FormerMember { node_id: NodeId(3), removed_at: 9 }, b""),
         ),
         ("cluster-version", in_state(24, Table::Admissions, &ClusterVersion(2), b"")),
+        ("departure", in_state(25, Table::Admissions, &Departure { successor: Some(NodeId(4)) }, b"")),
         ("restoring", in_state(15, Table::Meta, &Some(restoring), b"")),
         (
             "revisions",

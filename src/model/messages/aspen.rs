@@ -516,10 +516,10 @@ impl ::prost::Name for RevisionRaise {
         "/aspen.RevisionRaise".into()
     }
 }
-/// Decides which nodes may join. Only the leader makes these requests; no client can.
+/// Decides which nodes may join, and which are to leave. Only the leader makes these requests; no client can.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Admission {
-    #[prost(oneof = "admission::Op", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "admission::Op", tags = "1, 2, 3, 4, 5, 6")]
     pub op: ::core::option::Option<admission::Op>,
 }
 /// Nested message and enum types in `Admission`.
@@ -536,6 +536,8 @@ pub mod admission {
         RecordMembers(super::MemberRecords),
         #[prost(message, tag = "5")]
         RaiseVersion(super::VersionRaise),
+        #[prost(message, tag = "6")]
+        ChangeDeparture(super::DepartureChange),
     }
 }
 impl ::prost::Name for Admission {
@@ -667,6 +669,29 @@ impl ::prost::Name for VersionRaise {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/aspen.VersionRaise".into()
+    }
+}
+/// Records that a member is to be removed, so that any leader can complete the removal. It replaces the member's earlier
+/// departure, and has no effect on a node that is not a member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DepartureChange {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The node that replaces the member. It need not be a member yet.
+    #[prost(uint64, optional, tag = "2")]
+    pub successor: ::core::option::Option<u64>,
+    /// Deletes the member's departure instead.
+    #[prost(bool, tag = "3")]
+    pub stays: bool,
+}
+impl ::prost::Name for DepartureChange {
+    const NAME: &'static str = "DepartureChange";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.DepartureChange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.DepartureChange".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

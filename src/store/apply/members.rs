@@ -7,19 +7,20 @@
 //! - An id is never allotted twice, nor one that a member has had.
 //! - At most `JOIN_TICKETS_MAX_COUNT` tickets and `PEERS_MAX_COUNT` nodes are kept, and the
 //!   keys of `FORMER_MEMBERS_MAX_COUNT` former members.
+//! - Only members have departures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::admission::Op;
 use aspen_model::{
-    Admission, AdmissionReply, Admitted, ClusterVersion, JoinRefusal, KvError, MemberRecord, NodeId,
-    PublicKey, SecretHash, TicketId, TicketIssue, TicketRedemption,
+    Admission, AdmissionReply, Admitted, ClusterVersion, DepartureChange, JoinRefusal, KvError, MemberRecord,
+    NodeId, PublicKey, SecretHash, TicketId, TicketIssue, TicketRedemption,
 };
 use serde::Serialize;
 
 use super::{Applier, Failure};
 use crate::metadata::PEERS_MAX_COUNT;
-use crate::mvcc::admissions::{self, FormerMember, IssuedTicket};
+use crate::mvcc::admissions::{self, Departure, FormerMember, IssuedTicket};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
 use crate::mvcc::table::Table;
@@ -57,6 +58,7 @@ impl Applier<'_> {
                 record.members.iter().try_for_each(|member| self.record_member(member))?;
             }
             Op::RaiseVersion(raise) => self.raise_version(ClusterVersion(raise.version))?,
+            Op::ChangeDeparture(change) => self.change_departure(*change)?,
         }
         Ok(AdmissionReply::default())
     }
@@ -74,6 +76,11 @@ impl Applier<'_> {
                 self.tables.remove(Table::Admissions, &admissions::node_key(node_id));
             } else if next != admitted {
                 self.put_node(node_id, &next);
+            }
+        }
+        for node_id in admissions::departures(self.tables)?.into_keys() {
+            if !now.contains_key(&node_id) {
+                self.tables.remove(Table::Admissions, &admissions::departure_key(node_id));
             }
         }
         self.note_former_members(&now, membership.log_id().map_or(0, |log_id| log_id.index))?;
@@ -224,6 +231,17 @@ impl Applier<'_> {
         };
         if version > admissions::cluster_version(self.tables)? && self.members()?.iter().all(supports) {
             self.put_row(admissions::VERSION_KEY, &version);
+        }
+        Ok(())
+    }
+
+    fn change_departure(&mut self, change: DepartureChange) -> Result<(), StateError> {
+        let node_id = NodeId(change.node_id);
+        let key = admissions::departure_key(node_id);
+        if change.stays {
+            self.tables.remove(Table::Admissions, &key);
+        } else if self.members()?.contains_key(&node_id) {
+            self.put_row(&key, &Departure { successor: change.successor.map(NodeId) });
         }
         Ok(())
     }

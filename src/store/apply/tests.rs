@@ -6,9 +6,9 @@ use aspen_model::compare::{CompareResult, TargetUnion};
 use aspen_model::response_op::Response;
 use aspen_model::{
     Admission, AuthChange, BackupTotals, ClusterVersion, CompactionRequest, Compare, DeleteRangeRequest,
-    HistoryPurge, Joiner, KeyRange, KvError, LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, PublicKey,
-    PutRequest, RangeRequest, RangeResponse, Reply, Request, RequestOp, RestoreId, RestoreStep, Revision,
-    SecretHash, Session, SortTarget, TicketId, TxnRequest, limits, reply, request,
+    HistoryPurge, Joiner, KeyRange, KvError, LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, NodeId,
+    PublicKey, PutRequest, RangeRequest, RangeResponse, Reply, Request, RequestOp, RestoreId, RestoreStep,
+    Revision, SecretHash, Session, SortTarget, TicketId, TxnRequest, limits, reply, request,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -577,7 +577,8 @@ pub(crate) fn requests() -> impl Strategy<Value = Vec<Request>> {
 fn admission() -> impl Strategy<Value = Admission> {
     let hash = || (0_u8..3).prop_map(|secret| SecretHash([secret; 32]));
     let node = || (1_u8..4).prop_map(|node| PublicKey([node; 32]));
-    let version = || (1_u32..4).prop_map(ClusterVersion);
+    let version = || (1..=ClusterVersion::NEWEST.0).prop_map(ClusterVersion);
+    let node_id = || (1_u64..4).prop_map(NodeId);
     let joiner = (node(), 0_u64..3, any::<bool>(), version());
     let joiner = joiner.prop_map(|(public_key, incarnation, wants_vote, supports)| Joiner {
         public_key,
@@ -599,6 +600,8 @@ fn admission() -> impl Strategy<Value = Admission> {
         1 => vec(member, 0..3).prop_map(Admission::record),
         1 => hash().prop_map(|hash| Admission::revoke(TicketId::of(&hash))),
         1 => version().prop_map(Admission::raise_version),
+        1 => (node_id(), prop::option::of(node_id())).prop_map(|(id, successor)| Admission::depart(id, successor)),
+        1 => node_id().prop_map(Admission::stay),
     ]
 }
 

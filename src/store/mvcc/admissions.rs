@@ -1,10 +1,11 @@
 //! Who may join the cluster, in [`Table::Admissions`]: a row for each ticket, one for each node that was
-//! let in, one for each key that was a member's and is none, and one for the cluster's version, which says what nodes
-//! must support.
+//! let in, one for each key that was a member's and is none, one for each member that is to leave, and one for the
+//! cluster's version, which says what nodes must support.
 //!
 //! # Invariants
 //! Everything here is on disk. Structures are never changed; a new form gets a new kind of row.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use aspen_model::{Admitted, ClusterVersion, NodeId, OutstandingTicket, PublicKey, SecretHash, TicketId};
@@ -21,6 +22,7 @@ const TICKET: u8 = b't';
 const NODE: u8 = b'n';
 const FORMER: u8 = b'f';
 const VERSION: u8 = b'v';
+const DEPARTURE: u8 = b'd';
 
 /// A ticket that was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,13 @@ pub(crate) struct FormerMember {
     pub(crate) node_id: NodeId,
     /// The index of the entry that removed it.
     pub(crate) removed_at: u64,
+}
+
+/// A member that is to be removed. The row's key has its node ID. No cluster below version 4 has such a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Departure {
+    /// The node that replaces the member.
+    pub(crate) successor: Option<NodeId>,
 }
 
 /// A copy of all rows in memory, and of the users and roles. They are few.
@@ -63,6 +72,11 @@ pub(crate) fn node_key(node_id: NodeId) -> Vec<u8> {
 /// The key of a former member's row.
 pub(crate) fn former_key(public_key: &PublicKey) -> Vec<u8> {
     [&[FORMER][..], &public_key.0].concat()
+}
+
+/// The key of a departure's row.
+pub(crate) fn departure_key(node_id: NodeId) -> Vec<u8> {
+    [&[DEPARTURE][..], &node_id.0.to_be_bytes()].concat()
 }
 
 /// The key of the row with the cluster's version.
@@ -150,6 +164,19 @@ pub(crate) fn former_members(tables: &Tables) -> Result<Vec<(PublicKey, FormerMe
     Ok(former)
 }
 
+/// The members that are to be removed, each with its successor if it has one.
+pub(crate) fn departures(tables: &Tables) -> Result<BTreeMap<NodeId, Option<NodeId>>, StateError> {
+    let mut departures = BTreeMap::new();
+    for row in
+        tables.rows(Table::Admissions, (Bound::Included(&[DEPARTURE]), Bound::Excluded(&[DEPARTURE + 1])))?
+    {
+        let (key, sealed) = row?;
+        let (Departure { successor }, _) = encoding::unseal_open(Table::Admissions, &key, &sealed)?;
+        departures.insert(node_id(&key)?, successor);
+    }
+    Ok(departures)
+}
+
 fn public_key(key: &[u8]) -> Result<PublicKey, StateError> {
     let public_key = key.get(1..).and_then(|public_key| public_key.try_into().ok());
     public_key.map(PublicKey).ok_or_else(|| malformed(key, "the row key is not a valid public key"))
@@ -184,6 +211,10 @@ pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
         Some(&FORMER) => {
             public_key(key)?;
             encoding::unseal_open::<FormerMember>(Table::Admissions, key, sealed).map(drop)
+        }
+        Some(&DEPARTURE) => {
+            node_id(key)?;
+            encoding::unseal_open::<Departure>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&VERSION) if key == VERSION_KEY => {
             encoding::unseal_open::<ClusterVersion>(Table::Admissions, key, sealed).map(drop)

@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::apply::tests::requests;
-    use crate::mvcc::admissions::{self, FormerMember, IssuedTicket};
+    use crate::mvcc::admissions::{self, Departure, FormerMember, IssuedTicket};
     use crate::mvcc::head::{Restored, Restoring, SessionTotals};
     use crate::mvcc::sessions::{Answer, SessionRow};
 
@@ -372,6 +372,8 @@ mod tests {
             let former = FormerMember { node_id: NodeId(node_id), removed_at: at_ms };
             comes_back(Table::Admissions, &admissions::former_key(&public_key), &former, &[])?;
             comes_back(Table::Admissions, admissions::VERSION_KEY, &supports, &[])?;
+            let departure = Departure { successor: wants_vote.then_some(NodeId(incarnation)) };
+            comes_back(Table::Admissions, &admissions::departure_key(NodeId(node_id)), &departure, &[])?;
         }
 
         #[test]

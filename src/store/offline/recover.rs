@@ -14,7 +14,7 @@
 use std::path::Path;
 
 use aspen_model::{
-    AuditRecord, ClusterId, NodeId, NodeInfo, PublicKey, Request, RestoreId, RestoreStep, Revision,
+    Admission, AuditRecord, ClusterId, NodeId, NodeInfo, PublicKey, Request, RestoreId, RestoreStep, Revision,
 };
 use openraft::EntryPayload;
 
@@ -102,6 +102,8 @@ pub struct RecoveryPlan {
     pub keys: u64,
     /// Whether an earlier recovery was cut short.
     pub is_unfinished: bool,
+    /// Whether the lost cluster had begun to remove the survivor.
+    is_departing: bool,
     applied: Option<LogId>,
     to: Option<ClusterId>,
     public_key: PublicKey,
@@ -137,7 +139,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
         return Err(RecoverError::NoCluster);
     }
     let replayed = state::after_replay(&dir.join(STATE_FILE), facts.applied, &log);
-    let (revision, keys) = replayed.map_err(RecoverError::Damaged)?;
+    let state::Replayed { revision, keys, departures } = replayed.map_err(RecoverError::Damaged)?;
     let from = recovery.map_or(report.cluster_id, |recovery| recovery.from);
     // A snapshot that has just come is ahead of the log, and of what the log says to be committed.
     let last = log.facts.last.max(facts.applied);
@@ -154,6 +156,7 @@ pub fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
         revision,
         keys,
         is_unfinished,
+        is_departing: departures.contains_key(&node_id),
         applied: facts.applied,
         to,
         public_key,
@@ -226,7 +229,13 @@ impl RecoveryPlan {
         let info = own.map_or_else(NodeInfo::default, |member| member.info.clone());
         let info = NodeInfo { public_key: self.public_key, ..info };
         let ends = Ends { log: &self.log, applied: self.applied };
-        let log_id = append_sole_member(&dir.join(LOG_DIR), ends, self.node_id, info, move_on(self.node_id))?;
+        let mut requests = vec![move_on(self.node_id)];
+        // The membership deletes the departures of the others. A cluster that has a departure is at version 4 or later.
+        if self.is_departing {
+            let stay = Request::new(Admission::stay(self.node_id));
+            requests.push(encode_request(&stay).expect("the request is small"));
+        }
+        let log_id = append_sole_member(&dir.join(LOG_DIR), ends, self.node_id, info, requests)?;
         metadata.end_recovery()?;
         Ok(Recovered { cluster_id, log_id })
     }

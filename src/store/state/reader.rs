@@ -1,5 +1,6 @@
 //! Read access to the state, for everything but openraft.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -85,6 +86,15 @@ impl StateReader {
     /// Where the state cannot be read.
     pub fn admitted(&self) -> Result<Vec<(NodeId, Admitted)>, StateError> {
         admissions::nodes(&self.state.admissions())
+    }
+
+    /// The members that are to be removed, each with its successor if it has one, as of the newest applied state. It never
+    /// waits for the disk.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn departures(&self) -> Result<BTreeMap<NodeId, Option<NodeId>>, StateError> {
+        admissions::departures(&self.state.admissions())
     }
 
     /// The cluster's version, as of the newest applied state.

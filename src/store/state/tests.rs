@@ -27,6 +27,7 @@ use crate::types::{Entry, LogId};
 use crate::wal::{DiskLog, LOG_DIR};
 use crate::{StorageError, StorageOptions};
 
+mod departures;
 mod large;
 mod leases;
 mod room;

@@ -1,6 +1,7 @@
 //! The log of a stopped node, continued by a membership of that node alone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -24,14 +25,14 @@ pub(crate) struct Ends<'s> {
 }
 
 /// Appends an entry that makes `node_id` the only member, behind all others, in a term above all that the
-/// log and the vote have seen; behind it `request`; and the vote for that term: all or none. Returns the id
+/// log and the vote have seen; behind it `requests`; and the vote for that term: all or none. Returns the id
 /// of the first of them.
 pub(crate) fn append_sole_member(
     path: &Path,
     ends: Ends<'_>,
     node_id: NodeId,
     info: NodeInfo,
-    request: Proposal,
+    requests: Vec<Proposal>,
 ) -> Result<LogId, OpenLogError> {
     let Ends { log, applied } = ends;
     let last = log.last.max(applied);
@@ -41,10 +42,10 @@ pub(crate) fn append_sole_member(
     let id = |index| LogId::new(LeaderId::new(term, node_id), index);
     let membership = Membership::new(vec![BTreeSet::from([node_id])], BTreeMap::from([(node_id, info)]));
     let membership = membership.expect("the voter has its node");
-    let entries = [
-        Entry { log_id: id(index), payload: EntryPayload::Membership(membership) },
-        Entry { log_id: id(index + 1), payload: EntryPayload::Normal(request) },
-    ];
+    let payloads = iter::once(EntryPayload::Membership(membership))
+        .chain(requests.into_iter().map(EntryPayload::Normal));
+    let entries: Vec<Entry> =
+        (index..).zip(payloads).map(|(index, payload)| Entry { log_id: id(index), payload }).collect();
     let vote = Vote::new_committed(term, node_id);
 
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);

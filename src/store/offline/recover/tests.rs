@@ -1,11 +1,14 @@
 //! A survivor becomes a cluster of its own with all that it holds, however often the way there is cut.
 
 use aspen_model::PublicKey;
+use openraft::Membership;
+use openraft::storage::RaftLogStorageExt;
 use openraft::vote::RaftLeaderId;
 
 use super::*;
 use crate::apply::RESTORE_REVISION_GAP;
-use crate::offline::verify::tests::store::{Closed, KEY, Store};
+use crate::offline::verify::tests::store::{Closed, KEY, Open, Store, id, run};
+use crate::types::Entry;
 
 /// The cluster of the stores that tests write.
 fn old_cluster() -> ClusterId {
@@ -53,6 +56,29 @@ fn survivor_keeps_all_that_it_holds_and_is_the_only_member_of_another_cluster() 
 }
 
 #[test]
+fn recovery_deletes_all_departures_including_that_of_the_survivor() {
+    let store = Store::written(Closed::Cleanly);
+    let departures = || {
+        let Survey { log, state: facts, .. } = verify::survey(store.dir()).unwrap();
+        let path = store.dir().join(STATE_FILE);
+        state::after_replay(&path, facts.unwrap().applied, &log.unwrap()).unwrap().departures
+    };
+    let depart = |node_id| {
+        let request = Request::new(Admission::depart(NodeId(node_id), Some(NodeId(3))));
+        EntryPayload::Normal(encode_request(&request).unwrap())
+    };
+    let members = Membership::new_with_defaults(vec![[NodeId(1), NodeId(2)].into()], []);
+    let payloads = [EntryPayload::Membership(members), depart(1), depart(2)];
+    let next = plan(store.dir()).unwrap().last.unwrap().index + 1;
+    let entries = (next..).zip(payloads).map(|(index, payload)| Entry { log_id: id(index), payload });
+    run(Open::at(store.dir()).unwrap().log.blocking_append(entries)).unwrap();
+    assert_eq!(departures().len(), 2);
+
+    plan(store.dir()).unwrap().carry_out().unwrap();
+    assert_eq!(departures(), [].into());
+}
+
+#[test]
 fn recovery_that_was_cut_short_is_completed_under_the_id_that_it_had_drawn() {
     let store = Store::written(Closed::Cleanly);
     let drawn = ClusterId::random();
@@ -70,7 +96,7 @@ fn recovery_that_was_cut_short_is_completed_under_the_id_that_it_had_drawn() {
                 ends,
                 NodeId(1),
                 NodeInfo::default(),
-                move_on(NodeId(1)),
+                vec![move_on(NodeId(1))],
             )
             .unwrap();
         }
@@ -111,7 +137,7 @@ fn log_that_a_snapshot_has_overtaken_begins_behind_the_state() {
         ends,
         NodeId(1),
         NodeInfo::default(),
-        move_on(NodeId(1)),
+        vec![move_on(NodeId(1))],
     )
     .unwrap();
     let content = store.content().unwrap();

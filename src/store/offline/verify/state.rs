@@ -1,15 +1,17 @@
 //! The state of a stopped node, looked at as a whole: every row, and the totals.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use aspen_model::Revision;
+use aspen_model::{NodeId, Revision};
 
 use crate::batch::{self, Batch};
 use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::{Disk, RealDisk};
 use crate::limits::VERIFY_FINDINGS_MAX_COUNT;
+use crate::mvcc::admissions;
 use crate::mvcc::check::check_row;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
@@ -50,12 +52,19 @@ pub(crate) fn survey_on(
     Err(damage)
 }
 
-/// What a state comes to with the log entries behind it: revision and keys. Nothing of it is written.
+/// A state with all of its log applied.
+pub(crate) struct Replayed {
+    pub(crate) revision: Revision,
+    pub(crate) keys: u64,
+    pub(crate) departures: BTreeMap<NodeId, Option<NodeId>>,
+}
+
+/// Applies the rest of the log to a state. Nothing is written.
 pub(crate) fn after_replay(
     path: &Path,
     applied: Option<LogId>,
     log: &LogSurvey,
-) -> Result<(Revision, u64), Corruption> {
+) -> Result<Replayed, Corruption> {
     let failed = |error: StateError| as_damage(path, &error);
     let mut tables = TableWriter::on(open(&RealDisk, path, 0)?);
     let mut next = applied.map_or(0, |applied| applied.index + 1);
@@ -66,7 +75,8 @@ pub(crate) fn after_replay(
         batch::apply_all(&mut tables, &batch.entries).map_err(failed)?;
     }
     let head = Head::load(&tables).map_err(failed)?;
-    Ok((head.revisions.current, head.keys))
+    let departures = admissions::departures(&tables).map_err(failed)?;
+    Ok(Replayed { revision: head.revisions.current, keys: head.keys, departures })
 }
 
 fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Arc<DiskTables>, Corruption> {
