@@ -12,6 +12,7 @@ set -euo pipefail
 
 cd "$(dirname "$0")/.."
 source scripts/cluster.sh
+mix_threads=yes
 
 nodes=
 keep=no

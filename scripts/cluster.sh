@@ -9,6 +9,8 @@
 pid=()
 # Words before the node's program, such as `nohup`.
 launcher=()
+# Tests set it to yes: nodes with odd ids then have four threads and the others one, unless ASPEN_THREADS is set.
+mix_threads=no
 
 fail() {
   echo "$1" >&2
@@ -50,8 +52,11 @@ wait_for() {
 
 # spawn_node NODE FLAG...: starts a node with exactly these flags, and does not wait for it.
 spawn_node() {
+  local threads=()
+  [[ $mix_threads == no ]] || threads=("ASPEN_THREADS=${ASPEN_THREADS:-$(($1 % 2 ? 4 : 1))}")
   # The node would take this variable for a misspelled setting.
-  env -u ASPEN_BINARIES "${launcher[@]}" "${bin:+$bin/}aspen-node" "${@:2}" >>"$(node_dir "$1").log" 2>&1 </dev/null &
+  env -u ASPEN_BINARIES "${threads[@]}" "${launcher[@]}" "${bin:+$bin/}aspen-node" "${@:2}" \
+    >>"$(node_dir "$1").log" 2>&1 </dev/null &
   pid[$1]=$!
 }
 

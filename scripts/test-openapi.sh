@@ -14,6 +14,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 source scripts/isolated.sh
 source scripts/cluster.sh
+mix_threads=yes
 
 prepare() {
   local said

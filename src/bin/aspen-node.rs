@@ -18,7 +18,7 @@ use aspen_node::{
     Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
 use aspen_transport::ticket::node::NodeTicket;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -131,11 +131,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     malloc::bound();
     open_files::raise_limit();
     let figures = metrics::install()?;
-    let mut runtime = match std::thread::available_parallelism() {
-        Ok(count) if count.get() <= ONE_THREAD_PROCESSORS_MAX_COUNT => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
-    };
-    let runtime = runtime.enable_all().thread_name("aspen").build()?;
+    let runtime = runtime(config.threads)?;
     let result = runtime.block_on(async {
         let stop = CancellationToken::new();
         stop_on_signals(stop.clone())?;
@@ -148,6 +144,20 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     // Everything that matters has stopped; a task that hangs must not keep the process.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     result
+}
+
+fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
+    let has_few_cores = std::thread::available_parallelism()
+        .is_ok_and(|count| count.get() <= ONE_THREAD_PROCESSORS_MAX_COUNT);
+    let mut builder = Builder::new_multi_thread();
+    match threads.or(has_few_cores.then_some(1)) {
+        Some(1) => builder = Builder::new_current_thread(),
+        Some(count) => {
+            builder.worker_threads(count.into());
+        }
+        None => {}
+    }
+    builder.enable_all().thread_name("aspen").build()
 }
 
 /// The first signal stops the node in order, a second one at once.

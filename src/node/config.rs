@@ -133,6 +133,8 @@ pub struct Config {
     pub log_filter: String,
     /// What the timings in `raft` are taken from where they are not set.
     pub network_profile: NetworkProfile,
+    /// Threads that run tasks; by the number of cores if it is not set.
+    pub threads: Option<u16>,
     /// Timings of consensus.
     pub raft: RaftConfig,
     /// Settings of the storage.

@@ -19,7 +19,7 @@ from api_server import ApiServer
 from etcd_grpc import NUMBER, Client, numbered, prefix
 from host import PATIENCE_S, Host, wait_for
 from scenario import note, phase, run
-from stores import Aspen, Etcd, Store
+from stores import Etcd, MeasuredAspen, Store
 from updaters import UPDATERS_COUNT, Ledger, Updaters
 
 LIST_PAGE_BYTES = 30_000_000
@@ -227,7 +227,7 @@ def play(options: argparse.Namespace) -> None:
     results = {}
     for name in options.store:
         print(host.run("etcd --version" if name == "etcd" else "aspen-node --version").splitlines()[0])
-        store = Etcd(host) if name == "etcd" else Aspen(host)
+        store = Etcd(host) if name == "etcd" else MeasuredAspen(host)
         results[name] = run_on(store, binaries, SIZES[options.size], options.restarts)
         # After a failure the members go on running, or the API server's log would end with lost connections.
         store.remove()

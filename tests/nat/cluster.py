@@ -4,7 +4,7 @@ import json
 
 from host import Host, wait_for
 from network import CLIENT_ROUTER, PUBLIC_HOST, VOTERS, Network
-from stores import founder_command, node_command, write_settings
+from stores import founder_command, node_command, threads_flag, write_settings
 
 LEARNER = 9
 RELAY_PORT = 4602
@@ -32,7 +32,9 @@ class Cluster:
         network.public.start(f"aspen{LEARNER}", f"{node_command(LEARNER)} --bootstrap manual --serve-relay {RELAY}")
         ticket = wait_for("the learner's ticket", lambda: network.public.attempt("aspen ticket").stdout)
         self.nodes = {
-            node_id: host.start(f"aspen{node_id}", f"{founder_command(node_id)} --iroh-relay http://{RELAY}")
+            node_id: host.start(
+                f"aspen{node_id}", f"{founder_command(node_id)} {threads_flag(node_id)} --iroh-relay http://{RELAY}"
+            )
             for node_id, host in self.living.items()
         }
         wait_for("the voters to serve", lambda: all(host.succeeds("aspen status") for host in self.living.values()))

@@ -21,7 +21,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from etcd_grpc import LONG_CALL_TIMEOUT_S, NUMBER, Client, decode, kubernetes_update, message, numbered, prefix
 from host import PATIENCE_S, Host
 from scenario import note, phase, print_logs, run
-from stores import Aspen, Etcd, Store
+from stores import Aspen, Etcd, MeasuredAspen, Store
 
 MEMORY_MAX_MB = 700
 PREFIX = b"keys/"
@@ -68,7 +68,7 @@ class Measurements:
         return max(1, round(count * self.options.scale))
 
     def cluster(self, size: int) -> Store:
-        return Etcd(self.host, size) if self.options.store == "etcd" else Aspen(self.host, size)
+        return Etcd(self.host, size) if self.options.store == "etcd" else MeasuredAspen(self.host, size)
 
     @contextlib.contextmanager
     def attempt(self, name: str) -> Iterator[None]:
@@ -102,7 +102,7 @@ class Measurements:
             store: Store = Etcd(self.host, flags="--election-timeout 4000")
         else:
             settings = "raft = { election_timeout_min_ms = 2500, election_timeout_max_ms = 5000 }"
-            store = Aspen(self.host, settings=settings)
+            store = MeasuredAspen(self.host, settings=settings)
         count, value = self.scaled(4096), value_of(6000)
         with store:
             client, leader = self.fill(store, count, value_of(100)), store.leader()

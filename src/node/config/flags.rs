@@ -211,6 +211,10 @@ pub struct Flags {
     #[arg(long, value_name = "lan|wan")]
     pub network_profile: Option<String>,
 
+    /// Number of threads that serve clients and peers [default: 1 with up to two cores, or else one for each core]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub threads: Option<String>,
+
     /// Maximum number of operations in a transaction; sets kv.max_txn_ops [default: 128]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub max_txn_ops: Option<String>,
@@ -308,6 +312,7 @@ impl Flags {
             ("storage", &self.storage),
             ("control_backend", &self.control_backend),
             ("network_profile", &self.network_profile),
+            ("threads", &self.threads),
             ("log_format", &self.log_format),
             ("log_filter", &self.log_filter),
             ("kv.max_txn_ops", &self.max_txn_ops),

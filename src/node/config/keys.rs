@@ -324,6 +324,14 @@ pub const KEYS: &[Key] = &[
             to 300 ms. Use `wan` for slower links, or for links that pause for seconds.",
     },
     Key {
+        name: "threads",
+        kind: Kind::Number,
+        default: Default::Unset { example: "4" },
+        allowed: "a whole number from 1 to 1024",
+        description: "The number of threads that serve clients and peers. Disk I/O runs on further threads. \
+            If it is not set, the node uses one thread with up to two cores, or else one for each core.",
+    },
+    Key {
         name: "raft.heartbeat_interval_ms",
         kind: Kind::Number,
         default: Default::Profile,

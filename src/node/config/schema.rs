@@ -74,6 +74,7 @@ mod tests {
             ("storage_options.disk_reserve_bytes", [DISK_RESERVE_MIN_BYTES, DISK_RESERVE_MAX_BYTES]),
             ("storage_options.scrub_interval_s", [SCRUB_MIN_INTERVAL_S, SCRUB_MAX_INTERVAL_S]),
             ("leader_priority", [0, LEADER_PRIORITY_MAX]),
+            ("threads", [1, THREADS_MAX_COUNT]),
             ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
             ("kv.history_min_age_s", [1, HISTORY_MAX_AGE_S]),
             ("initial_cluster", [2, aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT as u64]),

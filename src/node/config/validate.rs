@@ -83,6 +83,9 @@ pub(super) const CLIENT_URLS_MAX_COUNT: usize = 16;
 /// Highest `leader_priority`. Only the order of priorities matters, so this leaves ample gaps.
 pub(super) const LEADER_PRIORITY_MAX: u64 = 1_000;
 
+/// Most `threads`. It exceeds the cores of large machines, so a higher number is taken for a mistake.
+pub(super) const THREADS_MAX_COUNT: u64 = 1_024;
+
 const _: () = assert!(HEARTBEAT_MIN_INTERVAL_MS <= HEARTBEAT_LAN_INTERVAL_MS);
 const _: () = assert!(ELECTION_WAN_TIMEOUT_MS.1 <= ELECTION_MAX_TIMEOUT_MS);
 const _: () = assert!(VERSION_RAISED_AFTER_MS <= VERSION_RAISED_AFTER_MAX_MS);
@@ -127,6 +130,9 @@ pub(super) fn check(
         SCRUB_MIN_INTERVAL_S..=SCRUB_MAX_INTERVAL_S,
     )?;
     within(loaded, "leader_priority", config.leader_priority.into(), 0..=LEADER_PRIORITY_MAX)?;
+    if let Some(threads) = config.threads {
+        within(loaded, "threads", threads.into(), 1..=THREADS_MAX_COUNT)?;
+    }
     check_kv(loaded)?;
     initial_cluster::check(loaded)?;
     check_etcd_cluster(loaded)?;

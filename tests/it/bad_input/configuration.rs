@@ -141,3 +141,18 @@ fn etcds_other_flags_and_its_initial_cluster_start_no_node() {
     let node = Node::new(1, dir.path(), &[]).with_env("ETCD_INITIAL_CLUSTER", members);
     assert_refused(node, &["ETCD_INITIAL_CLUSTER lists 2 members", "--initial-cluster"]);
 }
+
+#[test]
+fn a_node_starts_as_many_threads_as_it_is_given_within_the_limits() {
+    let dir = temporary_directory();
+    for wrong in ["0", "1025", "-1", "65536", "many"] {
+        let mut node = Node::new(1, dir.path(), &["--threads", wrong]);
+        assert_ends(&mut node, REFUSED, &["threads", "from 1 to 1024"]);
+    }
+    for threads in [1, 100] {
+        let mut node = Node::new(1, dir.path(), &["--threads", &threads.to_string()]);
+        node.start_serving();
+        let count = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().count();
+        assert!((threads..threads + 50).contains(&count), "{count} threads with --threads {threads}");
+    }
+}

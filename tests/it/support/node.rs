@@ -183,6 +183,8 @@ impl Node {
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .envs(coverage_file())
+            // Each cluster has both runtimes, whatever the cores of this machine.
+            .env("ASPEN_THREADS", if self.id % 2 == 1 { "4" } else { "1" })
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file handle can be copied"))

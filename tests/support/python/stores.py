@@ -117,6 +117,11 @@ def write_settings(
     Path("aspen.toml").write_text(settings)
 
 
+def threads_flag(member: int) -> str:
+    """Gives each cluster both runtimes, whatever the cores of this machine, unless ASPEN_THREADS is set."""
+    return f"--threads={os.environ.get('ASPEN_THREADS', 4 if member % 2 else 1)}"
+
+
 def node_command(member: int, program: str = "aspen-node") -> str:
     return f"{program} --config aspen.toml --node-id {member} --data-dir aspen{member}"
 
@@ -128,6 +133,7 @@ def founder_command(member: int, program: str = "aspen-node") -> str:
 
 class Aspen(Store):
     name = "aspen"
+    mixes_threads = True
 
     def __init__(self, host: Host, size: int = 3, settings: str = "", program: str = "aspen-node"):
         super().__init__(host, size)
@@ -137,8 +143,16 @@ class Aspen(Store):
         self.start(self.members)
 
     def command(self, member: int) -> str:
-        address = self.address(member)
-        return f"{founder_command(member, self.program_of[member])} --http-addr {address} --iroh-addr {address}"
+        address, program = self.address(member), self.program_of[member]
+        # Earlier releases lack the flag.
+        threads = threads_flag(member) if self.mixes_threads and program == "aspen-node" else ""
+        return f"{founder_command(member, program)} --http-addr {address} --iroh-addr {address} {threads}"
+
+
+class MeasuredAspen(Aspen):
+    """A cluster with the default number of threads, for results that are published."""
+
+    mixes_threads = False
 
 
 class Etcd(Store):
@@ -198,6 +212,7 @@ def start_joined(
 
     `client_flags` are those with which `aspen` administers the nodes. The nodes end with the stack.
     """
+    node_flags = [[*flags, threads_flag(number)] for number, flags in enumerate(node_flags, 1)]
     nodes = [stack.enter_context(node_type(directory / "node1", *node_flags[0]))]
     command = ["aspen", "--addr", nodes[0].url, *client_flags]
     # `aspen` remembers clusters by their addresses, which are used again.
