@@ -5,7 +5,7 @@
 //! a node's addresses is hearsay: it is tried, and forgotten once the node has spoken.
 //!
 //! # Invariants
-//! A node has at most [`PEER_ADDRESSES_MAX_COUNT`] addresses, the newest. Hearsay is never written
+//! Each source gives at most [`PEER_ADDRESSES_MAX_COUNT`] addresses of a node. Hearsay is never written
 //! to disk, nor passed on. At most `PEERS_MAX_COUNT` who were members are remembered; who was it
 //! longest ago is forgotten first.
 //!
@@ -14,6 +14,7 @@
 //! that joined later: the replicated state tells who was removed. Only whoever declares it anew at runtime lets
 //! it in again, until the node's next start.
 
+mod addresses;
 pub mod host_names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,8 @@ struct State {
     vouched: Members,
     /// What a node said last about its own addresses.
     heard: BTreeMap<NodeId, NodeInfo>,
+    /// The address on the last direct path to the owner of each key.
+    working: BTreeMap<PublicKey, SocketAddr>,
     /// What others said since about a node's addresses.
     hearsay: BTreeMap<NodeId, NodeInfo>,
     /// The host names in the settings, each with the addresses that it last resolved to.
@@ -394,31 +397,10 @@ impl AddressBook {
             .chain(vouched.nodes.values())
             .chain(heard.values());
         infos.any(|info| {
-            info.addresses.contains(addr) || state.resolved(&info.public_key).any(|it| it == addr)
+            info.addresses.contains(addr)
+                || state.resolved(&info.public_key).any(|it| it == addr)
+                || state.working.get(&info.public_key) == Some(addr)
         })
-    }
-
-    /// What is known of a node, with its newest addresses first.
-    pub fn lookup(&self, node_id: NodeId) -> Option<Peer> {
-        let state = self.lock();
-        state.merged(node_id).map(|info| Peer { node_id, info })
-    }
-
-    /// All known nodes.
-    pub fn all(&self) -> Vec<Peer> {
-        let state = self.lock();
-        state
-            .ids()
-            .into_iter()
-            .filter_map(|node_id| state.merged(node_id).map(|info| Peer { node_id, info }))
-            .collect()
-    }
-
-    /// What is known of the nodes without hearsay, to be kept.
-    pub fn to_keep(&self) -> Vec<Peer> {
-        let state = self.lock();
-        let kept = state.ids().into_iter().filter_map(|node_id| state.first_hand(node_id));
-        kept.collect()
     }
 
     /// What a node has said about itself since this process started.
@@ -522,40 +504,6 @@ impl State {
         known.find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
     }
 
-    /// A node's info with the addresses that are newest in front of those it had before.
-    fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
-        let hearsay = self.hearsay.get(&node_id).into_iter().flat_map(|info| &info.addresses);
-        self.joined(node_id, self.resolved(&self.info(node_id)?.public_key).chain(hearsay))
-    }
-
-    /// The same without what others say of it.
-    fn first_hand(&self, node_id: NodeId) -> Option<Peer> {
-        self.joined(node_id, std::iter::empty()).map(|info| Peer { node_id, info })
-    }
-
-    fn joined<'a>(
-        &'a self,
-        node_id: NodeId,
-        unverified: impl Iterator<Item = &'a SocketAddr>,
-    ) -> Option<NodeInfo> {
-        let mut info = self.info(node_id)?.clone();
-        let known = [self.heard.get(&node_id), self.declared.get(&node_id), self.info(node_id)];
-        let mut addresses: Vec<SocketAddr> = Vec::new();
-        for addr in unverified.chain(known.into_iter().flatten().flat_map(|known| &known.addresses)) {
-            if !addresses.contains(addr) {
-                addresses.push(*addr);
-            }
-        }
-        // Each move leaves addresses behind, and each of them is tried.
-        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
-        info.addresses = addresses;
-        if let Some(heard) = self.heard.get(&node_id) {
-            info.http_addr = heard.http_addr.or(info.http_addr);
-            info.relay_url = heard.relay_url.clone().or(info.relay_url);
-        }
-        Some(info)
-    }
-
     /// An id that comes back with another key is another node, somewhere else.
     fn forget_what_strangers_said(&mut self) {
         let (mut heard, mut hearsay) = (std::mem::take(&mut self.heard), std::mem::take(&mut self.hearsay));
@@ -565,6 +513,9 @@ impl State {
             });
         }
         (self.heard, self.hearsay) = (heard, hearsay);
+        let mut working = std::mem::take(&mut self.working);
+        working.retain(|key, _| self.node_of(key).is_some());
+        self.working = working;
     }
 
     fn publish(&self, node_id: NodeId) {

@@ -1,6 +1,7 @@
 //! This node's iroh endpoint: its key, its addresses, and the keys that it admits.
 
 pub mod allowlist;
+mod announced;
 mod congestion;
 mod mdns;
 pub(crate) mod observed;
@@ -21,6 +22,7 @@ use iroh::address_lookup::MemoryLookup;
 use iroh::{Endpoint, RelayUrl, SecretKey, Watcher};
 use iroh_metrics::Registry;
 use iroh_relay::server::Metrics as RelayMetrics;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
@@ -29,7 +31,6 @@ use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
 use crate::relay_mux::RelayMux;
-use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::{crypto_provider, wire};
 
 /// What the endpoint is made of.
@@ -80,6 +81,7 @@ pub struct NodeEndpoint {
     pub(crate) reach: Reach,
     pub(crate) relays: Option<Arc<RelayMux>>,
     pub(crate) observed: ObservedAddresses,
+    announced: watch::Receiver<Vec<SocketAddr>>,
     pub(crate) stranger_log: StrangerLog,
     /// Connections of unknown keys that iroh has been given.
     pub(crate) unknown_count: Arc<AtomicU64>,
@@ -89,6 +91,7 @@ pub struct NodeEndpoint {
     boot: u64,
     /// Runs for as long as the endpoint exists.
     _mdns: Option<AbortOnDropHandle<()>>,
+    _announcing: AbortOnDropHandle<()>,
     _following_relays: Option<AbortOnDropHandle<()>>,
 }
 
@@ -134,10 +137,14 @@ impl NodeEndpoint {
             .bind()
             .await
             .map_err(|error| refused(format!("{error:#}")))?;
-        let mdns = settings.mdns.then(|| mdns::start(&endpoint, book.clone()));
+        let observed = ObservedAddresses::new(endpoint.clone());
+        let (announced, announcing) =
+            announced::start(endpoint.clone(), reach.bind_addr, observed.subscribe()).await;
+        let mdns = settings.mdns.then(|| mdns::start(endpoint.id(), book.clone(), announced.clone()));
         Ok(Arc::new(Self {
             boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
-            observed: ObservedAddresses::new(endpoint.clone()),
+            observed,
+            announced,
             iroh: endpoint,
             metadata,
             book,
@@ -151,6 +158,7 @@ impl NodeEndpoint {
             relay_metrics: settings.serves_relay.then(Arc::default),
             relays,
             _mdns: mdns,
+            _announcing: announcing,
             _following_relays: following_relays,
         }))
     }
@@ -178,16 +186,7 @@ impl NodeEndpoint {
     /// What others need to know to reach this node, at this moment.
     pub fn own_peer(&self) -> Peer {
         let addr = self.iroh.addr();
-        let mut local: Vec<SocketAddr> = if self.reach.bind_addr.ip().is_unspecified() {
-            addr.ip_addrs().copied().collect()
-        } else {
-            self.iroh.bound_sockets()
-        };
-        let observed = self.observed.get();
-        local.retain(|addr| !observed.contains(addr));
-        let mut addresses: Vec<SocketAddr> = observed.into_iter().chain(local).collect();
-        // Others take no more of them.
-        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+        let addresses = self.announced.borrow().clone();
         // iroh may not have reached the configured relay yet, or may know only the one on loopback.
         let own = match &self.reach.relay {
             Relay::Url(url) => Some(url),
@@ -212,8 +211,14 @@ impl NodeEndpoint {
 
     /// Yields whenever this node's addresses have changed since the last time, or since this was called.
     pub fn own_moves(&self) -> impl Stream<Item = ()> + Send + Unpin + use<> {
+        let mut announced = self.announced.clone();
+        announced.mark_unchanged();
+        let addresses = futures::stream::unfold(announced, |mut announced| async move {
+            announced.changed().await.ok().map(|()| ((), announced))
+        });
+        let relays = self.iroh.watch_addr().stream_updates_only().map(drop);
         // Once the endpoint is closed, its addresses never change again.
-        self.iroh.watch_addr().stream_updates_only().map(drop).chain(futures::stream::pending())
+        futures::stream::select(addresses.boxed(), relays).chain(futures::stream::pending())
     }
 
     /// iroh's own figures, as OpenMetrics text.

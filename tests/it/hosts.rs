@@ -1,6 +1,7 @@
 //! Nodes on hosts of their own, which are cut off from each other.
 
 mod distance;
+mod many_addresses;
 mod moving;
 mod relay;
 mod slow_link;

@@ -254,3 +254,17 @@ fn stranger_knows_a_node_that_is_alone_from_elsewhere_unless_it_was_a_member_her
     book.declare(peer(3, 3, 1)).unwrap();
     assert!(!book.is_alone_and_never_knew(&stranger), "there is one that is to join");
 }
+
+#[test]
+fn the_address_that_works_is_kept_and_no_source_displaces_another_from_a_dial() {
+    let (book, key) = (book(), PublicKey([2; 32]));
+    let many = |first: u16| (first..first + 300).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    book.set_members(members(1, [peer(2, 2, 1)]));
+    book.reached_at(key, peer(2, 2, 7).info.addresses[0]);
+    book.heard_from(NodeId(2), NodeInfo { addresses: many(1_000).collect(), ..peer(2, 2, 1).info });
+    book.told_of(&key, many(2_000));
+    assert_eq!(ports(&book)[..4], [7, 2_000, 1_000, 1]);
+    let kept = book.to_keep().remove(0).info.addresses;
+    assert_eq!((kept[0].port(), kept.len()), (7, PEER_ADDRESSES_MAX_COUNT));
+    assert_eq!(book.to_dial(NodeId(2)).unwrap().info.addresses.len(), 2 + 2 * PEER_ADDRESSES_MAX_COUNT);
+}

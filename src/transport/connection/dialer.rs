@@ -26,6 +26,7 @@ use super::links::{ConnectionClass, DIAL_AGAIN, Links, PeerConnection, REMOVED, 
 use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
+use crate::endpoint::observed::observe;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, HelloProtocol, Refusal};
@@ -268,7 +269,7 @@ impl Dialer {
         let mut places = 0;
         let mut path_given_up = false;
         loop {
-            let Some(peer) = self.endpoint.book.lookup(target) else {
+            let Some(peer) = self.endpoint.book.to_dial(target) else {
                 self.endpoint.book.have_members_asked();
                 return Err(LinkError::Unknown);
             };
@@ -295,7 +296,7 @@ impl Dialer {
     async fn found_elsewhere(&self, tried: &Peer) {
         let mut changes = self.endpoint.book.changes();
         let is_elsewhere = || {
-            let known = self.endpoint.book.lookup(tried.node_id);
+            let known = self.endpoint.book.to_dial(tried.node_id);
             known.is_some_and(|known| {
                 known.info.addresses.iter().any(|addr| !tried.info.addresses.contains(addr))
             })
@@ -322,6 +323,9 @@ impl Dialer {
         let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
         if let Some(peer) = self.endpoint.book.admitted(&key) {
             self.links.note_let_in(peer);
+        }
+        if let Some((addr, _)) = observe(connection) {
+            self.endpoint.book.reached_at(key, addr);
         }
         if !is_admitted {
             connection.close(VarInt::from_u32(REFUSED), REMOVED);

@@ -72,13 +72,17 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         else {
             continue;
         };
+        if addr != earlier || count <= earlier_count {
+            continue;
+        }
+        dialer.book().reached_at(key, addr);
         let boot = dialer.book().process_of(&key).map(|process| process.boot);
         let is_announced = dialer.book().heard_of(node_id).is_some_and(|info| info.addresses.contains(&addr));
         let is_due = sent.as_ref().is_none_or(|sent| {
             let is_old = sent.at.elapsed() > Duration::from_millis(REPEAT_INTERVAL_MS);
             sent.addr != addr || sent.boot != boot || !is_announced && is_old
         });
-        if is_due && addr == earlier && count > earlier_count {
+        if is_due {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
             if !matches!(tokio::time::timeout(limit, report(&dialer, node_id, addr)).await, Ok(Some(()))) {
                 tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");

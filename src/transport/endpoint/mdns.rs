@@ -8,9 +8,11 @@
 //! - What is announced is never written to disk, and never a reason to let anybody in.
 //! - It is hearsay like that of members, within the same bounds.
 
+use std::net::SocketAddr;
+
 use futures::StreamExt;
-use iroh::Endpoint;
 use iroh::address_lookup::{AddressLookup, EndpointData};
+use iroh::{EndpointId, TransportAddr};
 use iroh_mdns_address_lookup::{DiscoveryEvent, MdnsAddressLookup};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,34 +24,19 @@ use crate::ticket::node::public_key;
 const SERVICE: &str = "aspen";
 
 /// Announces this node, and notes in the book where others are. It ends with the handle.
-pub(crate) fn start(endpoint: &Endpoint, book: AddressBook) -> AbortOnDropHandle<()> {
-    let (published, addresses) = watch::channel(None);
-    if let Ok(lookups) = endpoint.address_lookup() {
-        lookups.add(Published(published));
-    }
-    let id = endpoint.id();
-    AbortOnDropHandle::new(tokio::spawn(async move { announce(id, book, addresses).await }))
-}
-
-/// Takes this node's addresses from iroh. It is never asked for those of others, which go to the book.
-#[derive(Debug)]
-struct Published(watch::Sender<Option<EndpointData>>);
-
-impl AddressLookup for Published {
-    fn publish(&self, data: &EndpointData) {
-        let is_new = |before: &mut Option<EndpointData>| before.replace(data.clone()).as_ref() != Some(data);
-        self.0.send_if_modified(is_new);
-    }
-}
-
-async fn announce(
-    id: iroh::EndpointId,
+pub(crate) fn start(
+    id: EndpointId,
     book: AddressBook,
-    mut addresses: watch::Receiver<Option<EndpointData>>,
-) {
+    addresses: watch::Receiver<Vec<SocketAddr>>,
+) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(announce(id, book, addresses)))
+}
+
+async fn announce(id: EndpointId, book: AddressBook, mut addresses: watch::Receiver<Vec<SocketAddr>>) {
     loop {
-        let data = addresses.borrow_and_update().clone();
-        if let Some(data) = data {
+        let own = addresses.borrow_and_update().clone();
+        if !own.is_empty() {
+            let data = EndpointData::new(own.into_iter().map(TransportAddr::Ip).collect());
             // Anew after each move: the multicast group is joined on an interface, and left with its address.
             match MdnsAddressLookup::builder().service_name(SERVICE).build(id) {
                 Ok(lookup) => {

@@ -18,44 +18,66 @@ use iroh::{Endpoint, TransportAddr};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
+
 /// Advertised addresses. An ordinary NAT needs one for each uplink. A symmetric NAT shows each member another one, and
 /// none of those is of use to a third.
 const OBSERVED_MAX_COUNT: usize = 4;
+
+/// Reported addresses of this machine that are remembered: as many as can always be announced.
+const LOCAL_MAX_COUNT: usize = PEER_ADDRESSES_MAX_COUNT - OBSERVED_MAX_COUNT;
+
+/// The addresses under which members see this endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Seen {
+    /// Those of routers, which are advertised.
+    pub(super) external: BTreeSet<SocketAddr>,
+    /// Those of this machine, the last reported first. It may have lost some since.
+    pub(super) local: Vec<SocketAddr>,
+}
 
 /// What members have reported.
 #[derive(Debug)]
 pub(crate) struct ObservedAddresses {
     endpoint: Endpoint,
     reports: Mutex<BTreeMap<NodeId, SocketAddr>>,
-    advertised: watch::Sender<BTreeSet<SocketAddr>>,
+    seen: watch::Sender<Seen>,
     _advertising: AbortOnDropHandle<()>,
 }
 
 impl ObservedAddresses {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
-        let (advertised, changes) = watch::channel(BTreeSet::new());
+        let (seen, changes) = watch::channel(Seen::default());
         let _advertising = AbortOnDropHandle::new(tokio::spawn(advertise(endpoint.clone(), changes)));
-        Self { endpoint, reports: Mutex::default(), advertised, _advertising }
+        Self { endpoint, reports: Mutex::default(), seen, _advertising }
     }
 
     /// The advertised addresses. There are none without NAT.
     pub(crate) fn get(&self) -> BTreeSet<SocketAddr> {
-        self.advertised.borrow().clone()
+        self.seen.borrow().external.clone()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Seen> {
+        self.seen.subscribe()
     }
 
     /// Records that a member sees this endpoint at `addr`. If the address is new, the reports of members that are not
     /// `is_current` are dropped, because those cannot correct them.
     pub(crate) fn note(&self, by: NodeId, addr: SocketAddr, is_current: impl Fn(NodeId) -> bool) {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
+        let mut seen = self.seen.borrow().clone();
         let is_new = !reports.values().any(|known| *known == addr);
         if is_new && self.endpoint.addr().ip_addrs().any(|own| *own == addr) {
             reports.remove(&by);
+            seen.local.retain(|known| *known != addr);
+            seen.local.insert(0, addr);
+            seen.local.truncate(LOCAL_MAX_COUNT);
         } else {
             reports.retain(|node_id, _| !is_new || is_current(*node_id));
             reports.insert(by, addr);
         }
-        let chosen = choose(&reports);
-        self.advertised.send_if_modified(|before| std::mem::replace(before, chosen.clone()) != chosen);
+        seen.external = choose(&reports);
+        self.seen.send_if_modified(|before| std::mem::replace(before, seen.clone()) != seen);
     }
 }
 
@@ -70,10 +92,10 @@ fn choose(reports: &BTreeMap<NodeId, SocketAddr>) -> BTreeSet<SocketAddr> {
     ranked.into_iter().take(OBSERVED_MAX_COUNT).map(|(addr, _)| addr).collect()
 }
 
-async fn advertise(endpoint: Endpoint, mut changes: watch::Receiver<BTreeSet<SocketAddr>>) {
+async fn advertise(endpoint: Endpoint, mut changes: watch::Receiver<Seen>) {
     let mut before = BTreeSet::new();
     while changes.changed().await.is_ok() {
-        let now = changes.borrow_and_update().clone();
+        let now = changes.borrow_and_update().external.clone();
         for addr in before.difference(&now) {
             endpoint.remove_external_addr(addr).await;
         }

@@ -1,0 +1,81 @@
+//! Combines the addresses of a node from all sources.
+//!
+//! # Invariants
+//! - A dial tries the addresses of all sources, so a wrong source cannot displace a right one.
+//! - A list that is stored or passed on has at most [`PEER_ADDRESSES_MAX_COUNT`]. It begins with the address that last
+//!   worked, and then the first of each source.
+
+use std::net::SocketAddr;
+
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+
+use super::{AddressBook, State};
+use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
+
+impl AddressBook {
+    /// Records the address on the direct path to the owner of a key.
+    pub(crate) fn reached_at(&self, key: PublicKey, addr: SocketAddr) {
+        let mut state = self.lock();
+        let Some(node_id) = state.node_of(&key) else { return };
+        if state.working.insert(key, addr) != Some(addr) {
+            state.publish(node_id);
+            drop(state);
+            self.notify();
+        }
+    }
+
+    /// What is known of a node, with as many of its best addresses as a ticket holds.
+    pub fn lookup(&self, node_id: NodeId) -> Option<Peer> {
+        self.lock().merged(node_id).map(|info| limited(node_id, info))
+    }
+
+    /// A node with all of its addresses.
+    pub(crate) fn to_dial(&self, node_id: NodeId) -> Option<Peer> {
+        self.lock().merged(node_id).map(|info| Peer { node_id, info })
+    }
+
+    /// All known nodes.
+    pub fn all(&self) -> Vec<Peer> {
+        let state = self.lock();
+        state.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
+    }
+
+    /// All known nodes without their unverified addresses, to be stored.
+    pub fn to_keep(&self) -> Vec<Peer> {
+        let state = self.lock();
+        state.ids().into_iter().filter_map(|id| Some(limited(id, state.joined(id, &[])?))).collect()
+    }
+}
+
+fn limited(node_id: NodeId, mut info: NodeInfo) -> Peer {
+    info.addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+    Peer { node_id, info }
+}
+
+impl State {
+    /// A node's info with the addresses of all sources.
+    pub(super) fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
+        let resolved: Vec<SocketAddr> = self.resolved(&self.info(node_id)?.public_key).copied().collect();
+        let gossip = self.hearsay.get(&node_id).map(|info| info.addresses.as_slice());
+        self.joined(node_id, &[&resolved, gossip.unwrap_or_default()])
+    }
+
+    fn joined(&self, node_id: NodeId, unverified: &[&[SocketAddr]]) -> Option<NodeInfo> {
+        let mut info = self.info(node_id)?.clone();
+        let known = [self.heard.get(&node_id), self.declared.get(&node_id), self.info(node_id)];
+        let known = known.into_iter().flatten().map(|known| known.addresses.as_slice());
+        let sources = unverified.iter().copied().chain(known);
+        let firsts = sources.clone().filter_map(<[_]>::first);
+        info.addresses.clear();
+        for addr in self.working.get(&info.public_key).into_iter().chain(firsts).chain(sources.flatten()) {
+            if !info.addresses.contains(addr) {
+                info.addresses.push(*addr);
+            }
+        }
+        if let Some(heard) = self.heard.get(&node_id) {
+            info.http_addr = heard.http_addr.or(info.http_addr);
+            info.relay_url = heard.relay_url.clone().or(info.relay_url);
+        }
+        Some(info)
+    }
+}
