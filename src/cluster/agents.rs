@@ -11,10 +11,10 @@ use aspen_model::{
     AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport, NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
+use aspen_raft::doctor::{self, ClockOffset};
 use async_trait::async_trait;
 
 use super::control_plane::ActorCluster;
-use super::doctor::{self, ClockOffset};
 use super::handler::timeout_of;
 use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;

@@ -12,7 +12,6 @@ mod bundle;
 pub mod connections;
 pub mod control_actor;
 pub mod control_plane;
-mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;

@@ -2,6 +2,8 @@
 //!
 //! Actors' names are global to the process, so each test has node ids of its own. `tests/it/actors.rs` runs real nodes.
 
+mod doctor;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,6 +7,7 @@
 pub mod actor;
 pub mod backend;
 pub mod consensus;
+pub mod doctor;
 pub mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -1,4 +1,6 @@
-//! The timeouts of Raft.
+//! The timeouts of Raft, and those of the network below it.
+
+use std::time::Duration;
 
 /// Timings of the protocol, in milliseconds. They must fit the links between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,5 +24,48 @@ impl RaftTimings {
     /// How long a leader may go without a quorum's acknowledgement before it stops taking writes.
     pub fn quorum_lost_after_ms(&self) -> u64 {
         self.election_timeout_max_ms * 2
+    }
+}
+
+/// How long the transport waits, fit for the kind of link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkTimeouts {
+    /// A connection without a sign of life for this long is dead.
+    pub idle: Duration,
+    /// Time between two signs of life.
+    pub keep_alive: Duration,
+    /// A path (one pair of addresses) without a sign of life for this long is given up.
+    pub path_idle: Duration,
+    /// Setting a connection up, hello included.
+    pub connect: Duration,
+    /// An answer to a heartbeat.
+    pub rpc: Duration,
+    /// The next answer on a stream of appends or the next piece of a snapshot; it includes an fsync.
+    pub stall: Duration,
+}
+
+impl LinkTimeouts {
+    /// For machines in one network.
+    pub fn lan() -> Self {
+        Self {
+            idle: Duration::from_secs(3),
+            keep_alive: Duration::from_secs(1),
+            path_idle: Duration::from_secs(2),
+            connect: Duration::from_secs(3),
+            rpc: Duration::from_secs(1),
+            stall: Duration::from_secs(5),
+        }
+    }
+
+    /// For machines at several sites, and for links over relays.
+    pub fn wan() -> Self {
+        Self {
+            idle: Duration::from_secs(10),
+            keep_alive: Duration::from_secs(2),
+            path_idle: Duration::from_secs(6),
+            connect: Duration::from_secs(10),
+            rpc: Duration::from_secs(4),
+            stall: Duration::from_secs(15),
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! QUIC's timeouts and flow control, for admitted peers and for unknown ones.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+pub use aspen_raft::consensus::timings::LinkTimeouts;
 use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt};
 
 use super::congestion::ByDistance;
@@ -27,49 +27,6 @@ pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 
 /// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
 pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
-
-/// How long the transport waits, fit for the kind of link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkTimeouts {
-    /// A connection without a sign of life for this long is dead.
-    pub idle: Duration,
-    /// Time between two signs of life.
-    pub keep_alive: Duration,
-    /// A path (one pair of addresses) without a sign of life for this long is given up.
-    pub path_idle: Duration,
-    /// Setting a connection up, hello included.
-    pub connect: Duration,
-    /// An answer to a heartbeat.
-    pub rpc: Duration,
-    /// The next answer on a stream of appends or the next piece of a snapshot; it includes an fsync.
-    pub stall: Duration,
-}
-
-impl LinkTimeouts {
-    /// For machines in one network.
-    pub fn lan() -> Self {
-        Self {
-            idle: Duration::from_secs(3),
-            keep_alive: Duration::from_secs(1),
-            path_idle: Duration::from_secs(2),
-            connect: Duration::from_secs(3),
-            rpc: Duration::from_secs(1),
-            stall: Duration::from_secs(5),
-        }
-    }
-
-    /// For machines at several sites, and for links over relays.
-    pub fn wan() -> Self {
-        Self {
-            idle: Duration::from_secs(10),
-            keep_alive: Duration::from_secs(2),
-            path_idle: Duration::from_secs(6),
-            connect: Duration::from_secs(10),
-            rpc: Duration::from_secs(4),
-            stall: Duration::from_secs(15),
-        }
-    }
-}
 
 pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
     let streams = VarInt::from_u32(WIRE_STREAMS_MAX_COUNT);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use aspen_model::{DiskState, Finding, NodeId, Severity};
-use aspen_raft::consensus::observe::join;
 
 use super::topology::{Fault, Node, Outage, Topology, relays_between};
+use crate::consensus::observe::join;
 
 /// Clock offset that is worth a note. Consensus and leases do not compare clocks, but tickets and certificates do.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;

@@ -20,7 +20,7 @@ const HEARD_WITHIN_MS: u64 = 1_500;
 
 /// How far a member's clock is ahead of this node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClockOffset {
+pub struct ClockOffset {
     pub ahead_ms: i64,
     /// The most by which that can be wrong.
     pub error_ms: u64,

@@ -4,17 +4,15 @@
 //! `topology` answers whether a quorum is left after a loss, and `findings` explains why not.
 
 mod findings;
-#[cfg(test)]
-mod tests;
 mod topology;
 
 use aspen_model::{Diagnosis, Loss, Member, MemberCheck, NodeId, NodeView};
 
-pub(crate) use self::topology::ClockOffset;
+pub use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
 
 /// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
-pub(crate) fn diagnose(
+pub fn diagnose(
     own: NodeId,
     members: &[Member],
     answers: &[(NodeView, Option<ClockOffset>)],

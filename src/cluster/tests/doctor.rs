@@ -1,6 +1,6 @@
-use aspen_model::{DiskState, NodeState, PathType, Role};
+use aspen_model::{Diagnosis, DiskState, Member, NodeId, NodeState, NodeView, PathType, Role};
+use aspen_raft::doctor::{ClockOffset, diagnose};
 
-use super::*;
 use crate::test_reports::{healthy, report, vitals};
 
 /// The relay on the machine of node 1.
