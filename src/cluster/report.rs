@@ -3,27 +3,14 @@
 use aspen_model::clock::now_ms;
 use aspen_model::{NodeReport, NodeVitals, PathType, Peer, PeerPath};
 use aspen_raft::backend::ClusterController;
+use aspen_raft::doctor;
 
 use super::agent::Agent;
 use aspen_transport::{Dialer, PeerConnection};
 
 pub(crate) fn of(parts: &Agent) -> NodeReport {
-    let status = parts.cluster.status();
     let mut report = NodeReport {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_s: parts.started.elapsed().as_secs(),
-        state: status.state,
-        detail: status.detail,
-        role: status.role,
-        term: status.term,
-        leader: status.leader,
-        revision: status.revision,
-        last_log_index: status.last_log_index,
-        committed_index: status.committed_index,
-        applied_index: status.applied_index,
-        snapshot_index: status.snapshot_index,
-        lag_entries: 0,
-        disk: status.disk,
         state_bytes: Some(parts.reader.last_file_bytes()),
         log_filter: parts.host.log_filter(),
         peers: paths(&parts.dialer),
@@ -36,6 +23,7 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
             fsync_us: parts.disk.syncs().log_average_us(),
             lag_ms: parts.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
         }),
+        ..doctor::report_of(parts.cluster.status())
     };
     report.count_lag_from(report.committed_index);
     report

@@ -6,17 +6,13 @@
 mod findings;
 mod topology;
 
-use aspen_model::{Diagnosis, Loss, Member, MemberCheck, NodeId, NodeView};
+use aspen_model::{ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView};
 
 pub use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
 
 /// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
-pub fn diagnose(
-    own: NodeId,
-    members: &[Member],
-    answers: &[(NodeView, Option<ClockOffset>)],
-) -> Diagnosis {
+pub fn diagnose(own: NodeId, members: &[Member], answers: &[(NodeView, Option<ClockOffset>)]) -> Diagnosis {
     let topology = Topology::new(own, members, answers);
     let is_available = topology.has_quorum(Outage::default()) && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
@@ -41,6 +37,31 @@ pub fn diagnose(
         losses,
         findings: findings::all(own, &topology),
         members: topology.nodes.iter().map(|node| check(node, members)).collect(),
+    }
+}
+
+/// The part of a member's report that its status has.
+pub fn report_of(status: ClusterStatus) -> NodeReport {
+    NodeReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_s: 0,
+        state: status.state,
+        detail: status.detail,
+        role: status.role,
+        term: status.term,
+        leader: status.leader,
+        revision: status.revision,
+        last_log_index: status.last_log_index,
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        snapshot_index: status.snapshot_index,
+        lag_entries: 0,
+        disk: status.disk,
+        state_bytes: None,
+        log_filter: String::new(),
+        peers: Vec::new(),
+        client_urls: Vec::new(),
+        vitals: None,
     }
 }
 

@@ -15,9 +15,6 @@ use crate::network::{Network, Weather};
 use crate::settings::Settings;
 use crate::world::{World, lock};
 
-/// Pause between two looks at all nodes.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-
 /// Looks between two readings of all states.
 const LOOKS_PER_DIGEST: u64 = 12;
 
@@ -41,7 +38,7 @@ struct Inner {
 impl Cluster {
     /// A cluster without machines.
     pub fn new(world: World, settings: Arc<Settings>) -> Self {
-        let network = Network::new(world.clone());
+        let network = Network::new(world.clone(), settings.link_timeouts());
         *network.weather() = Weather::fair(settings.delay_ms);
         let warden = Handle::current().create_node().name("warden").build();
         let (machines, changing) = (Mutex::default(), tokio::sync::Mutex::default());
@@ -118,7 +115,7 @@ impl Cluster {
             if let Some(running) = machine.running() {
                 return running.cluster;
             }
-            madsim::time::sleep(LOOK_INTERVAL).await;
+            madsim::time::sleep(self.settings().check_interval()).await;
         }
     }
 
@@ -177,7 +174,8 @@ impl Cluster {
         settled.map(|settled| settled.nodes().map(|(id, _)| *id).collect()).unwrap_or_default()
     }
 
-    fn settled(&self) -> Option<Arc<StoredMembership>> {
+    /// The newest membership that some running node knows to be committed.
+    pub fn settled(&self) -> Option<Arc<StoredMembership>> {
         let views = self.views().into_iter();
         views.map(|view| view.settled).max_by_key(|settled| *settled.log_id())
     }
@@ -213,7 +211,7 @@ impl Cluster {
 
     async fn watch(&self) {
         for look in 1.. {
-            madsim::time::sleep(LOOK_INTERVAL).await;
+            madsim::time::sleep(self.settings().check_interval()).await;
             self.look();
             if look % LOOKS_PER_DIGEST == 0 {
                 self.read_states();

@@ -13,7 +13,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
-use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::membership::{RaftCluster, promotion};
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
 use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
@@ -87,6 +87,8 @@ pub struct Running {
     pub raft: RaftHandle,
     /// Operations on the cluster.
     pub cluster: Arc<RaftCluster>,
+    /// Its services.
+    pub services: Services,
     /// Its state.
     pub reader: StateReader,
     freshness: Arc<Freshness>,
@@ -128,6 +130,20 @@ impl Machine {
     /// Its process, if it has come up.
     pub fn running(&self) -> Option<Running> {
         lock(&self.state).running.clone()
+    }
+
+    /// Runs a task in its process, with which it ends. Returns nothing if the process is down or dies.
+    pub async fn in_process<F>(&self, task: impl FnOnce(Running) -> F) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let spawned = Handle::current().get_node(node_name(self.id).as_str())?.spawn(task(self.running()?));
+        spawned.await.ok()
+    }
+
+    /// Sets the bounds of the time that a sync takes, in milliseconds.
+    pub fn set_sync_ms(&self, (from, to): (u64, u64)) {
+        self.disk.set_sync_time(millis(from), millis(to));
     }
 
     /// Whether a process runs or starts.
@@ -311,6 +327,7 @@ impl Machine {
             station: station.clone(),
             raft: raft.clone(),
             cluster: Arc::new(cluster),
+            services: service.clone(),
             reader,
             freshness,
             progress,
@@ -320,6 +337,7 @@ impl Machine {
         let recovering = service.clone();
         tokio::spawn(async move { recovering.replica.recover().await });
         tokio::spawn(timers::campaign(service.replica.clone()));
+        tokio::spawn(promotion::promote(service.clone()));
         let keeper = service.lease_keeper.clone();
         tokio::spawn(async move { keeper.expire().await });
         tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));

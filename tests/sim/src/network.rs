@@ -20,10 +20,10 @@ mod weather;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::consensus::observe;
+use aspen_raft::consensus::timings::LinkTimeouts;
 use aspen_store::testing::planted::{self, Bug};
 use aspen_store::types::LogId;
 use madsim::runtime::{Handle, NodeHandle};
@@ -39,15 +39,6 @@ use crate::world::{World, lock};
 
 /// Where clients are. It is no member of anything.
 pub const CLIENTS: NodeId = NodeId(0);
-
-/// Time to set a connection up.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Time without an answer after which a stream is given up.
-const STALL_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// Time that a stream outlives a cut.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// What a connection is for; each purpose has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +58,7 @@ type Lives = (u64, u64);
 
 struct Inner {
     world: World,
+    timeouts: LinkTimeouts,
     /// Messages on their way belong to no node: they arrive although their sender is gone.
     way: NodeHandle,
     weather: Mutex<Weather>,
@@ -78,9 +70,10 @@ struct Inner {
 
 impl Network {
     /// A network without nodes.
-    pub fn new(world: World) -> Self {
+    pub fn new(world: World, timeouts: LinkTimeouts) -> Self {
         Self(Arc::new(Inner {
             world,
+            timeouts,
             way: Handle::current().create_node().name("network").build(),
             weather: Mutex::default(),
             stations: Mutex::default(),
@@ -157,7 +150,7 @@ impl Network {
         if open.is_some() && open == their_life.map(|life| (own.life(), life)) {
             return Ok(());
         }
-        let dialed = tokio::time::timeout(CONNECT_TIMEOUT, self.dial(&own, to)).await;
+        let dialed = tokio::time::timeout(self.0.timeouts.connect, self.dial(&own, to)).await;
         let dialed = dialed.unwrap_or_else(|_| Err("no connection in time".to_owned()));
         self.count_dial(dialed.is_ok());
         let life = dialed?;

@@ -4,6 +4,7 @@ mod churn;
 mod elections;
 mod hiqlite_flow;
 pub mod liveness;
+mod majority;
 mod mixed;
 mod partitions;
 mod purges;
@@ -21,6 +22,7 @@ pub const ALL: &[Scenario] = &[
     purges::SCENARIO,
     partitions::SCENARIO,
     slow_disks::SCENARIO,
+    majority::SCENARIO,
     sites::SCENARIO,
     short_terms::SCENARIO,
     hiqlite_flow::SCENARIO,

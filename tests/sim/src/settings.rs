@@ -1,6 +1,8 @@
 //! What one run is made of, drawn from its seed by its scenario.
 
-use aspen_raft::consensus::timings::RaftTimings;
+use std::time::Duration;
+
+use aspen_raft::consensus::timings::{LinkTimeouts, RaftTimings};
 use serde::{Deserialize, Serialize};
 
 use crate::nemesis::Fault;
@@ -38,9 +40,26 @@ pub struct Settings {
     pub delay_ms: (u64, u64),
     /// Bounds of the time that a sync takes, in milliseconds.
     pub sync_ms: (u64, u64),
+    /// Whether the network has the real transport's timeouts. Shorter ones fit more faults into a run.
+    #[serde(default)]
+    pub has_real_timeouts: bool,
 }
 
 impl Settings {
+    /// The network's timeouts.
+    pub fn link_timeouts(&self) -> LinkTimeouts {
+        let (real, ms) = (LinkTimeouts::lan(), Duration::from_millis);
+        match self.has_real_timeouts {
+            true => real,
+            false => LinkTimeouts { connect: ms(300), rpc: ms(400), stall: ms(400), idle: ms(2_000), ..real },
+        }
+    }
+
+    /// Pause between two checks of the invariants. It scales with the timeouts, as the length of a run does.
+    pub fn check_interval(&self) -> Duration {
+        self.link_timeouts().stall / 80
+    }
+
     /// The protocol's timings.
     pub fn timings(&self) -> RaftTimings {
         RaftTimings {

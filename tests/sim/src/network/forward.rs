@@ -9,8 +9,11 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::{CONNECT_TIMEOUT, CallError, Handlers, Lane, Network};
+use super::{CallError, Handlers, Lane, Network};
 use aspen_raft::peers::{Acquaintance, Peers};
+
+/// The least time that a forwarded request gets.
+const FORWARD_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 
 /// The way from one node to other members.
 pub struct SimulatedForwarder {
@@ -55,7 +58,7 @@ impl Forwarder for SimulatedForwarder {
         request: ForwardRequest,
         timeout_ms: u64,
     ) -> Result<Result<ForwardReply, ClusterError>, ForwardError> {
-        let limit = Duration::from_millis(timeout_ms).max(CONNECT_TIMEOUT);
+        let limit = Duration::from_millis(timeout_ms).max(FORWARD_TIMEOUT_MIN);
         let way = (self.own, leader, Lane::Forward);
         let answer = self.network.call(way, "forward", &request, limit, serve).await;
         if let Ok(Ok(ForwardReply::Read(reply))) = &answer

@@ -23,7 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::Serve;
-use super::{CallError, Handlers, Lane, Network, STALL_TIMEOUT};
+use super::{CallError, Handlers, Lane, Network};
 
 type RpcError = RPCError<TypeConfig>;
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -104,7 +104,8 @@ impl PeerClient {
         futures::stream::unfold(Some((self, input)), |state| async move {
             let (client, mut input) = state?;
             let request = input.next().await?;
-            let result = client.call(Rpc::Heartbeat, &request, STALL_TIMEOUT, serve_beat).await;
+            let result =
+                client.call(Rpc::Heartbeat, &request, client.network.0.timeouts.rpc, serve_beat).await;
             let goes_on = matches!(result, Ok(Ok(_)));
             Some((result, goes_on.then_some((client, input))))
         })

@@ -12,7 +12,7 @@ use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Handlers, IDLE_TIMEOUT, Lane, Network, decode, encode};
+use super::{Handlers, Lane, Network, decode, encode};
 use crate::invariants::Event;
 use crate::world::World;
 
@@ -51,9 +51,9 @@ impl Network {
         let (node, handlers) = self.arrive(from, to, "snapshot").ok_or("it is gone")?;
         let header: (Vote, SnapshotMeta, u64) =
             decode(&encode(&(vote, snapshot.meta, snapshot.snapshot.len())));
-        let world = self.0.world.clone();
+        let (world, idle) = (self.0.world.clone(), self.0.timeouts.idle);
         node.spawn(async move {
-            answer.send(receive(&world, to, &handlers, header, arriving).await).ok();
+            answer.send(receive(&world, to, &handlers, header, arriving, idle).await).ok();
         });
         let mut pieces = std::pin::pin!(snapshot.snapshot.pieces());
         while let Some(piece) = pieces.next().await {
@@ -79,11 +79,12 @@ async fn receive(
     handlers: &Handlers,
     (vote, meta, len): (Vote, SnapshotMeta, u64),
     mut arriving: mpsc::UnboundedReceiver<Bytes>,
+    idle: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, String> {
     let mut incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     let mut received = 0;
     loop {
-        let piece = tokio::time::timeout(IDLE_TIMEOUT, arriving.recv()).await;
+        let piece = tokio::time::timeout(idle, arriving.recv()).await;
         let piece = piece.map_err(|_| "the leader stopped sending")?.ok_or("the stream was cut")?;
         if piece.is_empty() {
             break;

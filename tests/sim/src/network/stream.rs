@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! A message never overtakes another one of its stream. A stream ends at the first of: both ends are
-//! done, one of them dies, no answer comes for [`super::STALL_TIMEOUT`], the receiver cuts its sender off.
+//! done, one of them dies, no answer comes for the stall timeout, the receiver cuts its sender off.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
 
-use super::{Handlers, IDLE_TIMEOUT, Lane, Network, STALL_TIMEOUT, decode, encode};
+use super::{Handlers, Lane, Network, decode, encode};
 use crate::chance;
 use crate::world::lock;
 
@@ -151,7 +151,7 @@ impl Wire {
             // What is cut is sent again until it gets through, in order.
             let held_since = Instant::now();
             while self.network.weather().is_cut(self.from, self.to) {
-                if held_since.elapsed() > IDLE_TIMEOUT || self.is_over() {
+                if held_since.elapsed() > self.network.0.timeouts.idle || self.is_over() {
                     return;
                 }
                 madsim::time::sleep(HELD_POLL).await;
@@ -215,7 +215,7 @@ pub(super) struct AppendPipe {
 impl AppendPipe {
     /// The next answer; none once all requests are answered and no more will come.
     pub(super) async fn next(&mut self) -> Option<Result<AppendResult, String>> {
-        let idle_since = Instant::now();
+        let (idle_since, stall) = (Instant::now(), self.network.0.timeouts.stall);
         let mut waiting_since = idle_since;
         loop {
             let outstanding = self.sent.load(Ordering::Relaxed) > self.received;
@@ -227,14 +227,14 @@ impl AppendPipe {
             if is_idle {
                 waiting_since = Instant::now();
             }
-            let reason = match tokio::time::timeout(STALL_TIMEOUT / 8, self.results.recv()).await {
+            let reason = match tokio::time::timeout(stall / 8, self.results.recv()).await {
                 Ok(Some(result)) => {
                     self.received += 1;
                     return Some(Ok(decode(&result)));
                 }
                 Ok(None) if !outstanding => return None,
                 Ok(None) => "the peer ended the stream",
-                Err(_) if waiting_since.elapsed() >= STALL_TIMEOUT => "answers stopped coming",
+                Err(_) if waiting_since.elapsed() >= stall => "answers stopped coming",
                 Err(_) => continue,
             };
             self.network.drop_link(self.way.0, self.way.1, Lane::Append);

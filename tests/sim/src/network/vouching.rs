@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use madsim::runtime::Handle;
 
 use super::station::Members;
-use super::{CONNECT_TIMEOUT, Handlers, Lane, Network, STALL_TIMEOUT, node_name};
+use super::{Handlers, Lane, Network, node_name};
 
 impl Network {
     /// Somebody unknown has called a node, or is to be called by it.
@@ -22,7 +22,7 @@ impl Network {
         let Some(node) = Handle::current().get_node(node_name(own).as_str()) else { return };
         let network = self.clone();
         node.spawn(async move {
-            let patience = CONNECT_TIMEOUT + STALL_TIMEOUT;
+            let patience = network.0.timeouts.connect + network.0.timeouts.rpc;
             let answers = station.members().into_iter().map(|member| {
                 let (network, station) = (&network, &station);
                 async move {

@@ -1,6 +1,6 @@
 //! What the links are like right now: delays, losses, cuts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aspen_model::NodeId;
@@ -42,6 +42,14 @@ impl Weather {
         if *faults == 0 {
             self.cuts.remove(&(from, to));
         }
+    }
+
+    /// Ends all faults of the links among some nodes, and those of all links. Other cuts and slow nodes stay.
+    pub fn heal_among(&mut self, nodes: &BTreeSet<NodeId>, delay_ms: (u64, u64)) {
+        let (mut cuts, mut slow) = (std::mem::take(&mut self.cuts), std::mem::take(&mut self.slow));
+        cuts.retain(|(from, to), _| !(nodes.contains(from) && nodes.contains(to)));
+        slow.retain(|node, _| !nodes.contains(node));
+        *self = Self { cuts, slow, ..Self::fair(delay_ms) };
     }
 
     /// Whether nothing passes in a direction.

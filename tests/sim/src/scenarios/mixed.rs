@@ -66,6 +66,7 @@ pub(super) fn settings() -> Settings {
         keep_revisions: chance::one_of(&[20, 100, 100_000]),
         delay_ms: chance::one_of(&[(1, 4), (1, 12), (5, 40)]),
         sync_ms: chance::one_of(&[(1, 3), (1, 10), (5, 30)]),
+        has_real_timeouts: false,
     }
 }
 

@@ -1,0 +1,36 @@
+//! The diagnosis of `aspen doctor` for a simulated cluster whose links all work.
+
+use aspen_model::{ClusterStatus, NodeId, NodeReport, NodeView, PathType, PeerPath};
+use aspen_raft::backend::ClusterController;
+use aspen_raft::doctor::diagnose;
+
+use crate::chance;
+use crate::cluster::Cluster;
+
+/// Whether a random voter says that the cluster survives the loss of any member.
+pub(super) fn calls_safe(cluster: &Cluster) -> bool {
+    let controller = |node: NodeId| Some(cluster.machine(node)?.running()?.cluster);
+    let voters: Vec<_> = cluster.voters().into_iter().filter_map(controller).collect();
+    if voters.is_empty() {
+        return false;
+    }
+    let asked = chance::one_of(&voters);
+    let status = asked.status();
+    let members = status.members.iter().filter_map(|member| controller(member.node_id));
+    let answers: Vec<_> = members.map(|member| (view(member.status()), None)).collect();
+    diagnose(status.node_id, &status.members, &answers).is_fault_tolerant
+}
+
+fn view(status: ClusterStatus) -> NodeView {
+    let path = |node_id| PeerPath {
+        node_id,
+        path_type: Some(PathType::Direct),
+        path: None,
+        rtt_us: None,
+        last_error: None,
+    };
+    let (node_id, peers) =
+        (status.node_id, status.members.iter().map(|member| path(member.node_id)).collect());
+    let report = NodeReport { peers, ..aspen_raft::doctor::report_of(status) };
+    NodeView { node_id, reachable: true, unreachable_since_ms: None, reason: None, report: Some(report) }
+}
