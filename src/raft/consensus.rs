@@ -1,11 +1,15 @@
 //! Starts openraft, observes it, and adds what it lacks.
 
+mod ballots;
 pub(crate) mod catching_up;
 pub(crate) mod check_quorum;
 pub(crate) mod commit_notify;
 pub mod disk_reports;
+pub(crate) mod elections;
 pub mod follower_commit;
+mod follower_replies;
 mod heartbeat_gaps;
+pub mod inbound;
 pub mod install_snapshot;
 pub mod membership;
 pub mod observe;
@@ -16,6 +20,7 @@ pub mod rpc_metrics;
 pub mod snapshot_policy;
 pub mod staleness;
 pub mod start;
+mod timed_log;
 mod timed_network;
 pub mod timings;
 mod voter_logs;

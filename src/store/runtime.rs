@@ -1,12 +1,36 @@
 //! What Raft's tasks, timers and channels run on: Tokio, or the simulation.
 
-/// The runtime of this build.
 #[cfg(not(madsim))]
-pub type Runtime = openraft_rt_tokio::TokioRuntime;
+mod on_tokio;
+
+#[cfg(not(madsim))]
+pub use self::on_tokio::Runtime;
 #[cfg(madsim)]
 pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 
+use std::any::type_name;
 use std::io;
+use std::time::Duration;
+
+use openraft::errors::RPCError;
+use openraft::raft::VoteResponse;
+
+use crate::durability::fsync_monitor::SYNC_STALLED_MS;
+use crate::types::TypeConfig;
+
+/// Time for a voter to finish the sync in progress, and then that of its vote.
+const VOTE_SYNC_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_STALLED_MS);
+
+/// The timeout for a future of openraft whose output is `R`.
+///
+/// openraft 0.10.0-alpha.37 drops a vote request after `election_timeout_min`. It has no setting that lengthens this
+/// without delaying every failover, so the runtime recognizes the request by its output. The router's test
+/// `a_vote_that_takes_longer_than_the_election_timeout_counts` fails if that stops working.
+pub(crate) fn timeout_for<R>(asked: Duration) -> Duration {
+    // `TypeId` would need `R: 'static`, which openraft's trait does not promise.
+    let is_vote = type_name::<R>() == type_name::<Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>>();
+    if is_vote { asked + VOTE_SYNC_TIMEOUT } else { asked }
+}
 
 /// Runs work that may block on a thread where it holds up no task.
 ///

@@ -28,6 +28,8 @@ in_memory!(
     a_minority_elects_nobody_and_commits_nothing,
     a_follower_that_hears_but_cannot_speak_does_not_campaign,
     a_transfer_does_not_wait_for_the_lease,
+    a_failed_transfer_ends_although_no_other_voter_campaigns,
+    a_vote_that_takes_longer_than_the_election_timeout_counts,
     an_election_triggered_on_the_leader_is_ignored,
 );
 
@@ -251,4 +253,28 @@ async fn a_transfer_does_not_wait_for_the_lease(storage: Storage) {
     router.transfer(1, 2).await;
     let lease_ms = u128::from(RouterSettings::new(storage).timings.election_timeout_max_ms);
     assert!(began.elapsed().as_millis() < lease_ms / 4, "{:?}", began.elapsed());
+}
+
+async fn a_failed_transfer_ends_although_no_other_voter_campaigns(storage: Storage) {
+    let mut router = three(storage).await;
+    let service = router.serve(1).await;
+    router.raft(1).runtime_config().elect(true);
+    router.isolate(2);
+    service.transfer.hand_over(Some(NodeId(2))).await.unwrap_err();
+    router
+        .until(1, "it is elected again", |it| it.last_applied.is_some_and(|last| last.leader_id.term > 1))
+        .await;
+    let last = router.write(1, 1).await;
+    router.assert_same_state(&[1, 3], last).await;
+}
+
+async fn a_vote_that_takes_longer_than_the_election_timeout_counts(storage: Storage) {
+    let router = three(storage).await;
+    router.isolate(1);
+    let votes = router.hold(3, RpcKind::Vote);
+    router.raft(2).trigger().elect(false).await.unwrap();
+    router.never(2, 6, "it leads without a vote", |metrics| metrics.state == ServerState::Leader).await;
+    votes.open();
+    let elected = router.until(2, "it leads", |metrics| metrics.state == ServerState::Leader).await;
+    assert_eq!(elected.current_term, 2);
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use aspen_model::NodeId;
+use aspen_raft::consensus::membership::matched_index;
 use aspen_store::types::Vote;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
-use openraft::metrics::WaitError;
 use openraft::{ChangeMembers, ServerState};
 
 use crate::support::by_hand::urgent_vote;
@@ -22,9 +22,7 @@ on_each_storage!(
     a_follower_that_ends_stops_nobody_else,
     a_wiped_follower_comes_back_under_a_new_id,
 );
-in_memory!(a_fresh_node_is_passive);
-#[cfg(debug_assertions)]
-in_memory!(a_leader_stops_rather_than_count_on_a_log_that_is_gone);
+in_memory!(a_fresh_node_is_passive, a_leader_continues_without_a_follower_whose_log_is_gone);
 on_disk!(
     a_node_that_has_just_started_knows_what_it_has,
     a_single_node_is_back_by_itself_with_all_it_had,
@@ -223,20 +221,19 @@ async fn a_wiped_follower_comes_back_under_a_new_id(storage: Storage) {
     assert!(router.metrics(4).membership_config.get_node(&NodeId(3)).is_none());
 }
 
-/// A trap of openraft: a follower that comes back empty under its old id has forgotten what it
-/// acknowledged. A debug build of its leader stops when it notices; it would go on otherwise.
-#[cfg(debug_assertions)]
-async fn a_leader_stops_rather_than_count_on_a_log_that_is_gone(storage: Storage) {
+/// A follower that comes back empty under its old ID has forgotten what it acknowledged.
+async fn a_leader_continues_without_a_follower_whose_log_is_gone(storage: Storage) {
     let mut router = AspenRouter::new(storage);
     router.new_cluster(&[1, 2, 3], &[]).await;
     let last = router.write(1, 3).await;
-    router.await_applied(&[3], last).await;
+    router.until(1, "node 3 acknowledges", |metrics| matched_index(metrics, NodeId(3)) == Some(last)).await;
     router.remove_node(3).await;
     router.add_node(3).await;
-    let ended = router.wait(1).metrics(|metrics| metrics.running_state.is_err(), "it stops").await;
-    assert!(matches!(ended, Ok(_) | Err(WaitError::ShuttingDown)), "{ended:?}");
-    let refused = router.raft(1).client_write(router.next_command()).await.unwrap_err();
-    assert!(matches!(refused, RaftError::Fatal(Fatal::Panicked)), "{refused}");
+    router.until(3, "it hears the leader", |metrics| metrics.current_term == 1).await;
+    router.write(1, 1).await;
+    router.never(3, 5, "its log is refilled", |metrics| metrics.last_log_index.is_some()).await;
+    let last = router.write(1, 1).await;
+    router.assert_same_state(&[1, 2], last).await;
 }
 
 /// A node that has stopped says so to every caller, at once.

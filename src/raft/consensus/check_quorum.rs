@@ -15,27 +15,42 @@ use openraft::alias::InstantOf;
 use openraft::{Instant, ServerState};
 
 use super::observe;
-use super::timings::RaftTimings;
+use super::quorum_clock::QuorumClock;
+use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
 /// How long a leader is silent, in election timeouts. The nodes that heard it need up to two to stand for election, and
 /// one for each further attempt.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 5;
 
+/// Syncs before a follower answers a new leader promptly: one in progress, the leader's vote, a truncation and an append.
+const SYNCS_BEFORE_FIRST_ANSWER_COUNT: u32 = 4;
+
 /// Decides whether one node sends heartbeats.
 #[derive(Debug, Default)]
 pub struct CheckQuorum {
     /// The term in which the node leads, and since when.
     elected: Option<(u64, InstantOf<TypeConfig>)>,
+    /// The last term in which a majority has answered it promptly.
+    established: Option<u64>,
 }
 
 impl CheckQuorum {
     /// Whether the node sends a heartbeat now, if it leads. It must be called once in a heartbeat interval.
-    pub fn allows_heartbeat(&mut self, raft: &RaftHandle, timings: &RaftTimings) -> bool {
+    pub fn allows_heartbeat(
+        &mut self,
+        raft: &RaftHandle,
+        clock: &QuorumClock,
+        timings: &RaftTimings,
+    ) -> bool {
         let (term, answered) = observe::look(raft, |metrics| {
             let needs_others = metrics.membership_config.voter_ids().any(|voter| voter != metrics.id);
             let leads = metrics.state == ServerState::Leader && needs_others;
             let answered = metrics.last_quorum_acked.as_ref().map(|at| Instant::elapsed(&**at));
+            let lease = Duration::from_millis(timings.election_timeout_max_ms);
+            if leads && clock.confirmed_at(metrics).is_some_and(|at| at.elapsed() < lease) {
+                self.established = Some(metrics.current_term);
+            }
             (leads.then_some(metrics.current_term), answered)
         });
         self.elected = term.map(|term| match self.elected {
@@ -44,6 +59,9 @@ impl CheckQuorum {
         });
         let unanswered = self.elected.map(|(_, since)| {
             let since = Instant::elapsed(&since);
+            if self.established != term {
+                return since.saturating_sub(SYNC_TOLERATED * SYNCS_BEFORE_FIRST_ANSWER_COUNT);
+            }
             answered.map_or(since, |answered| answered.min(since))
         });
         unanswered.is_none_or(|unanswered| speaks(unanswered, timings))

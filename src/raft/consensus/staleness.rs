@@ -16,6 +16,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 
 use super::commit_notify::CommitNotify;
+use super::elections::Elections;
 use super::follower_commit::Announced;
 use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
@@ -28,6 +29,8 @@ pub struct Freshness {
     pub quorum: Arc<QuorumClock>,
     /// What this node has to tell its followers while it leads.
     pub(crate) commit_news: Arc<CommitNotify>,
+    /// Its part in the current election or transfer.
+    pub(crate) elections: Arc<Elections>,
     /// How far its followers may have committed.
     pub announced: Announced,
     heard: Mutex<Heard>,
@@ -52,7 +55,7 @@ struct Heard {
 
 impl Freshness {
     /// Listens to a stream of appends on its way to Raft.
-    pub fn listen<S>(
+    pub(super) fn listen<S>(
         self: Arc<Self>,
         raft: &RaftHandle,
         requests: S,

@@ -19,6 +19,7 @@ use openraft::{Config, ConfigError, RaftNetworkFactory, SnapshotPolicy};
 
 use super::read_quorum::Voters;
 use super::staleness::Freshness;
+use super::timed_log::TimedLog;
 use super::timed_network::TimedNetwork;
 use super::timings::RaftTimings;
 use crate::RaftHandle;
@@ -130,9 +131,9 @@ where
 {
     let config = Arc::new(config(settings).validate()?);
     let freshness = Arc::new(Freshness::default());
-    let network =
-        TimedNetwork::new(network, freshness.quorum.clone(), freshness.commit_news.clone(), state.reader());
+    let network = TimedNetwork::new(network, &freshness, state.reader());
     let voters = Voters::over(network.clone(), freshness.quorum.clone());
+    let log = TimedLog { log, elections: freshness.elections.clone() };
     let raft = RaftHandle::new(settings.node_id, config, network, log, state).await?;
     // Until its task has run, Raft's metrics are those of a node without a log: whoever read them would
     // take this one for a new one, or for one that has nothing to recover.

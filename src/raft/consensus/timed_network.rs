@@ -1,11 +1,11 @@
 //! What Aspen adds to each network that Raft uses.
 //!
 //! It times the answers for [`QuorumClock`], has the news of commits travel with entries, answers the probes that a vote has
-//! made needless, and writes a snapshot when a member needs one.
+//! made needless, waits for slow votes, checks the followers' replies, and writes a snapshot when a member needs one.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo, limits};
 use aspen_store::snapshot::SnapshotData;
@@ -24,9 +24,13 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use tokio::time::Instant;
 
 use super::commit_notify::{CommitNotify, with_entries};
+use super::elections::Elections;
+use super::follower_replies::{BadReply, Followers, ReplyCheck, Sent};
 use super::quorum_clock::{Accepted, QuorumClock};
+use super::staleness::Freshness;
 use super::voter_logs::{VoterLog, VoterLogs};
 
 /// No snapshot is written for a member that has not answered within this time.
@@ -41,18 +45,25 @@ pub(crate) struct TimedNetwork<N> {
     network: N,
     clock: Arc<QuorumClock>,
     news: Arc<CommitNotify>,
+    elections: Arc<Elections>,
+    followers: Arc<Followers>,
     voter_logs: Arc<VoterLogs>,
     reader: StateReader,
 }
 
 impl<N> TimedNetwork<N> {
-    pub(crate) fn new(
-        network: N,
-        clock: Arc<QuorumClock>,
-        news: Arc<CommitNotify>,
-        reader: StateReader,
-    ) -> Self {
-        Self { network, clock, news, voter_logs: Arc::default(), reader }
+    pub(crate) fn new(network: N, freshness: &Freshness, reader: StateReader) -> Self {
+        let (clock, news, elections) =
+            (freshness.quorum.clone(), freshness.commit_news.clone(), freshness.elections.clone());
+        Self {
+            network,
+            clock,
+            news,
+            elections,
+            followers: Arc::default(),
+            voter_logs: Arc::default(),
+            reader,
+        }
     }
 
     fn timed<C>(&self, client: C, target: NodeId) -> TimedClient<C> {
@@ -62,6 +73,8 @@ impl<N> TimedNetwork<N> {
             target,
             clock: self.clock.clone(),
             news: None,
+            elections: self.elections.clone(),
+            check: ReplyCheck::new(self.followers.clone(), target),
             log,
             reader: self.reader.clone(),
         }
@@ -97,16 +110,18 @@ pub(crate) struct TimedClient<C> {
     clock: Arc<QuorumClock>,
     /// Absent for heartbeats, which are not to wait.
     news: Option<Arc<CommitNotify>>,
+    elections: Arc<Elections>,
+    check: ReplyCheck,
     log: VoterLog,
     reader: StateReader,
 }
 
 /// The requests of one stream that wait for their answers, which come in the same order.
 #[derive(Default)]
-struct Unanswered(Mutex<VecDeque<(Vote, Instant)>>);
+struct Unanswered(Mutex<VecDeque<Sent>>);
 
 impl Unanswered {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Vote, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Sent>> {
         self.0.lock().expect("no code panics while it holds this lock")
     }
 }
@@ -135,19 +150,29 @@ impl<C: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for TimedClient
                 tokio::time::timeout(Duration::from_millis(limits::STREAM_IDLE_MS), input.next()).await;
             let Ok(Some(first)) = first else { return Ok(futures::stream::empty().boxed()) };
             if let Some(matching) = self.log.matching(&first) {
+                self.check.note_matched(Some(matching));
                 return Ok(futures::stream::iter([Ok(Ok(Some(matching)))]).boxed());
             }
+            if self.news.is_none() {
+                // A heartbeat names the last entry that the follower has acknowledged.
+                self.check.note_matched(first.prev_log_id);
+            }
             let requests = futures::stream::iter([first]).chain(input).inspect(move |request| {
-                sent.lock().push_back((request.vote, Instant::now()));
+                sent.lock().push_back(Sent::now(request));
             });
             let answers = self.client.stream_append(requests, option).await?;
-            let (target, clock) = (self.target, &self.clock);
-            let timed = answers.inspect(move |answer| {
-                let request = unanswered.lock().pop_front();
-                let is_accepted = matches!(answer, Ok(Ok(_) | Err(StreamAppendError::Conflict(_))));
-                if let Some((vote, sent_at)) = request.filter(|_| is_accepted) {
-                    clock.note(target, Accepted { vote, sent_at, took: sent_at.elapsed() });
+            let (target, clock, check) = (self.target, &self.clock, &mut self.check);
+            let timed = answers.map(move |answer| {
+                let (reply, sent) = (answer?, unanswered.lock().pop_front());
+                let sent = sent.ok_or_else(|| check.reject(BadReply::Mismatch))?;
+                check.append(&sent, &reply).map_err(|reply| check.reject(reply))?;
+                if !matches!(reply, Err(StreamAppendError::HigherVote(_))) {
+                    clock.note(
+                        target,
+                        Accepted { vote: sent.vote, sent_at: sent.at, took: sent.at.elapsed() },
+                    );
                 }
+                Ok(reply)
             });
             Ok(timed.boxed())
         }
@@ -167,7 +192,16 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let response = self.client.vote(rpc.clone(), option).await?;
+        self.elections.with_ballots(|ballots| ballots.note_request(self.target, &rpc));
+        // A voter answers after its sync. Asking again is harmless, and also replaces a request that was lost.
+        let response = loop {
+            let began = Instant::now();
+            match self.client.vote(rpc.clone(), option.clone()).await {
+                Err(_) if began.elapsed() >= option.soft_ttl() && self.elections.awaits(&rpc.vote) => {}
+                answer => break answer?,
+            }
+        };
+        self.elections.with_ballots(|ballots| ballots.note_answer(self.target, &rpc, Some(&response)));
         self.log.note_vote(&rpc, &response);
         Ok(response)
     }
@@ -177,7 +211,12 @@ impl<C: NetVote<TypeConfig>> NetVote<TypeConfig> for TimedClient<C> {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.client.pre_vote(rpc, option).await
+        if self.elections.is_in_progress() {
+            return Err(RpcError::Unreachable(Unreachable::from_string("an election is in progress")));
+        }
+        let answer = self.client.pre_vote(rpc.clone(), option).await;
+        self.elections.with_ballots(|ballots| ballots.note_answer(self.target, &rpc, answer.as_ref().ok()));
+        answer
     }
 }
 
@@ -187,6 +226,7 @@ impl<C: NetTransferLeader<TypeConfig>> NetTransferLeader<TypeConfig> for TimedCl
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        self.elections.note_transfer(&req);
         self.client.transfer_leader(req, option).await
     }
 }
@@ -202,7 +242,10 @@ impl<C: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>> NetSnapshot<TypeCo
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if snapshot.snapshot.is_written() {
-            return self.client.full_snapshot(vote, snapshot, cancel, option).await;
+            let last = snapshot.meta.last_log_id;
+            let response = self.client.full_snapshot(vote, snapshot, cancel, option).await?;
+            self.check.snapshot(&vote, last, response.vote).map_err(|reply| self.check.reject(reply))?;
+            return Ok(response);
         }
         if self.clock.has_answered_within(self.target, SNAPSHOT_FOR_ANSWER_WITHIN) {
             tokio::select! {

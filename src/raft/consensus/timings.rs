@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The longest sync with which elections succeed and leaders stay, whatever the timings.
+pub(crate) const SYNC_TOLERATED: Duration = Duration::from_secs(2);
+
 /// Timings of the protocol, in milliseconds. They must fit the links between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimings {

@@ -4,7 +4,8 @@
 //! # Invariants
 //! The leadership is handed to a voter that answers, and to nobody if there is none. A word gets through to it
 //! within `HANDOVER_GREETING_TIMEOUT_MS`, unless that holds for none. Whoever waits for it
-//! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings).
+//! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings), and for
+//! `ELECTION_WAIT` more unless the node is stopping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,9 @@ use crate::consensus::{disk_reports, membership};
 /// Time for the node that is to become the leader to answer a greeting. A slower node is tried after the
 /// others, because writes wait meanwhile.
 const HANDOVER_GREETING_TIMEOUT_MS: u64 = 100;
+
+/// Time for the election that ends a transfer. It takes four syncs until this node knows the winner.
+const ELECTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Transfers this node's leadership.
 #[derive(Clone)]
@@ -48,7 +52,7 @@ impl LeaderTransfer {
                 self.within_reach(best, self.unwell()).await
             }
         };
-        self.hand_over_to(to).await
+        self.hand_over_to(to, ELECTION_WAIT).await
     }
 
     /// Hands over before this node loses its vote, if others can do without it. Returns whether it did.
@@ -69,7 +73,7 @@ impl LeaderTransfer {
         let Some(to) = successor else { return Ok(false) };
         let to = self.within_reach(to, change.remove.clone()).await;
         tracing::info!("node {own} transfers the leadership to node {to} before it is removed as a voter");
-        let handed_over = self.hand_over_to(to).await;
+        let handed_over = self.hand_over_to(to, ELECTION_WAIT).await;
         if let Err(error) = &handed_over {
             tracing::warn!("the leadership transfer failed: {error}");
         }
@@ -84,12 +88,14 @@ impl LeaderTransfer {
         let Some(best) = self.await_successor().await else { return };
         let to = self.within_reach(best, self.unwell()).await;
         let started = Instant::now();
-        match self.hand_over_to(to).await {
+        match self.hand_over_to(to, Duration::ZERO).await {
             Ok(leader) => tracing::info!(
                 "transferred the leadership to node {leader} in {} ms, because this node is stopping",
                 started.elapsed().as_millis()
             ),
-            Err(error) => tracing::warn!("this node stops without a leadership transfer: {error}"),
+            Err(_) => tracing::warn!(
+                "this node stops without a leadership transfer: node {to} did not take over in time"
+            ),
         }
     }
 
@@ -160,19 +166,30 @@ impl LeaderTransfer {
         Ok(())
     }
 
-    async fn hand_over_to(&self, to: NodeId) -> Result<NodeId, ClusterError> {
+    async fn hand_over_to(&self, to: NodeId, election: Duration) -> Result<NodeId, ClusterError> {
         let raft = &self.replica.raft;
         let own = self.replica.node_id();
-        let bound = Duration::from_millis(self.replica.timings.quorum_lost_after_ms());
+        let term = self.replica.term();
         let asked = raft.trigger().transfer_leader(to).await;
         asked.map_err(|fatal| KvError::Stopping { reason: fatal.to_string() })?;
-        let taken = |metrics: &Metrics| metrics.current_leader.is_some_and(|leader| leader != own);
-        match raft.wait(Some(bound)).metrics(taken, "another node leads").await {
-            Ok(metrics) => Ok(metrics.current_leader.unwrap_or(to)),
-            Err(_) => {
-                let reason = format!("node {to} did not become the leader within {} ms", bound.as_millis());
-                Err(ClusterError::NotHandedOver { node_id: own, reason })
-            }
+        // A transfer that fails ends with an election, which this node may win.
+        let timeout = Duration::from_millis(self.replica.timings.quorum_lost_after_ms()) + election;
+        let has_ended = |metrics: &Metrics| {
+            metrics.current_leader.is_some_and(|leader| leader != own || metrics.current_term > term)
+        };
+        match raft
+            .wait(Some(timeout))
+            .metrics(has_ended, "a leader is elected")
+            .await
+            .ok()
+            .and_then(|it| it.current_leader)
+        {
+            Some(leader) if leader != own => Ok(leader),
+            Some(_) => Err(ClusterError::NotHandedOver {
+                node_id: own,
+                reason: format!("node {to} did not become the leader"),
+            }),
+            None => Err(KvError::OutcomeUnknown { waited_ms: super::millis(timeout) }.into()),
         }
     }
 }

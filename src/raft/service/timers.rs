@@ -27,17 +27,23 @@ const HEARTBEATS_OBSERVED_MIN_COUNT: u32 = 50;
 /// Pre-votes in one heartbeat interval. Another voter refuses until its own lease of the leader has ended.
 const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
-/// Sends heartbeats while this node leads a majority, until the replica is dropped.
+/// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
 pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
     let mut check_quorum = CheckQuorum::default();
     while let Some(replica) = replica.upgrade() {
-        let Replica { raft, timings, .. } = &*replica;
+        let Replica { raft, timings, freshness, .. } = &*replica;
         raft.runtime_config().heartbeat(false);
         let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
-        if check_quorum.allows_heartbeat(raft, timings) && leads {
+        if check_quorum.allows_heartbeat(raft, &freshness.quorum, timings) && leads {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();
         }
+        if leads {
+            freshness.elections.end_failed_transfer(raft, timings).await;
+        }
+        freshness
+            .elections
+            .log_failures(timings, if leads { Some(Duration::ZERO) } else { freshness.last_heard() });
         let interval = Duration::from_millis(timings.heartbeat_interval_ms);
         drop(replica);
         tokio::time::sleep(interval).await;

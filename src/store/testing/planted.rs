@@ -73,11 +73,17 @@ pub enum Bug {
     FollowerNotFlushed,
     /// Followers commit by the old voters while the membership changes.
     CommitByOldVoters,
+    /// No leader finishes a joint membership that it did not begin.
+    JointNotFinished,
+    /// A leader waits without end for the target of its transfer.
+    TransferNeverEnds,
+    /// A vote request is abandoned before a slow disk has synced the vote.
+    SlowVoteAbandoned,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 34] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -109,6 +115,9 @@ impl Bug {
         Self::LeaderNotFlushed,
         Self::FollowerNotFlushed,
         Self::CommitByOldVoters,
+        Self::JointNotFinished,
+        Self::TransferNeverEnds,
+        Self::SlowVoteAbandoned,
     ];
 
     /// The bug in a few words.
@@ -145,6 +154,9 @@ impl Bug {
             Self::LeaderNotFlushed => "follower commits what the leader has not flushed",
             Self::FollowerNotFlushed => "follower commits what it has not flushed",
             Self::CommitByOldVoters => "follower commits during a membership change",
+            Self::JointNotFinished => "joint membership not finished",
+            Self::TransferNeverEnds => "failed transfer never ends",
+            Self::SlowVoteAbandoned => "vote on a slow disk abandoned",
         }
     }
 }

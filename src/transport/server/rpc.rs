@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::limits;
-use aspen_raft::consensus::observe;
+use aspen_raft::consensus::{inbound, observe};
 use aspen_store::types::TypeConfig;
 use futures::StreamExt;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
@@ -99,7 +99,9 @@ impl RpcServer {
             RaftRpcMessage::PreVote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
-                    raft.pre_vote(inner.0).await.map_err(|error| error.to_string())
+                    inbound::pre_vote(raft, &handlers.freshness, inner.0)
+                        .await
+                        .map_err(|error| error.to_string())
                 };
                 tx.send(vote.await).await
             }
@@ -157,7 +159,7 @@ async fn append(
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let WithChannels { tx, rx, .. } = request;
-    let disk = handlers.disk;
+    let disk = handlers.disk.clone();
     let requests = futures::stream::unfold(rx, move |mut rx: Requests| {
         let (disk, connection) = (disk.clone(), connection.clone());
         async move {
@@ -183,8 +185,7 @@ async fn append(
     });
     let fits = rollback.history_check(&handlers.raft);
     let requests = requests.take_while(move |request| std::future::ready(fits(request)));
-    let requests = handlers.freshness.listen(&handlers.raft, requests);
-    let mut results = std::pin::pin!(handlers.raft.stream_append(requests));
+    let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(result) = results.next().await {
         let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
         tx.send(result).await.map_err(|error| StreamError::Send(error.to_string()))?;

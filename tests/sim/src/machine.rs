@@ -300,6 +300,7 @@ impl Machine {
         let log_reader = log.reader();
         let log = ObservedLog::new(log, self.id, self.world.clone());
         let Started { raft, freshness, voters } = start::start(&settings, network, log, state).await?;
+        let disk = Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress.clone(), reader.clone()));
         let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),
@@ -310,7 +311,7 @@ impl Machine {
             peers: Arc::new(SimulatedForwarder::new(self.id, self.network.clone())),
             freshness: freshness.clone(),
             voters,
-            disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), progress.clone(), reader.clone())),
+            disk: disk.clone(),
             limits: Default::default(),
         });
         let own = self.peer();
@@ -318,6 +319,7 @@ impl Machine {
         station.open(Handlers {
             raft: raft.clone(),
             inbox,
+            disk,
             service: service.clone(),
             freshness: freshness.clone(),
             reader: reader.clone(),

@@ -27,6 +27,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::LeaderNotFlushed
         | Bug::FollowerNotFlushed
         | Bug::CommitByOldVoters => "sites",
+        Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "majority",
         _ => "mixed",
     }
 }
@@ -49,6 +50,7 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::LeaseTimeNotBegunAnew | Bug::RenewalNotLogged => leases::NEVER_EARLY,
         Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot | Bug::IdleTimesNotLearned => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
+        Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "liveness",
         _ => return None,
     })
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aspen_model::{NodeId, NodeInfo};
+use aspen_raft::consensus::inbound;
 use aspen_raft::consensus::rpc_metrics::Rpc;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::types::{TypeConfig, Vote};
@@ -119,8 +120,7 @@ fn unreachable(reason: &str) -> RpcError {
 fn serve_beat(handlers: Handlers, request: AppendRequest) -> BoxFuture<'static, Answer<AppendResult>> {
     async move {
         let beat = futures::stream::iter([request]);
-        let beat = handlers.freshness.listen(&handlers.raft, beat);
-        let mut results = std::pin::pin!(handlers.raft.stream_append(beat));
+        let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, beat);
         match results.next().await {
             Some(Ok(result)) => Ok(result),
             Some(Err(fatal)) => Err(fatal.to_string()),
@@ -187,7 +187,12 @@ impl NetVote<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.call(Rpc::PreVote, &rpc, option.soft_ttl(), |handlers, rpc| {
-            async move { handlers.raft.pre_vote(rpc).await.map_err(|error| error.to_string()) }.boxed()
+            async move {
+                inbound::pre_vote(&handlers.raft, &handlers.freshness, rpc)
+                    .await
+                    .map_err(|error| error.to_string())
+            }
+            .boxed()
         })
         .await
     }

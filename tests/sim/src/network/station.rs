@@ -10,6 +10,7 @@ use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::service::Services;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
+use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::types::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,8 @@ pub struct Handlers {
     pub freshness: Arc<Freshness>,
     /// How far the node has applied.
     pub reader: StateReader,
+    /// The health of its disk.
+    pub disk: Arc<DiskHealth>,
 }
 
 /// See the module. It lasts as long as one process.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, limits};
+use aspen_raft::consensus::inbound;
 use aspen_store::types::TypeConfig;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -181,8 +182,7 @@ async fn serve_appends(
         network.arrive(from, to, "append")?;
         Some((decode::<AppendRequest>(&message), (arriving, network)))
     });
-    let requests = handlers.freshness.listen(&handlers.raft, requests);
-    let mut results = std::pin::pin!(handlers.raft.stream_append(requests));
+    let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(Ok(result)) = results.next().await {
         answers.send(encode(&result));
     }

@@ -14,19 +14,24 @@ use crate::world::Violation;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow_disks",
-    purpose: "syncs of a second on all followers, under which the leader stays",
+    purpose: "syncs of up to two seconds on all followers, under which the leader stays",
     settings,
     script,
 };
 
 /// How long a sync of a follower takes.
-const SYNC_TIME: (Duration, Duration) = (Duration::from_millis(700), Duration::from_secs(1));
+const SYNC_TIME: (Duration, Duration) = (Duration::from_millis(700), Duration::from_secs(2));
 
 /// Time for the cluster to serve before and after.
 const SERVES_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn settings() -> Settings {
-    Settings { voters: chance::one_of(&[3, 5]), faults: Vec::new(), ..partitions::settings() }
+    Settings {
+        voters: chance::one_of(&[3, 5]),
+        faults: Vec::new(),
+        has_real_timeouts: true,
+        ..partitions::settings()
+    }
 }
 
 fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {

@@ -1,0 +1,118 @@
+//! How the voters answered this node's campaign, so that the log can name the cause of a failed election.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use aspen_store::types::{TypeConfig, Vote};
+use openraft::raft::{VoteRequest, VoteResponse};
+use tokio::time::Instant;
+
+/// The least time between two warnings. A cause that stays the same is not repeated.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The last answer of each voter since this node last had a leader.
+#[derive(Debug, Default)]
+pub(super) struct Ballots {
+    began: Option<Instant>,
+    answers: BTreeMap<NodeId, String>,
+    /// The vote that this node has requested, until it saves another.
+    candidacy: Option<Vote>,
+    last_save: Duration,
+    warned: Option<(String, Instant)>,
+}
+
+impl Ballots {
+    pub(super) fn note_request(&mut self, voter: NodeId, request: &VoteRequest<TypeConfig>) {
+        self.candidacy = Some(request.vote);
+        self.note_answer(voter, request, None);
+    }
+
+    /// Notes the answer to a request for a vote or a pre-vote, or that there was none.
+    pub(super) fn note_answer(
+        &mut self,
+        voter: NodeId,
+        request: &VoteRequest<TypeConfig>,
+        response: Option<&VoteResponse<TypeConfig>>,
+    ) {
+        let answer = match response {
+            None => "does not answer".to_owned(),
+            Some(response) if response.vote_granted => "agrees".to_owned(),
+            Some(response) if response.last_log_id > request.last_log_id => "has a newer log".to_owned(),
+            Some(VoteResponse { vote, .. }) if vote.is_committed() => {
+                format!("still takes node {} for the leader", vote.leader_id().node_id)
+            }
+            Some(_) => "takes part in another election".to_owned(),
+        };
+        self.began.get_or_insert_with(Instant::now);
+        self.answers.insert(voter, answer);
+    }
+
+    pub(super) fn note_saved(&mut self, vote: &Vote, took: Duration) {
+        let (next, save_ms) = (vote.leader_id(), std::mem::replace(&mut self.last_save, took).as_millis());
+        if let Some(lost) = self.candidacy.take().filter(|own| own.leader_id() != next) {
+            tracing::info!(
+                "the election of this node in term {} failed, because node {} campaigned in term {} before a majority had agreed: {}. Saving the vote took {save_ms} ms",
+                lost.leader_id().term,
+                next.node_id,
+                next.term,
+                self.causes()
+            );
+        }
+        if vote.is_committed() {
+            *self = Self::default();
+        }
+    }
+
+    /// The causes, if the campaign has lasted for `after` and they are due for a warning.
+    pub(super) fn lasting_failure(
+        &mut self,
+        after: Duration,
+        last_heard: Option<Duration>,
+        now: Instant,
+    ) -> Option<String> {
+        let lasted = now - self.began?;
+        if last_heard.is_some_and(|unheard| unheard < lasted) {
+            *self = Self::default();
+            return None;
+        }
+        let causes = self.causes();
+        let is_new =
+            self.warned.as_ref().is_none_or(|(said, at)| *said != causes && now - *at >= WARNING_INTERVAL);
+        (lasted >= after && is_new).then(|| self.warned.insert((causes, now)).0.clone())
+    }
+
+    fn causes(&self) -> String {
+        self.answers
+            .iter()
+            .map(|(voter, answer)| format!("node {voter} {answer}"))
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::testing::log_id;
+
+    use super::*;
+
+    #[test]
+    fn a_lasting_failure_is_reported_once_for_each_cause_until_a_leader_is_heard() {
+        let (mut ballots, second) = (Ballots::default(), Duration::from_secs(1));
+        let request = VoteRequest::new(Vote::new(2, NodeId(1)), None);
+        let newer = VoteResponse::new(request.vote, Some(log_id::<TypeConfig>(1, NodeId(2), 5)), false);
+        ballots.note_answer(NodeId(2), &request, Some(&newer));
+        ballots.note_answer(NodeId(3), &request, None);
+        let began = ballots.began.unwrap();
+        let at =
+            |ballots: &mut Ballots, seconds| ballots.lasting_failure(second, None, began + second * seconds);
+        assert_eq!(at(&mut ballots, 0), None);
+        assert_eq!(at(&mut ballots, 1).unwrap(), "node 2 has a newer log, node 3 does not answer");
+        assert_eq!(at(&mut ballots, 20), None);
+        ballots.note_answer(NodeId(2), &request, None);
+        assert_eq!(at(&mut ballots, 21).unwrap(), "node 2 does not answer, node 3 does not answer");
+        ballots.note_answer(NodeId(2), &request, Some(&newer));
+        assert_eq!(ballots.lasting_failure(second, Some(second), began + second * 40), None);
+    }
+}

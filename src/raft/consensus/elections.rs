@@ -1,0 +1,120 @@
+//! Gives an election the time that its syncs take, and ends a leadership transfer that has failed.
+//!
+//! An election takes three syncs in a row before the first heartbeat, and openraft's timers would start the next one
+//! meanwhile. So a node that has saved a vote neither requests nor grants a pre-vote for a multiple of the time that
+//! the save took. On a fast disk that ends long before any timer fires.
+//!
+//! # Invariants
+//! Only openraft counts votes. Nothing here can elect a node.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::NodeId;
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
+use aspen_store::types::{TypeConfig, Vote};
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use tokio::time::Instant;
+
+use super::ballots::Ballots;
+use super::timings::{RaftTimings, SYNC_TOLERATED};
+use crate::RaftHandle;
+
+/// Syncs that may follow this node's: two on another voter whose disk is busy, and then the winner's.
+const SYNCS_AFTER_VOTE_COUNT: u32 = 3;
+
+/// The ID of no member. A vote for it yields to every candidate of its term.
+const NO_CANDIDATE: NodeId = NodeId(0);
+
+/// This node's part in the current election or transfer.
+#[derive(Debug, Default)]
+pub(crate) struct Elections(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    saved: Option<Vote>,
+    in_progress_until: Option<Instant>,
+    /// The transfer that this node began as the leader, and when.
+    transfer: Option<(TransferLeaderRequest<TypeConfig>, Instant)>,
+    ballots: Ballots,
+}
+
+impl Elections {
+    pub(super) fn note_saved(&self, vote: Vote, took: Duration) {
+        let mut state = self.lock();
+        let until = Instant::now() + took.min(SYNC_TOLERATED) * SYNCS_AFTER_VOTE_COUNT;
+        state.in_progress_until = state.in_progress_until.max(Some(until));
+        state.saved = Some(vote);
+        state.ballots.note_saved(&vote, took);
+    }
+
+    /// Whether the election in which this node last voted may still be waiting for disks.
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.lock().in_progress_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Whether answers to this node's request for a vote can still count.
+    pub(super) fn awaits(&self, vote: &Vote) -> bool {
+        #[cfg(madsim)]
+        if planted::has(Bug::SlowVoteAbandoned) {
+            return false;
+        }
+        self.lock().saved.as_ref() == Some(vote)
+    }
+
+    pub(super) fn with_ballots(&self, note: impl FnOnce(&mut Ballots)) {
+        note(&mut self.lock().ballots);
+    }
+
+    /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since a leader spoke.
+    pub(crate) fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
+        if self.is_in_progress() {
+            return;
+        }
+        let after = Duration::from_millis(timings.quorum_lost_after_ms());
+        if let Some(causes) = self.lock().ballots.lasting_failure(after, last_heard, Instant::now()) {
+            tracing::warn!(
+                "elections fail on this node: {causes}. A leader needs a majority of the voters; run `aspen doctor` to see which of them reach each other"
+            );
+        }
+    }
+
+    pub(super) fn note_transfer(&self, request: &TransferLeaderRequest<TypeConfig>) {
+        let transfer = &mut self.lock().transfer;
+        if transfer.as_ref().is_none_or(|(earlier, _)| earlier.from_leader() < request.from_leader()) {
+            *transfer = Some((request.clone(), Instant::now()));
+        }
+    }
+
+    /// Steps down if the target of a transfer has not taken over in time, so that this node can be elected again.
+    ///
+    /// openraft cannot cancel a transfer. Its leader would neither serve nor campaign, although it may have the only
+    /// log that can win.
+    pub(crate) async fn end_failed_transfer(&self, raft: &RaftHandle, timings: &RaftTimings) {
+        #[cfg(madsim)]
+        if planted::has(Bug::TransferNeverEnds) {
+            return;
+        }
+        let timeout_ms = timings.quorum_lost_after_ms();
+        let due =
+            self.lock().transfer.take_if(|(_, began)| began.elapsed() >= Duration::from_millis(timeout_ms));
+        let Some((transfer, _)) = due else { return };
+        let step_down = VoteRequest {
+            vote: Vote::new(transfer.from_leader().leader_id().term + 1, NO_CANDIDATE),
+            last_log_id: transfer.last_log_id().copied(),
+            leadership_transfer: true,
+        };
+        // Raft refuses this if the transfer has led to an election.
+        if raft.vote(step_down).await.is_ok_and(|response| response.vote_granted) {
+            tracing::warn!(
+                "node {} did not take over the leadership within {timeout_ms} ms: this node steps down for a new election",
+                transfer.to_node_id()
+            );
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}

@@ -1,0 +1,212 @@
+//! Checks the replies of followers before openraft sees them.
+//!
+//! openraft asserts that a reply fits its request, and that no follower loses what it has acknowledged. A reply that
+//! breaks this becomes a network error here. The leader continues without that follower, and does not refill its log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_model::NodeId;
+use aspen_store::types::{LogId, TypeConfig, Vote};
+use openraft::errors::Unreachable;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+
+/// The least time between two errors in the log about one follower.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// No cluster reaches this term, and one near the end of the range would overflow.
+const TERM_MAX: u64 = u64::MAX / 2;
+
+/// A request that awaits its reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) vote: Vote,
+    pub(super) at: Instant,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl Sent {
+    pub(super) fn now(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        Self { vote: request.vote, at: Instant::now(), prev, last: last.or(prev) }
+    }
+
+    fn covers(&self, matched: Option<LogId>) -> bool {
+        let index = |id: Option<LogId>| id.map(|id| id.index);
+        let is_before = |one, other| one == other || (one < other && index(one) < index(other));
+        is_before(self.prev, matched) && is_before(matched, self.last)
+    }
+}
+
+/// A reply that openraft must not see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadReply {
+    #[error("has lost log entry {0}, which it had acknowledged")]
+    LostEntry(u64),
+    #[error("sent a reply that does not fit the request")]
+    Mismatch,
+    #[error("reports the impossible vote {0}")]
+    Vote(Vote),
+    #[error("has a later vote for this node")]
+    OwnVote,
+}
+
+/// What the clients of all followers share.
+#[derive(Debug, Default)]
+pub(super) struct Followers(Mutex<BTreeMap<NodeId, Follower>>);
+
+#[derive(Debug, Default)]
+struct Follower {
+    snapshots_count: u64,
+    last_snapshot: Option<LogId>,
+    logged_at: Option<Instant>,
+}
+
+impl Followers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+/// The check of one client's replies. It lasts as long as openraft's record of that follower's progress.
+pub(super) struct ReplyCheck {
+    followers: Arc<Followers>,
+    node_id: NodeId,
+    acknowledged: Option<LogId>,
+    /// Snapshots from before this client, which may have gone to another node with this ID.
+    earlier_snapshots_count: u64,
+}
+
+impl ReplyCheck {
+    pub(super) fn new(followers: Arc<Followers>, node_id: NodeId) -> Self {
+        let earlier_snapshots_count = followers.lock().get(&node_id).map_or(0, |known| known.snapshots_count);
+        Self { followers, node_id, acknowledged: None, earlier_snapshots_count }
+    }
+
+    /// Notes that openraft takes the follower's log to match up to here.
+    pub(super) fn note_matched(&mut self, matched: Option<LogId>) {
+        self.acknowledged = self.acknowledged.max(matched);
+    }
+
+    pub(super) fn append(
+        &mut self,
+        sent: &Sent,
+        reply: &StreamAppendResult<TypeConfig>,
+    ) -> Result<(), BadReply> {
+        match *reply {
+            Ok(matched) if sent.covers(matched) => {
+                self.note_matched(matched);
+                Ok(())
+            }
+            Err(StreamAppendError::HigherVote(higher)) => higher_vote(&sent.vote, higher),
+            Err(StreamAppendError::Conflict(at)) if sent.prev == Some(at) => {
+                let is_lost =
+                    self.acknowledged.max(self.snapshot_sent()).is_some_and(|had| at.index <= had.index);
+                if is_lost { Err(BadReply::LostEntry(at.index)) } else { Ok(()) }
+            }
+            _ => Err(BadReply::Mismatch),
+        }
+    }
+
+    pub(super) fn snapshot(&self, sent: &Vote, last: Option<LogId>, replied: Vote) -> Result<(), BadReply> {
+        if replied > *sent {
+            return higher_vote(sent, replied);
+        }
+        let mut followers = self.followers.lock();
+        let follower = followers.entry(self.node_id).or_default();
+        follower.snapshots_count += 1;
+        follower.last_snapshot = last;
+        Ok(())
+    }
+
+    fn snapshot_sent(&self) -> Option<LogId> {
+        let followers = self.followers.lock();
+        followers
+            .get(&self.node_id)
+            .filter(|known| known.snapshots_count > self.earlier_snapshots_count)?
+            .last_snapshot
+    }
+
+    /// Logs a bad reply, and returns the error that openraft gets instead.
+    pub(super) fn reject(&self, reply: BadReply) -> Unreachable<TypeConfig> {
+        let node_id = self.node_id;
+        // This node may have been elected again since it sent the request.
+        if reply == BadReply::OwnVote {
+            return Unreachable::new(&reply);
+        }
+        // No simulated fault excuses such a reply.
+        if cfg!(madsim) {
+            panic!("node {node_id} {reply}");
+        }
+        let mut followers = self.followers.lock();
+        let logged_at = &mut followers.entry(node_id).or_default().logged_at;
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::error!(
+                peer = %node_id,
+                "node {node_id} {reply}, so the leader continues without it. If its data directory was lost or rolled back, remove it (`aspen member remove {node_id}`) and join it again with an empty one"
+            );
+        }
+        Unreachable::new(&reply)
+    }
+}
+
+/// A later vote for the sender itself would make it lead that term without an election.
+fn higher_vote(sent: &Vote, higher: Vote) -> Result<(), BadReply> {
+    let (own, other) = (sent.leader_id(), higher.leader_id());
+    if higher <= *sent || other.term >= TERM_MAX {
+        return Err(BadReply::Vote(higher));
+    }
+    if other.node_id == own.node_id { Err(BadReply::OwnVote) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::testing::log_id;
+
+    use super::*;
+
+    fn id(term: u64, index: u64) -> LogId {
+        log_id::<TypeConfig>(term, NodeId(1), index)
+    }
+
+    fn sent() -> Sent {
+        Sent {
+            vote: Vote::new_committed(3, NodeId(1)),
+            at: Instant::now(),
+            prev: Some(id(1, 5)),
+            last: Some(id(3, 9)),
+        }
+    }
+
+    #[test]
+    fn a_reply_must_fit_its_request() {
+        let fits = |reply| ReplyCheck::new(Arc::default(), NodeId(2)).append(&sent(), &reply).is_ok();
+        assert!([id(1, 5), id(2, 7), id(3, 9)].into_iter().all(|matched| fits(Ok(Some(matched)))));
+        assert!(
+            ![id(1, 4), id(3, 10), id(2, 99), id(4, 7)].into_iter().any(|matched| fits(Ok(Some(matched))))
+        );
+        assert!(!fits(Ok(None)));
+        assert_eq!([5, 4].map(|index| fits(Err(StreamAppendError::Conflict(id(1, index))))), [true, false]);
+        let votes = [(4, 2), (2, 2), (4, 1), (u64::MAX, 2)]
+            .map(|(term, node)| Vote::new_committed(term, NodeId(node)));
+        assert_eq!(
+            votes.map(|vote| fits(Err(StreamAppendError::HigherVote(vote)))),
+            [true, false, false, false]
+        );
+    }
+
+    #[test]
+    fn a_conflict_in_acknowledged_entries_or_snapshots_is_a_loss() {
+        let (followers, conflict) = (Arc::<Followers>::default(), Err(StreamAppendError::Conflict(id(1, 5))));
+        let client = || ReplyCheck::new(followers.clone(), NodeId(2));
+        let (mut by_entries, mut by_snapshot) = (client(), client());
+        by_entries.append(&sent(), &Ok(sent().last)).unwrap();
+        assert_eq!(by_entries.append(&sent(), &conflict), Err(BadReply::LostEntry(5)));
+        client().snapshot(&sent().vote, sent().prev, sent().vote).unwrap();
+        assert_eq!(by_snapshot.append(&sent(), &conflict), Err(BadReply::LostEntry(5)));
+        assert_eq!(client().append(&sent(), &conflict), Ok(()), "a new replication begins with a search");
+    }
+}

@@ -1,0 +1,69 @@
+//! Elections on slow disks, and elections that fail.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::json;
+
+use super::{temporary_directory, wait_for_log};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::{PATIENCE, wait_within};
+
+/// Delays each sync by two seconds while the file that `SLOW_WHILE` names exists.
+const SLOW_SYNCS: &str = r#"
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+static int delayed(long call, int fd) {
+    if (access(getenv("SLOW_WHILE"), F_OK) == 0) sleep(2);
+    return syscall(call, fd);
+}
+int fsync(int fd) { return delayed(SYS_fsync, fd); }
+int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
+"#;
+
+fn build_slow_syncs(dir: &Path) -> PathBuf {
+    let (source, library) = (dir.join("slow.c"), dir.join("slow.so"));
+    std::fs::write(&source, SLOW_SYNCS).unwrap();
+    assert!(
+        Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .args([&library, &source])
+            .status()
+            .unwrap()
+            .success()
+    );
+    library
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_is_elected_when_each_sync_takes_two_seconds() {
+    let dir = temporary_directory();
+    let (library, slow) = (build_slow_syncs(dir.path()), dir.path().join("slow"));
+    let node = |id| {
+        let node = Node::new(id, dir.path(), &[]).with_env("LD_PRELOAD", library.to_str().unwrap());
+        node.with_env("SLOW_WHILE", slow.to_str().unwrap())
+    };
+    let nodes = (1..=3).map(node).collect();
+    let mut three = Cluster::form(dir, nodes).await;
+    let leader = three.leader().await;
+    three.nodes.iter().for_each(|node| node.put("before", "kept"));
+    std::fs::write(slow, "").unwrap();
+    three.nodes.remove(leader).kill();
+
+    let survivor = &three.nodes[0];
+    wait_within(3 * PATIENCE, "two of three voters take a write", || {
+        survivor.try_post("/v3/kv/put", &json!({"key": "a2V5"})).is_ok_and(|answer| answer.status == 200)
+    });
+    wait_for_log(survivor, &["a write to the log took", "storage is slow"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_is_not_elected_logs_the_cause() {
+    let mut two = Cluster::start(2, &[]).await;
+    let index = two.leader().await;
+    let mut leader = two.nodes.remove(index);
+    leader.kill();
+    wait_for_log(&two.nodes[0], &["elections fail", &format!("node {} does not answer", leader.id)]);
+}
