@@ -109,8 +109,8 @@ impl NodeAgents for Agents {
     }
 
     async fn diagnose(&self) -> Result<Diagnosis, AgentError> {
-        let status = self.cluster.status();
-        Ok(doctor::diagnose(status.node_id, &status.members, &self.poll(&status).await))
+        let (status, joint_voters) = (self.cluster.status(), self.cluster.joint_voters());
+        Ok(doctor::diagnose(status.node_id, &status.members, &joint_voters, &self.poll(&status).await))
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

@@ -280,7 +280,9 @@ async fn lead(
 /// A control call in a few words, without secrets. Returns `None` for any other request.
 fn describe(request: &ForwardRequest) -> Option<String> {
     Some(match request {
-        ForwardRequest::AddLearner(peer) => format!("add learner {}", peer.node_id),
+        ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
+            format!("add learner {}", peer.node_id)
+        }
         ForwardRequest::ChangeMembership(change) => change.to_string(),
         ForwardRequest::IssueTicket { hash, .. } => format!("issue ticket {}", TicketId::of(hash)),
         ForwardRequest::RevokeTicket { id } => format!("revoke ticket {id}"),

@@ -71,8 +71,8 @@ impl Actor for RaftActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             RaftMessage::Change(operation, reply) => {
-                // The leader tries this one every second while it fails, and logs its success.
-                if !matches!(*operation, Operation::NoteAddresses(_)) {
+                // The leader repeats the others while they fail, and logs their success.
+                if operation.is_requested() {
                     tracing::info!("the Raft actor takes a membership change: {operation}");
                 }
                 state.sequencer.begin(*operation, reply);

@@ -1,5 +1,6 @@
 //! The two interfaces that a control backend implements and that the HTTP API consumes.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use aspen_model::{
@@ -42,6 +43,16 @@ pub trait ClusterController: Send + Sync + 'static {
 
     /// The cluster as this node sees it, at once and without asking others.
     fn status(&self) -> ClusterStatus;
+
+    /// Whether this node is to become a voter, and the cluster cannot count on its vote yet.
+    fn awaits_vote(&self) -> bool {
+        false
+    }
+
+    /// The old and the new voters while the membership is joint, and otherwise nothing.
+    fn joint_voters(&self) -> Vec<BTreeSet<NodeId>> {
+        Vec::new()
+    }
 
     /// The cluster that this node belongs to, once it does, on a backend that gives clusters an id. As long as
     /// the process lives it is never another one.

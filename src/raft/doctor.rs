@@ -6,14 +6,21 @@
 mod findings;
 mod topology;
 
+use std::collections::BTreeSet;
+
 use aspen_model::{ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView};
 
 pub use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
 
 /// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
-pub fn diagnose(own: NodeId, members: &[Member], answers: &[(NodeView, Option<ClockOffset>)]) -> Diagnosis {
-    let topology = Topology::new(own, members, answers);
+pub fn diagnose(
+    own: NodeId,
+    members: &[Member],
+    joint_voters: &[BTreeSet<NodeId>],
+    answers: &[(NodeView, Option<ClockOffset>)],
+) -> Diagnosis {
+    let topology = Topology::new(own, members, joint_voters, answers);
     let is_available = topology.has_quorum(Outage::default()) && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
     let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });

@@ -68,6 +68,13 @@ pub enum ForwardRequest {
     /// From the leader of three voters to the other two: it has flushed its log up to this entry of its own term. It needs
     /// cluster version 3.
     LeaderFlushed(LogId),
+    /// Add a learner, and record that it replaces a member. It needs cluster version 4.
+    AddSuccessor {
+        /// The member that is to leave.
+        old: NodeId,
+        /// The learner.
+        new: Peer,
+    },
 }
 
 impl ForwardRequest {
@@ -75,6 +82,7 @@ impl ForwardRequest {
     pub fn is_control_call(&self) -> bool {
         match self {
             Self::AddLearner(_)
+            | Self::AddSuccessor { .. }
             | Self::ChangeMembership(_)
             | Self::IssueTicket { .. }
             | Self::Join(_)
@@ -150,7 +158,9 @@ impl ForwardReply {
                 matches!(self, Self::LeasesRenewed(times) if times.len() == ids.len())
             }
             ForwardRequest::LeaseTime(_) => matches!(self, Self::LeaseTime(_)),
-            ForwardRequest::AddLearner(_) | ForwardRequest::ChangeMembership(_) => {
+            ForwardRequest::AddLearner(_)
+            | ForwardRequest::AddSuccessor { .. }
+            | ForwardRequest::ChangeMembership(_) => {
                 matches!(self, Self::Membership(_))
             }
             ForwardRequest::IdleLeases => matches!(self, Self::IdleLeases(_)),

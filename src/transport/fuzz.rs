@@ -155,7 +155,7 @@ fn forwarded(request: &ForwardRequest) {
             fuzz::request(proposal);
         }
         // Where it says that it is, is where it will be looked for.
-        ForwardRequest::AddLearner(peer) => {
+        ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
             endpoint_addr(&peer.info);
         }
         ForwardRequest::Read(LeaderRead::Begin { query, .. }) => {

@@ -4,6 +4,7 @@ mod elections;
 mod founder;
 mod join;
 mod priority;
+mod readiness;
 mod removal;
 mod rollback;
 mod static_start;

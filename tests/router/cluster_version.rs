@@ -45,7 +45,7 @@ async fn with_an_old_learner(storage: Storage) -> (AspenRouter, Vec<AbortOnDropH
     let mut looked_after = Vec::new();
     for id in [1, 2, 3] {
         let service = router.serve(id).await;
-        looked_after.push(AbortOnDropHandle::new(tokio::spawn(promotion::promote(service))));
+        looked_after.push(AbortOnDropHandle::new(tokio::spawn(reconciler::reconcile(service))));
     }
     // What is recorded of each member, away or not, is known on all of them.
     let programs = [1, 2, 3, 4].map(|id| (NodeId(id), ClusterVersion(if id == 4 { OLD } else { NEW })));

@@ -48,7 +48,9 @@ impl Check {
         use NodeState::{DiskExhausted, NoLeader, Recovering, Removed, Serving, WaitingForInit};
         let status = shared.api.cluster.status();
         let serializable = match (self, status.state) {
-            (Self::NonLearner, _) if status.role == Role::Learner => return Err("the member is a learner"),
+            (Self::NonLearner, _) if status.role == Role::Learner || shared.api.cluster.awaits_vote() => {
+                return Err("the member is a learner");
+            }
             // A node that finds corruption exits.
             (Self::NonLearner | Self::DataCorruption, _) => return Ok(()),
             (Self::LiveRead, WaitingForInit | Recovering | NoLeader | DiskExhausted | Removed) => {
@@ -79,8 +81,11 @@ pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -
     if excluded.is_empty() && values(uri, "verbose").next().is_none() {
         return None;
     }
-    // Learners serve all requests, so they are ready.
-    let is_wanted = |check: &&Check| **check != Check::NonLearner && !excluded.contains(&check.name());
+    // Permanent learners serve all requests, so they are ready.
+    let awaits_vote =
+        shared.api.cluster.status().state == NodeState::Serving && shared.api.cluster.awaits_vote();
+    let is_wanted =
+        |check: &&Check| (awaits_vote || **check != Check::NonLearner) && !excluded.contains(&check.name());
     let wanted: Vec<Check> = checks.iter().filter(is_wanted).copied().collect();
     Some(answer(shared, &wanted, uri).await)
 }

@@ -47,13 +47,13 @@ pub(crate) async fn ready_check(State(shared): State<Arc<Shared>>, Named(name): 
     checks::one(&shared, checks::READY, &name, &uri).await
 }
 
-/// The node takes reads and writes. It needs no token, so it says no more than the state's name.
+/// The node takes reads and writes, and votes if it is to. It needs no token, so it says no more than the state's name.
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     if let Some(checked) = checks::all_if_asked(&shared, checks::READY, &uri).await {
         return checked;
     }
     let state = shared.api.cluster.status().state;
-    let ready = state == NodeState::Serving;
+    let ready = state == NodeState::Serving && !shared.api.cluster.awaits_vote();
     (serving(ready), Json(json!({ "ready": ready, "state": state }))).into_response()
 }
 

@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use aspen_model::{Diagnosis, DiskState, Member, NodeId, NodeState, NodeView, PathType, Role};
 use aspen_raft::doctor::{ClockOffset, diagnose};
 
@@ -8,6 +10,7 @@ const RELAY: &str = "http://192.0.2.1:4602/";
 
 struct Cluster {
     members: Vec<Member>,
+    joint_voters: Vec<BTreeSet<NodeId>>,
     views: Vec<NodeView>,
     clock: Option<ClockOffset>,
 }
@@ -27,7 +30,12 @@ impl Cluster {
             supports_version: None,
         };
         let count = voters + learners;
-        Self { members: (1..=count).map(member).collect(), views: healthy(count.into()), clock: None }
+        Self {
+            members: (1..=count).map(member).collect(),
+            views: healthy(count.into()),
+            joint_voters: Vec::new(),
+            clock: None,
+        }
     }
 
     fn view(&mut self, id: usize) -> &mut NodeView {
@@ -51,7 +59,7 @@ impl Cluster {
 
     fn diagnose(&self) -> Diagnosis {
         let answers: Vec<_> = self.views.iter().map(|view| (view.clone(), self.clock)).collect();
-        diagnose(NodeId(1), &self.members, &answers)
+        diagnose(NodeId(1), &self.members, &self.joint_voters, &answers)
     }
 
     /// Checks the losses that are not survived, and the codes of the findings.
@@ -65,6 +73,18 @@ impl Cluster {
         assert_eq!(diagnosis.findings.iter().map(|finding| &finding.code).collect::<Vec<_>>(), codes);
         assert_eq!(diagnosis.is_fault_tolerant, fatal.is_empty() && diagnosis.is_available);
     }
+}
+
+#[test]
+fn a_joint_membership_needs_both_majorities() {
+    let joint_voters = [2, 3].map(|count| (1..=count).map(NodeId).collect()).into();
+    let cluster = Cluster { joint_voters, ..Cluster::new(3, 0) };
+    cluster.expect(&["1", "2"], &["joint_membership"]);
+    assert!(
+        cluster.diagnose().findings[0]
+            .message
+            .ends_with("old voters (1, 2) and one of the new voters (1, 2, 3)")
+    );
 }
 
 #[test]

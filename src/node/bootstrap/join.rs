@@ -16,6 +16,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_store::disk::Disk;
 use aspen_store::metadata::{Metadata, MetadataError};
+use aspen_store::state::StateReader;
 use aspen_store::wal::{DiskLog, LOG_DIR, OpenLogError};
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::join::{self, JoinError, JoinRequest, Welcomed};
@@ -181,9 +182,15 @@ impl ComeIn {
 
     /// Asks to be made a member until this node is one. A refusal is said and asked again: the node has its
     /// id, and whoever runs the cluster may yet let it in.
-    pub(crate) async fn become_member(self, dialer: Dialer, raft: RaftHandle, metadata: Metadata) {
+    pub(crate) async fn become_member(
+        self,
+        dialer: Dialer,
+        raft: RaftHandle,
+        reader: StateReader,
+        metadata: Metadata,
+    ) {
         let mut said = String::new();
-        while !observe::look(&raft, observe::is_initialized) {
+        while !has_joined(&raft, &reader, &metadata) {
             let mut members: Vec<Peer> = dialer.book().all();
             let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
             let named = self.ticket.members.iter().filter(|peer| !known.contains(&peer.info.public_key));
@@ -201,6 +208,12 @@ impl ComeIn {
             tokio::time::sleep(Duration::from_millis(JOIN_RETRY_INTERVAL_MS)).await;
         }
     }
+}
+
+/// Whether a committed entry has added this node. Having a log is not enough: a new leader may discard that entry.
+fn has_joined(raft: &RaftHandle, reader: &StateReader, metadata: &Metadata) -> bool {
+    observe::look(raft, |metrics| metrics.committed_membership_config.get_node(&metrics.id).is_some())
+        || reader.former_members().is_ok_and(|former| former.contains(&metadata.public_key()))
 }
 
 fn say_once(said: &mut String, error: &JoinError) {

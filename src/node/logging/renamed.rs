@@ -54,8 +54,12 @@ const MODULES: &[(&str, &[&str])] = &[
         &["aspen::kv::service::whereabouts", "aspen_raft::service::whereabouts"],
     ),
     (
-        "aspen_raft::service::membership::promotion",
-        &["aspen::kv::service::join", "aspen_raft::service::join"],
+        "aspen_raft::service::membership::reconciler",
+        &[
+            "aspen::kv::service::join",
+            "aspen_raft::service::join",
+            "aspen_raft::service::membership::promotion",
+        ],
     ),
     (
         "aspen_raft::service::reconfiguration::join",

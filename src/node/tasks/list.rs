@@ -9,7 +9,7 @@ use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{monitor, reclaim};
-use aspen_raft::service::membership::{RaftCluster, promotion, removal};
+use aspen_raft::service::membership::{RaftCluster, reconciler, removal};
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
 use aspen_transport::connection::left_on_relay::move_off_relay;
@@ -102,7 +102,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("standby-connections", *started, |started| standby::keep_open(started.raft, started.dialer));
-    tasks.keep("promotion", *services, promotion::promote);
+    tasks.keep("promotion", *services, reconciler::reconcile);
     let placing = (started.raft.clone(), (*services).clone(), member.api.agents.clone());
     tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
         placement::keep(&raft, &services, &*agents).await;
@@ -121,8 +121,8 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     if let Some(come_in) = resources.come_in.clone() {
         let metadata = resources.metadata.clone();
-        tasks.once("come-in", *started, move |StartedRaft { dialer, raft, .. }| {
-            come_in.clone().become_member(dialer, raft, metadata.clone())
+        tasks.once("come-in", *started, move |StartedRaft { dialer, raft, reader, .. }| {
+            come_in.clone().become_member(dialer, raft, reader, metadata.clone())
         });
     }
     if let Some(start) = static_start {

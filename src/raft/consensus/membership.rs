@@ -74,6 +74,7 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
 /// [`ClusterError::NoVoters`], [`ClusterError::UnknownNode`], [`ClusterError::CatchingUp`] or
 /// [`ClusterError::Unreachable`] for a new voter that is not caught up, and those of losing the leadership.
 pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<MembershipChanged, ClusterError> {
+    finish_joint(raft).await?;
     let checked = observe::metrics(raft);
     let voters = ensure_possible(raft, &change).await?;
     if voters.is_none() && change.remove.is_empty() {
@@ -86,6 +87,23 @@ pub async fn change(raft: &RaftHandle, change: MembershipChange) -> Result<Membe
     changed.map_err(|error| if now == before { error } else { undecided(error) })
 }
 
+/// Leaves a joint membership for its new voters, if there is one. The other voters become learners.
+///
+/// # Errors
+/// Those of losing the leadership, or [`ClusterError::ChangeInProgress`] until the joint membership is committed.
+pub async fn finish_joint(raft: &RaftHandle) -> Result<MembershipChanged, ClusterError> {
+    let metrics = observe::metrics(raft);
+    if metrics.membership_config.get_joint_config().len() <= 1 {
+        return Ok(current(&metrics));
+    }
+    within_bound(raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true)).await
+}
+
+/// The voters, or the new ones of a joint membership.
+pub(crate) fn newest_voters(metrics: &Metrics) -> BTreeSet<NodeId> {
+    metrics.membership_config.get_joint_config().last().cloned().unwrap_or_default()
+}
+
 /// Refuses a change that would fail, or leave too few voters that answer. Returns the new voters if they change.
 ///
 /// # Errors
@@ -95,7 +113,7 @@ pub async fn ensure_possible(
     change: &MembershipChange,
 ) -> Result<Option<BTreeSet<NodeId>>, ClusterError> {
     let metrics = observe::metrics(raft);
-    let current_voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
+    let current_voters = newest_voters(&metrics);
     let voters = change.voters_after(&current_voters);
 
     if voters.is_empty() {

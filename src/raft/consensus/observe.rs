@@ -1,5 +1,6 @@
 //! What a node's Raft metrics say: who leads, whether a quorum follows, how far it has got.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_model::{NodeId, Role};
@@ -91,6 +92,24 @@ pub fn is_initialized(metrics: &Metrics) -> bool {
 /// The voters, some of them twice during a change. Unlike openraft's `voter_ids`, this allocates nothing.
 fn voters(metrics: &Metrics) -> impl Iterator<Item = NodeId> {
     metrics.membership_config.membership().get_joint_config().iter().flatten().copied()
+}
+
+/// The old and the new voters until the end of a joint membership is committed, and otherwise nothing.
+pub fn joint_voters(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
+    let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+    memberships
+        .into_iter()
+        .map(|it| &it.get_joint_config()[..])
+        .find(|sets| sets.len() > 1)
+        .unwrap_or_default()
+}
+
+/// Describes a joint membership of these sets of voters, if there are any.
+pub fn describe_joint(sets: &[BTreeSet<NodeId>]) -> Option<String> {
+    let [old, new] = [sets.first()?, sets.last()?].map(|voters| join(voters.iter().copied()));
+    Some(format!(
+        "the membership is joint: a write needs a majority of the old voters ({old}) and one of the new voters ({new})"
+    ))
 }
 
 /// The node's part in the cluster.

@@ -3,8 +3,8 @@
 //! On a node they pass the Raft actor, which owns the [`Sequencer`]. The simulation calls the sequencer directly.
 //!
 //! # Invariants
-//! - One operation runs at a time; a second one is refused at once. The node also records changed addresses by itself. An
-//!   operation waits for that instead of being refused.
+//! - One operation runs at a time; a second one is refused at once. The node also records changed addresses and
+//!   finishes a joint membership by itself. An operation waits for that instead of being refused.
 //! - An operation that has begun goes on when its caller gives up.
 
 use std::fmt;
@@ -38,6 +38,8 @@ pub enum Operation {
     Change(MembershipChange),
     /// Records the addresses of members.
     NoteAddresses(Vec<Peer>),
+    /// Leaves a joint membership for its new voters.
+    FinishJoint,
 }
 
 /// The membership after an operation, or why it was refused.
@@ -47,6 +49,11 @@ pub type OperationResult = Result<MembershipChanged, ClusterError>;
 pub type OperationReply = oneshot::Sender<OperationResult>;
 
 impl Operation {
+    /// Whether a caller asked for it. The leader repeats the others until they succeed.
+    pub(crate) fn is_requested(&self) -> bool {
+        !matches!(self, Self::NoteAddresses(_) | Self::FinishJoint)
+    }
+
     async fn apply(self, raft: &RaftHandle) -> OperationResult {
         match self {
             Self::Init { own, others } => {
@@ -56,6 +63,7 @@ impl Operation {
             Self::AddLearner(peer) => membership::add_learner(raft, peer).await,
             Self::Change(change) => membership::change(raft, change).await,
             Self::NoteAddresses(peers) => membership::note_addresses(raft, peers).await,
+            Self::FinishJoint => membership::finish_joint(raft).await,
         }
     }
 }
@@ -67,6 +75,7 @@ impl fmt::Display for Operation {
             Self::AddLearner(peer) => write!(f, "add learner {}", peer.node_id),
             Self::Change(change) => change.fmt(f),
             Self::NoteAddresses(_) => f.write_str("record addresses"),
+            Self::FinishJoint => f.write_str("finish the joint membership"),
         }
     }
 }
@@ -88,7 +97,7 @@ impl Sequencer {
 
     /// Starts an operation in a task of its own, or refuses it because another one is in progress. It does not wait.
     pub fn begin(&self, operation: Operation, reply: OperationReply) {
-        let is_requested = !matches!(operation, Operation::NoteAddresses(_));
+        let is_requested = operation.is_requested();
         let lock = if is_requested { &self.requested } else { &self.change };
         let Ok(permit) = lock.clone().try_lock_owned() else {
             reply.send(Err(ClusterError::ChangeInProgress)).ok();

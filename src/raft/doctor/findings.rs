@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aspen_model::{DiskState, Finding, NodeId, Severity};
 
 use super::topology::{Fault, Node, Outage, Topology, relays_between};
-use crate::consensus::observe::join;
+use crate::consensus::observe::{describe_joint, join};
 
 /// Clock offset that is worth a note. Consensus and leases do not compare clocks, but tickets and certificates do.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
@@ -29,7 +29,7 @@ pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     findings.extend(availability(own, topology));
-    findings.extend(voter_count(topology));
+    findings.extend(joint_membership(topology).or_else(|| voter_count(topology)));
     findings.extend(topology.nodes.iter().filter_map(|node| health(own, node)));
     findings.extend(relays(topology));
     findings.extend(unused_relays(topology));
@@ -49,9 +49,12 @@ fn finding(severity: Severity, code: &str, message: String, action: impl Into<St
 fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
     if !topology.has_quorum(Outage::default()) {
         let (needed, voters) = (topology.majority(), topology.voters().count());
-        let message = format!(
-            "a quorum is {needed} of {voters} voters, and node {own} finds fewer that are healthy and reach each other"
-        );
+        let quorum = match topology.joint_voters {
+            [] => format!("{needed} of {voters} voters"),
+            _ => "a majority of both the old and the new voters".to_owned(),
+        };
+        let message =
+            format!("a quorum is {quorum}, and node {own} finds fewer that are healthy and reach each other");
         let action = "ask another member with --addr, in case only this one is cut off. If a majority is permanently lost, see `aspen-node recover --help`";
         return Some(finding(Severity::Critical, "no_quorum", message, action));
     }
@@ -61,6 +64,11 @@ fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
             "wait for the election. If it lasts, look for packet loss, overloaded CPUs and slow disks";
         finding(Severity::Critical, "no_leader", message, action)
     })
+}
+
+fn joint_membership(topology: &Topology<'_>) -> Option<Finding> {
+    let action = "start the voters that are down, and stop no other. The leader completes the change once both majorities run, unless it still needs an upgrade";
+    Some(finding(Severity::Warning, "joint_membership", describe_joint(topology.joint_voters)?, action))
 }
 
 fn voter_count(topology: &Topology<'_>) -> Option<Finding> {

@@ -103,10 +103,17 @@ pub(super) struct Outage<'a> {
 /// The members, by ID.
 pub(super) struct Topology<'a> {
     pub nodes: Vec<Node<'a>>,
+    /// The sets of voters of a joint membership, each of which needs its majority.
+    pub joint_voters: &'a [BTreeSet<NodeId>],
 }
 
 impl<'a> Topology<'a> {
-    pub fn new(own: NodeId, members: &'a [Member], answers: &'a [(NodeView, Option<ClockOffset>)]) -> Self {
+    pub fn new(
+        own: NodeId,
+        members: &'a [Member],
+        joint_voters: &'a [BTreeSet<NodeId>],
+        answers: &'a [(NodeView, Option<ClockOffset>)],
+    ) -> Self {
         let has_path = |from: NodeId, to: NodeId| {
             let report = answers
                 .iter()
@@ -130,11 +137,13 @@ impl<'a> Topology<'a> {
                     && member.last_heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS),
             }
         };
-        Self { nodes: members.iter().map(node).collect() }
+        Self { nodes: members.iter().map(node).collect(), joint_voters }
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Node<'a>> {
-        self.nodes.iter().filter(|node| node.is_voter())
+        self.nodes
+            .iter()
+            .filter(|node| node.is_voter() || self.joint_voters.iter().any(|set| set.contains(&node.id())))
     }
 
     pub fn healthy_voters(&self) -> impl Iterator<Item = &Node<'a>> {
@@ -168,7 +177,12 @@ impl<'a> Topology<'a> {
     ) -> bool {
         let left = || self.healthy_voters().filter(move |node| Some(node.id()) != lost);
         left().any(|leader| {
-            left().filter(|node| node.id() == leader.id() || reaches(leader, node)).count() >= self.majority()
+            let reached = left().filter(|node| node.id() == leader.id() || reaches(leader, node));
+            let reached: BTreeSet<NodeId> = reached.map(Node::id).collect();
+            match self.joint_voters {
+                [] => reached.len() >= self.majority(),
+                sets => sets.iter().all(|voters| voters.intersection(&reached).count() > voters.len() / 2),
+            }
         })
     }
 

@@ -75,6 +75,7 @@ impl ForwardHandler for ForwardedRequests {
             | ForwardRequest::IssueTicket { .. }
             | ForwardRequest::RevokeTicket { .. } => limits::REQUEST_TIMEOUT_MS,
             ForwardRequest::AddLearner(_)
+            | ForwardRequest::AddSuccessor { .. }
             | ForwardRequest::ChangeMembership(_)
             | ForwardRequest::Join(_)
             | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,

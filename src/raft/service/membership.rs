@@ -1,7 +1,8 @@
 //! Forming the cluster and changing its members: the first control backend's other half.
 
 pub mod bootstrap_status;
-pub mod promotion;
+mod next_step;
+pub mod reconciler;
 pub mod removal;
 pub(crate) mod status;
 
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
-    ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId,
-    OutstandingTicket, Peer, SecretHash, TicketId, limits,
+    ClusterError, ClusterId, ClusterStatus, ClusterVersion, KvError, MembershipChange, MembershipChanged,
+    NodeId, OutstandingTicket, Peer, SecretHash, TicketId, limits,
 };
 use aspen_store::metadata::Metadata;
 use aspen_store::runtime;
@@ -155,8 +156,9 @@ impl RaftCluster {
         tokio::time::timeout(bound, self.state.await_linearizable(deadline())).await.ok()?.ok()?;
         let known = known();
         let is_gone = |node_id| !known.voters.contains(node_id) && !known.learners.contains(node_id);
-        let votes = |voters: &BTreeSet<NodeId>| known.voters.iter().eq(voters.difference(&change.remove));
-        let is_made = change.remove.iter().all(is_gone) && change.voters.as_ref().is_none_or(votes);
+        let is_made = change.remove.iter().all(is_gone)
+            && change.voters_after(&known.voters) == known.voters
+            && self.joint_voters().is_empty();
         is_made.then_some(known)
     }
 }
@@ -217,7 +219,10 @@ impl ClusterController for RaftCluster {
         if !is_member || old == new_id {
             return Err(ClusterError::UnknownNode { node_id: old });
         }
-        self.add_learner(new).await?;
+        match self.replica.cluster_version()? >= ClusterVersion::FOURTH {
+            true => self.change(ForwardRequest::AddSuccessor { old, new }).await?,
+            false => self.add_learner(new).await?,
+        };
         let promote = voters.contains(&old).then_some(new_id).into_iter().collect();
         let change =
             MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
@@ -258,6 +263,14 @@ impl ClusterController for RaftCluster {
 
     fn status(&self) -> ClusterStatus {
         status::status(&self.replica, &self.state.router.views, &self.metadata, self.founding.as_ref())
+    }
+
+    fn awaits_vote(&self) -> bool {
+        status::awaits_vote(&self.replica)
+    }
+
+    fn joint_voters(&self) -> Vec<BTreeSet<NodeId>> {
+        observe::look(&self.replica.raft, |metrics| observe::joint_voters(metrics).to_vec())
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {

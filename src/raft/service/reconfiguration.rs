@@ -2,6 +2,7 @@
 
 mod addresses;
 mod changes;
+mod departures;
 mod join;
 pub(super) mod version;
 
@@ -13,7 +14,7 @@ use self::join::Admissions;
 use super::leader::Leader;
 use super::leader_transfer::LeaderTransfer;
 use super::retry::Attempt;
-use crate::consensus::operations::{Operation, Operations};
+use crate::consensus::operations::Operations;
 use crate::forward::{ForwardReply, ForwardRequest};
 
 /// Serves control calls while this node leads.
@@ -37,9 +38,12 @@ impl Reconfiguration {
 
     /// Serves a request for which [`ForwardRequest::is_control_call`] holds.
     pub(super) async fn serve(&self, request: ForwardRequest, bound: Duration) -> Attempt<ForwardReply> {
-        let Self { changes, admissions, transfer } = self;
+        let Self { admissions, transfer, .. } = self;
         match request {
-            ForwardRequest::AddLearner(peer) => changes.meet_and_add(peer, bound).await,
+            ForwardRequest::AddLearner(peer) => departures::add(admissions, peer, None, bound).await,
+            ForwardRequest::AddSuccessor { old, new } => {
+                departures::add(admissions, new, Some(old), bound).await
+            }
             ForwardRequest::IssueTicket { hash, ttl_ms, uses } => {
                 admissions.issue_ticket(hash, ttl_ms, uses).await
             }
@@ -56,7 +60,7 @@ impl Reconfiguration {
                 Ok(false) => {
                     // A vote belongs to one data directory, which must be recorded first.
                     admissions.note_members().await;
-                    changes.run(Operation::Change(change), bound).await
+                    departures::change(admissions, change, bound).await
                 }
             },
             other => panic!("{other:?} is no control call"),

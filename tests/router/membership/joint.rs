@@ -1,9 +1,12 @@
 //! The way from one set of voters to another: through both at once.
 
-use aspen_model::NodeId;
+use aspen_model::{MembershipChange, NodeId};
 use aspen_raft::RaftHandle;
+use aspen_raft::consensus::membership;
 use aspen_raft::consensus::observe::Metrics;
+use aspen_raft::service::membership::reconciler;
 use openraft::errors::ChangeMembershipError;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Written, lose_appends, parts, refusal};
 use crate::support::faults::{Failure, Fate};
@@ -16,7 +19,8 @@ in_memory!(
     a_joint_membership_needs_the_old_majority,
     a_second_change_is_refused_while_one_is_under_way,
     a_change_that_was_not_committed_is_taken_back,
-    a_new_leader_keeps_a_joint_membership_until_it_is_told_to_end_it,
+    a_new_leader_finishes_a_joint_membership,
+    a_repeated_promotion_finishes_its_joint_membership,
 );
 
 /// Begins a change that may take long, or for ever.
@@ -105,9 +109,10 @@ async fn a_change_that_was_not_committed_is_taken_back(storage: Storage) {
     assert!(change.await.unwrap().is_err(), "whoever asked for it is told");
 }
 
-/// openraft leaves a joint membership to whoever asked for it: a new leader serves under it, with both
-/// majorities, until it is asked for the change again.
-async fn a_new_leader_keeps_a_joint_membership_until_it_is_told_to_end_it(storage: Storage) {
+/// Node 2 leads under a joint membership that node 1 began. openraft alone never finishes it.
+async fn with_inherited_joint_membership(
+    storage: Storage,
+) -> (AspenRouter, tokio::task::JoinHandle<Written>) {
     let mut router = AspenRouter::new(storage);
     let before = router.new_cluster(&[1, 2, 3], &[4]).await;
     let joint = before + 1;
@@ -122,8 +127,21 @@ async fn a_new_leader_keeps_a_joint_membership_until_it_is_told_to_end_it(storag
     let both = [vec![1, 2, 3], vec![2, 3, 4]];
     router.write(2, 1).await;
     router.never(2, 3, "the end of the joint membership", |metrics| parts(metrics) != both).await;
+    (router, change)
+}
 
-    let last = router.change_voters(2, &[2, 3, 4]).await;
+async fn a_repeated_promotion_finishes_its_joint_membership(storage: Storage) {
+    let (router, _change) = with_inherited_joint_membership(storage).await;
+    let promotion = MembershipChange { promote: ids(&[4]), ..MembershipChange::default() };
+    assert_eq!(membership::change(router.raft(2), promotion).await.unwrap().voters, ids(&[2, 3, 4]));
+    assert_eq!(parts(&router.metrics(2)), [[2, 3, 4]]);
+}
+
+async fn a_new_leader_finishes_a_joint_membership(storage: Storage) {
+    let (mut router, change) = with_inherited_joint_membership(storage).await;
+    let _reconciler = AbortOnDropHandle::new(tokio::spawn(reconciler::reconcile(router.serve(2).await)));
+    router.until(2, "the new voters alone", |metrics| parts(metrics) == [[2, 3, 4]]).await;
+    let last = router.write(2, 1).await;
     router.await_applied(&[2, 3, 4], last).await;
     assert_eq!(parts(&router.metrics(4)), [[2, 3, 4]]);
     router.unhook();

@@ -13,7 +13,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
-use aspen_raft::service::membership::{RaftCluster, promotion};
+use aspen_raft::service::membership::{RaftCluster, reconciler};
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
 use aspen_store::StorageOptions;
 use aspen_store::disk::SimulatedDisk;
@@ -339,7 +339,7 @@ impl Machine {
         let recovering = service.clone();
         tokio::spawn(async move { recovering.replica.recover().await });
         tokio::spawn(timers::campaign(service.replica.clone()));
-        tokio::spawn(promotion::promote(service.clone()));
+        tokio::spawn(reconciler::reconcile(service.clone()));
         let keeper = service.lease_keeper.clone();
         tokio::spawn(async move { keeper.expire().await });
         tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));

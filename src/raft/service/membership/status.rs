@@ -9,6 +9,7 @@ use aspen_store::snapshot::Receiving;
 use bytesize::ByteSize;
 
 use super::bootstrap_status::BootstrapStatus;
+use super::next_step::Intents;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
 use crate::service::replica::Replica;
@@ -60,6 +61,14 @@ pub(super) fn status(
     {
         detail = format!("{detail}; {trouble}");
     }
+    if let Some(joint) = observe::describe_joint(observe::joint_voters(&metrics))
+        && matches!(state, NodeState::Serving | NodeState::NoLeader)
+    {
+        detail = format!("{detail}; {joint}");
+    }
+    if state == NodeState::Serving && awaits_vote(replica) {
+        detail.push_str("; it is not ready until it has been promoted to voter");
+    }
     // It takes no entries, so it would answer with what is older than the read.
     if disk.state == DiskState::Exhausted
         && state == NodeState::Serving
@@ -88,6 +97,27 @@ pub(super) fn status(
         disk: Some(disk),
         members: members(replica, views, &metrics),
     }
+}
+
+/// Whether this node is to become a voter, and no committed membership has made it one.
+pub(super) fn awaits_vote(replica: &Replica) -> bool {
+    let (own, committed, applied) = observe::look(&replica.raft, |metrics| {
+        (metrics.id, metrics.committed_membership_config.clone(), metrics.last_applied)
+    });
+    let Some(voters) = committed.get_joint_config().first() else { return true };
+    if voters.contains(&own) {
+        return false;
+    }
+    // A learner knows what it is to become once it has applied the entry that added it.
+    let is_recorded =
+        || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.is_member));
+    let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
+    // The membership is read last, because the intent ends when a joint membership is applied.
+    !knows
+        || Intents::of(replica).is_ok_and(|intents| intents.promotes(own, voters))
+        || observe::look(&replica.raft, |metrics| {
+            metrics.membership_config.voter_ids().any(|voter| voter == own)
+        })
 }
 
 fn how_to_get_into_a_cluster(id: NodeId, has_peers: bool) -> String {

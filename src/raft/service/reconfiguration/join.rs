@@ -17,12 +17,14 @@ use aspen_store::mvcc::encoding::encode_request;
 use bytes::Bytes;
 
 use super::changes::Changes;
+use super::departures;
 use crate::consensus::observe::{self};
 use crate::forward::ForwardReply;
 use crate::service::replica::Replica;
 use crate::service::retry::Attempt;
 
-const JUST_ELECTED: &str = "the leader was just elected, and has not applied the earlier entries yet";
+pub(super) const JUST_ELECTED: &str =
+    "the leader was just elected, and has not applied the earlier entries yet";
 
 /// Writes the requests that decide which nodes may join.
 pub(crate) struct Admissions {
@@ -69,12 +71,12 @@ impl Admissions {
         let joined = ForwardReply::Joined { node_id };
         match info {
             None => Attempt::Done(Ok(joined)),
-            Some(info) => self.changes.meet_and_add(Peer { node_id, info }, bound).await.map(|_| joined),
+            Some(info) => departures::add(self, Peer { node_id, info }, None, bound).await.map(|_| joined),
         }
     }
 
     /// Whether this leader has applied all that was committed before it was elected.
-    fn has_applied_an_own_entry(&self) -> bool {
+    pub(super) fn has_applied_an_own_entry(&self) -> bool {
         observe::look(&self.replica.raft, |metrics| {
             metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
         })
