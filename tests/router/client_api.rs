@@ -154,8 +154,7 @@ async fn a_linearizable_read_on_a_follower_sees_the_newest_write(storage: Storag
     let (router, services) = three(storage).await;
     let gate = router.hold(3, RpcKind::Append);
     services[0].kv.write(put("k", "new")).await.unwrap();
-    let stale = RangeRequest { serializable: true, ..RangeRequest::get(key("k")) };
-    assert!(services[2].kv.read(stale).await.unwrap().range.kvs.is_empty(), "node 3 does not have it");
+    assert!(router.contents(3).kvs.is_empty(), "node 3 does not have it");
 
     let reading = tokio::spawn({
         let service = services[2].clone();
