@@ -98,7 +98,7 @@ const REQUESTS: &[Metric] = &[
 const NODE: &[Metric] = &[
     gauge("aspen_build_info", "Always 1; the label holds the binary's version").by(&["version"]),
     gauge("aspen_node_id", "ID of this node"),
-    gauge("aspen_is_serving", "1 if the node serves reads and writes, as /readyz reports"),
+    gauge("aspen_is_serving", "1 if the node serves reads and writes, as /health reports"),
     gauge(
         "aspen_tls_certificate_expiry_timestamp_seconds",
         "Unix time at which the TLS certificate in use expires",
