@@ -65,7 +65,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn settings() -> Settings {
     // With all kinds of faults in each run, a restart would cure most stuck states before they are noticed.
-    let share = chance::one_of(&[0.0, 0.2, 0.2, 1.0]);
+    let share = chance::one_of(&[0.0, 0.2, 1.0]);
     Settings {
         voters: chance::one_of(&[2, 3, 3, 3, 4, 5]),
         clients: 2,
@@ -87,8 +87,9 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
         let clients = run.start_clients();
         serve_under_lasting_faults(&run).await?;
         survive_what_the_doctor_promises(&run).await?;
-        let has_no_learner = || run.cluster.members() == run.cluster.voters();
-        within_time(&run, "a membership change stays half done", until(has_no_learner)).await?;
+        let is_complete =
+            || run.cluster.settled().is_some_and(|it| it.get_joint_config()[..] == [run.cluster.members()]);
+        within_time(&run, "a membership change stays half done", until(is_complete)).await?;
         run.finish(clients).await
     }
     .boxed()
@@ -101,10 +102,10 @@ async fn serve_under_lasting_faults(run: &Run) -> Result<(), Violation> {
     faults.spawn(nemesis::torment(cluster.clone(), Default::default()));
     madsim::time::sleep(chance::millis(300, 4_000)).await;
     let incident = Incident::choose(cluster);
-    incident.provoke(cluster).await;
+    let dead = incident.provoke(cluster).await;
     Handle::current().kill(faults.id());
 
-    let mut survivors = Survivors::heal(cluster, incident.sync_ms(cluster));
+    let mut survivors = Survivors::heal(cluster, dead, incident.sync_ms(cluster));
     let nodes = survivors.nodes.clone();
     tokio::select! {
         biased;

@@ -61,8 +61,8 @@ impl Incident {
         }
     }
 
-    /// Returns at the moment at which all faults are to become permanent.
-    pub(super) async fn provoke(self, cluster: &Cluster) {
+    /// Returns at the moment at which all faults are to become permanent, with a node that is to stay dead.
+    pub(super) async fn provoke(self, cluster: &Cluster) -> Option<NodeId> {
         cluster.world().milestone(CLIENTS, format_args!("FAULT {self:?}"));
         cluster.world().count(format!("incident: {self:?}"));
         let (caller, old) = (chance::one_of(&cluster.machines()), chance::one_of(&cluster.machines()).id());
@@ -71,7 +71,8 @@ impl Incident {
             Self::Transfer => return fail_transfer(cluster).await,
             Self::SlowElection => {
                 cluster.machines().iter().for_each(|machine| machine.set_sync_ms(self.sync_ms(cluster)));
-                return kill_leader(cluster);
+                kill_leader(cluster);
+                return None;
             }
             Self::Join => drop(tokio::spawn(join(cluster.clone(), cluster.add_machine().peer()))),
             Self::Removal => {
@@ -89,12 +90,13 @@ impl Incident {
                 });
             }
         }
-        await_membership_entries(cluster, chance::between(1, 4)).await;
+        await_membership_entries(cluster, chance::one_of(&[1, 2, 2, 3])).await;
         madsim::time::sleep(chance::millis(0, 2 * cluster.settings().delay_ms.1)).await;
         kill_leader(cluster);
         if chance::happens(0.7) {
             caller.end(End::Kill);
         }
+        None
     }
 }
 
@@ -139,17 +141,18 @@ async fn join(cluster: Cluster, Peer { node_id, info }: Peer) {
     }
 }
 
-async fn fail_transfer(cluster: &Cluster) {
+async fn fail_transfer(cluster: &Cluster) -> Option<NodeId> {
     if chance::happens(0.6) {
         kill_follower(cluster);
         madsim::time::sleep(LONG_ABSENCE).await;
     }
     tokio::time::timeout(MOMENT_TIMEOUT, until(|| cluster.leader().is_some())).await.ok();
-    let (Some(leader), to) = (leader(cluster), kill_follower(cluster)) else { return };
+    let (leader, to) = (leader(cluster)?, kill_follower(cluster));
     tokio::spawn(async move {
         leader.in_process(|node| async move { node.cluster.transfer_leader(to).await }).await
     });
     madsim::time::sleep(chance::millis(10, 3_000)).await;
+    to
 }
 
 fn kill_follower(cluster: &Cluster) -> Option<NodeId> {

@@ -18,13 +18,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Survivors {
     pub(super) nodes: BTreeSet<NodeId>,
     cluster: Cluster,
+    dead: Option<NodeId>,
     sync_ms: (u64, u64),
 }
 
 impl Survivors {
-    /// Heals a random majority of the initial voters, whose syncs then take `sync_ms`. Some of the other machines die.
-    pub(super) fn heal(cluster: &Cluster, sync_ms: (u64, u64)) -> Self {
-        let mut survivors = Self { nodes: BTreeSet::new(), cluster: cluster.clone(), sync_ms };
+    /// Heals a random majority of the initial voters without `dead`, whose syncs then take `sync_ms`.
+    /// Some of the other machines die.
+    pub(super) fn heal(cluster: &Cluster, dead: Option<NodeId>, sync_ms: (u64, u64)) -> Self {
+        let mut survivors = Self { nodes: BTreeSet::new(), cluster: cluster.clone(), dead, sync_ms };
         survivors.heal_majority_of(&(1..=cluster.settings().voters).map(NodeId).collect());
         for machine in cluster.machines() {
             if !survivors.nodes.contains(&machine.id()) && chance::happens(0.5) {
@@ -51,7 +53,8 @@ impl Survivors {
 
     fn heal_majority_of(&mut self, voters: &BTreeSet<NodeId>) {
         while voters.intersection(&self.nodes).count() <= voters.len() / 2 {
-            let node = chance::one_of(&Vec::from_iter(voters.difference(&self.nodes).copied()));
+            let others = voters.difference(&self.nodes).copied().filter(|node| Some(*node) != self.dead);
+            let node = chance::one_of(&Vec::from_iter(others));
             self.nodes.insert(node);
             let cluster = &self.cluster;
             cluster.world().milestone(
