@@ -58,6 +58,17 @@ impl Request {
     }
 }
 
+impl TxnRequest {
+    /// The comparisons and the operations of both branches, at any depth.
+    pub fn operation_count(&self) -> usize {
+        let ops = self.success.iter().chain(&self.failure).map(|op| match &op.request {
+            Some(OneOf::RequestTxn(txn)) => 1 + txn.operation_count(),
+            _ => 1,
+        });
+        self.compare.len() + ops.sum::<usize>()
+    }
+}
+
 fn ensure_length(bytes: usize, max_bytes: usize) -> Result<(), KvError> {
     if bytes > max_bytes { Err(KvError::RequestTooLarge { bytes, max_bytes }) } else { Ok(()) }
 }

@@ -21,6 +21,7 @@ use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
 use crate::mvcc::tables::{TableWriter, Tables};
+use crate::runtime;
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 
 /// Entries that are applied together.
@@ -28,6 +29,12 @@ pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 
 /// Bytes of requests that are applied together.
 pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
+
+/// Operations of transactions at which a batch is full. A decoded operation can take a hundred times its encoded length.
+const APPLY_BATCH_MAX_OPERATIONS: usize = 16_384;
+
+/// Operations of transactions that a task applies itself, in a few milliseconds.
+pub(crate) const IN_TASK_MAX_OPERATIONS: usize = 2_048;
 
 /// Bytes of replies after which those who wait for them are answered, before further entries are applied.
 const REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
@@ -74,6 +81,21 @@ pub(crate) enum BatchPayload {
     Membership(StoredMembership),
 }
 
+impl BatchPayload {
+    fn decode(entry: Entry) -> Result<Self, StateError> {
+        Ok(match entry.payload {
+            EntryPayload::Blank => Self::Blank,
+            EntryPayload::Normal(proposal) => match legacy::Command::decode(&proposal)? {
+                Some(command) => Self::Legacy(command),
+                None => Self::Request(encoding::decode_request(&proposal)?),
+            },
+            EntryPayload::Membership(membership) => {
+                Self::Membership(StoredMembership::new(Some(entry.log_id), membership))
+            }
+        })
+    }
+}
+
 /// Entries that are applied together. A request that does not decode fails the batch before any of it
 /// is applied.
 #[derive(Default)]
@@ -83,6 +105,8 @@ pub(crate) struct Batch {
     pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
+    /// Comparisons and operations of the transactions.
+    pub(crate) operations: usize,
 }
 
 impl Batch {
@@ -95,7 +119,16 @@ impl Batch {
         let mut next = entries.next().await;
         while let Some(entry) = next {
             let (entry, responder) = entry?;
-            batch.push(entry.log_id, entry.payload, responder)?;
+            let log_id = entry.log_id;
+            let bytes =
+                if let EntryPayload::Normal(proposal) = &entry.payload { proposal.0.len() } else { 0 };
+            let payload = if bytes <= runtime::DECODE_IN_TASK_MAX_BYTES {
+                BatchPayload::decode(entry)?
+            } else {
+                runtime::blocking(move || BatchPayload::decode(entry)).await??
+            };
+            batch.bytes += bytes;
+            batch.push(log_id, payload, responder);
             // What comes behind a new version may be unknown to this program, which then stops with the raise applied.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
@@ -104,15 +137,6 @@ impl Batch {
             next = entries.next().now_or_never().flatten();
         }
         Ok(if batch.entries.is_empty() { None } else { Some(batch) })
-    }
-
-    /// Entries for which nobody waits.
-    pub(crate) fn of(entries: Vec<Entry>) -> Result<Self, StateError> {
-        let mut batch = Self::default();
-        for entry in entries {
-            batch.push(entry.log_id, entry.payload, None)?;
-        }
-        Ok(batch)
     }
 
     /// Has the replies to the writes that this node has forwarded passed to those who wait for them.
@@ -126,31 +150,17 @@ impl Batch {
     }
 
     fn is_full(&self) -> bool {
-        self.entries.len() >= APPLY_BATCH_MAX_ENTRIES || self.bytes >= APPLY_BATCH_MAX_BYTES
+        self.entries.len() >= APPLY_BATCH_MAX_ENTRIES
+            || self.bytes >= APPLY_BATCH_MAX_BYTES
+            || self.operations >= APPLY_BATCH_MAX_OPERATIONS
     }
 
-    fn push(
-        &mut self,
-        log_id: LogId,
-        payload: openraft::alias::EntryPayloadOf<TypeConfig>,
-        responder: Option<ApplyResponder<TypeConfig>>,
-    ) -> Result<(), StateError> {
-        let payload = match payload {
-            EntryPayload::Blank => BatchPayload::Blank,
-            EntryPayload::Normal(proposal) => {
-                self.bytes += proposal.0.len();
-                match legacy::Command::decode(&proposal)? {
-                    Some(command) => BatchPayload::Legacy(command),
-                    None => BatchPayload::Request(encoding::decode_request(&proposal)?),
-                }
-            }
-            EntryPayload::Membership(membership) => {
-                BatchPayload::Membership(StoredMembership::new(Some(log_id), membership))
-            }
-        };
+    fn push(&mut self, log_id: LogId, payload: BatchPayload, responder: Option<ApplyResponder<TypeConfig>>) {
+        if let BatchPayload::Request(Request { op: Some(Op::Txn(txn)), .. }) = &payload {
+            self.operations += txn.operation_count();
+        }
         self.entries.push(BatchEntry { log_id, payload, is_awaited: responder.is_some() });
         self.responders.push_back(responder.map(Responder::Raft));
-        Ok(())
     }
 }
 
@@ -210,6 +220,18 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         head::store_applied(tables, applied);
     }
     Ok(AppliedBatch { results, marks: Marks::new(&head, applied), leases })
+}
+
+/// Decodes and applies entries of the log, one batch at a time.
+pub(crate) fn replay(tables: &mut TableWriter, entries: Vec<Entry>) -> Result<(), StateError> {
+    let mut batch = Batch::default();
+    for entry in entries {
+        batch.push(entry.log_id, BatchPayload::decode(entry)?, None);
+        if batch.is_full() {
+            apply_all(tables, &std::mem::take(&mut batch).entries)?;
+        }
+    }
+    apply_all(tables, &batch.entries)
 }
 
 /// Applies all entries, for whose replies nobody waits.

@@ -32,6 +32,9 @@ pub(crate) fn timeout_for<R>(asked: Duration) -> Duration {
     if is_vote { asked + VOTE_SYNC_TIMEOUT } else { asked }
 }
 
+/// Longest proposal that a task decodes itself. If it consists of tiny operations, that takes about two milliseconds.
+pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
+
 /// Runs work that may block on a thread where it holds up no task.
 ///
 /// # Errors

@@ -3,8 +3,8 @@
 //! Entries are applied in batches of what is there. A client gets its answer when readers can see the batch, never before.
 //!
 //! # Invariants
-//! A batch has at most `APPLY_BATCH_MAX_ENTRIES` entries, and `APPLY_BATCH_MAX_BYTES` of requests and one more. Entries are
-//! applied in the order of their index, each once.
+//! A batch ends with the entry that reaches `APPLY_BATCH_MAX_ENTRIES`, `APPLY_BATCH_MAX_BYTES` or
+//! `APPLY_BATCH_MAX_OPERATIONS`. Entries are applied in the order of their index, each once.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use self::store::OpenStore;
 use self::watch::WatchedState;
-use super::batch::Batch;
+use super::batch::{Batch, IN_TASK_MAX_OPERATIONS};
 use super::snapshot::{SnapshotData, SnapshotInbox};
 use crate::awaited_writes::AwaitedWrites;
 use crate::disk_space::Space;
@@ -128,9 +128,9 @@ impl StateMachine {
     }
 
     async fn apply_batch(&self, batch: Batch) -> io::Result<()> {
-        let Batch { mut entries, mut responders, bytes } = batch;
+        let Batch { mut entries, mut responders, bytes, operations } = batch;
         self.state.count_applied(bytes);
-        let mut may_wait = false;
+        let mut may_wait = operations > IN_TASK_MAX_OPERATIONS;
         while !entries.is_empty() {
             let results = if may_wait {
                 let state = self.state.clone();

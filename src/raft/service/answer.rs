@@ -114,10 +114,7 @@ impl Answer {
     pub(super) fn new(steps: &Arc<Steps>, (found, view): (Found, Option<View>), share: ReplyShare) -> Self {
         let keys = |(operation, listing)| {
             let origin = Origin::Here(view.clone().expect("missing keys come with a view"));
-            (
-                operation,
-                Keys { steps: steps.clone(), origin, listing: Some(Box::new(listing)), workspace: None },
-            )
+            (operation, Keys { steps: steps.clone(), origin, listing: Some(listing), workspace: None })
         };
         let missing = found.missing.into_iter().map(keys).collect();
         Self { revision: found.revision, response: found.response, share, missing, effect: Effect::None }

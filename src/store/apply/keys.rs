@@ -86,8 +86,9 @@ impl Applier<'_> {
 
     fn txn(&mut self, txn: &TxnRequest, run: &mut Run) -> Result<TxnResponse, Failure> {
         let succeeded = run.choices.next().expect("each transaction that runs was decided on");
-        let mut response = TxnResponse { succeeded, ..TxnResponse::default() };
-        for op in if succeeded { &txn.success } else { &txn.failure } {
+        let ops = if succeeded { &txn.success } else { &txn.failure };
+        let mut response = TxnResponse { header: None, succeeded, responses: Vec::with_capacity(ops.len()) };
+        for op in ops {
             let done = match op.request.as_ref().expect("a request is validated before it is logged") {
                 OneOf::RequestRange(range) => Response::ResponseRange(self.range(range, run)?),
                 OneOf::RequestPut(put) => Response::ResponsePut(self.put(put, run)?),

@@ -17,7 +17,7 @@ use super::progress::Progress;
 use super::state::OldState;
 use super::{MigrationError, migrate, verify};
 use crate::StorageOptions;
-use crate::batch::{self, Batch};
+use crate::batch;
 use crate::db::read_only;
 use crate::disk::{Disk, METADATA_FILE, RealDisk, SimulatedDisk};
 use crate::format::record;
@@ -78,7 +78,7 @@ fn catch_up_and_compare(mut member: TableWriter, entries: &[Entry], dir: &Path) 
     let missing = next_index(head::load_applied(&member).unwrap())..next_index(old.applied().unwrap());
     let checkpoint = missing.end;
     let missing = entries.iter().filter(|entry| missing.contains(&entry.log_id.index)).cloned();
-    batch::apply_all(&mut member, &Batch::of(missing.collect()).unwrap().entries).unwrap();
+    batch::replay(&mut member, missing.collect()).unwrap();
     assert_same_rows(&dump(&member), &dump(&converted), checkpoint);
 
     let (_, reply_bytes): (u64, u64) = old.fact(b"sessions").unwrap();

@@ -6,7 +6,7 @@
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    KeyValue, KvError, RangeRequest, RangeResponse, RequestOp, ResponseOp, Revision, TxnRequest, TxnResponse,
+    KeyValue, KvError, RangeRequest, RangeResponse, ResponseOp, Revision, TxnRequest, TxnResponse,
 };
 
 use crate::apply::{self, Failure};
@@ -37,7 +37,7 @@ pub struct Found {
     pub revision: Revision,
     pub response: Response,
     /// The listings for the operations whose keys are missing, each with its index among [`operations`].
-    pub missing: Vec<(usize, Listing)>,
+    pub missing: Vec<(usize, Box<Listing>)>,
 }
 
 impl Query {
@@ -55,15 +55,10 @@ impl Query {
         }
     }
 
-    /// The operations in both branches of its transaction, at any depth.
+    /// The comparisons and operations in both branches of its transaction, at any depth.
     pub fn operations(&self) -> usize {
-        fn of(txn: &TxnRequest) -> usize {
-            let count =
-                |op: &RequestOp| if let Some(OneOf::RequestTxn(txn)) = &op.request { 1 + of(txn) } else { 1 };
-            txn.success.iter().chain(&txn.failure).map(count).sum()
-        }
         match self {
-            Self::Txn(txn) | Self::Deferred(OneOf::RequestTxn(txn), _) => of(txn),
+            Self::Txn(txn) | Self::Deferred(OneOf::RequestTxn(txn), _) => txn.operation_count(),
             _ => 1,
         }
     }
@@ -118,7 +113,7 @@ struct FirstStep<'s> {
     allowance: Allowance,
     /// The ranges, puts and deletes so far.
     operations: usize,
-    missing: Vec<(usize, Listing)>,
+    missing: Vec<(usize, Box<Listing>)>,
 }
 
 impl FirstStep<'_> {
@@ -136,7 +131,7 @@ impl FirstStep<'_> {
         if listing.is_done() {
             complete(response, kvs, &listing);
         } else {
-            self.missing.push((self.operations, listing.restarted()));
+            self.missing.push((self.operations, Box::new(listing.restarted())));
         }
         Ok(())
     }
@@ -147,8 +142,9 @@ impl FirstStep<'_> {
         choices: &mut impl Iterator<Item = bool>,
     ) -> Result<Response, Failure> {
         let succeeded = choices.next().expect("each transaction that runs was decided on");
-        let mut responses = Vec::new();
-        for op in if succeeded { &txn.success } else { &txn.failure } {
+        let ops = if succeeded { &txn.success } else { &txn.failure };
+        let mut responses = Vec::with_capacity(ops.len());
+        for op in ops {
             let response = match &op.request {
                 Some(OneOf::RequestRange(range)) => {
                     self.range(Listing::new(range.clone(), self.source.point_of(range)?))?

@@ -1,5 +1,6 @@
 //! Read access to the state, for everything but openraft.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -61,7 +62,10 @@ impl StateReader {
     ///
     /// # Errors
     /// Those of [`Self::read`].
-    pub async fn find(&self, query: Query) -> Result<(Found, Option<View>), KvError> {
+    pub async fn find(
+        &self,
+        query: impl Borrow<Query> + Send + 'static,
+    ) -> Result<(Found, Option<View>), KvError> {
         self.state.find(query).await.map_err(|error| unreadable(&error))?
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use aspen_model::{NodeId, Revision};
 
-use crate::batch::{self, Batch};
+use crate::batch;
 use crate::corruption::{Corruption, Place};
 use crate::db::read_only;
 use crate::disk::{Disk, RealDisk};
@@ -71,8 +71,7 @@ pub(crate) fn after_replay(
     while log.facts.last.is_some_and(|last| next <= last.index) {
         let entries = log.entries(next..u64::MAX)?;
         next = entries.last().expect("the log has no hole up to its last entry").log_id.index + 1;
-        let batch = Batch::of(entries).map_err(failed)?;
-        batch::apply_all(&mut tables, &batch.entries).map_err(failed)?;
+        batch::replay(&mut tables, entries).map_err(failed)?;
     }
     let head = Head::load(&tables).map_err(failed)?;
     let departures = admissions::departures(&tables).map_err(failed)?;

@@ -8,6 +8,7 @@
 //! At most `READ_THREADS_MAX_COUNT` threads read, however many reads hang. Nobody answers a read whose
 //! task has given up.
 
+use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -62,11 +63,11 @@ impl OpenStore {
     /// a limit.
     pub(crate) async fn find(
         self: &Arc<Self>,
-        query: Query,
+        query: impl Borrow<Query> + Send + 'static,
     ) -> Result<Result<(Found, Option<View>), KvError>, StateError> {
-        if query.is_of_one_key() {
+        if query.borrow().is_of_one_key() {
             let in_memory = self.store.tables_in_memory();
-            match self.store.watched(|| query.run(&self.store.source(&in_memory)?, &|| true)) {
+            match self.store.watched(|| query.borrow().run(&self.store.source(&in_memory)?, &|| true)) {
                 Err(StateError::NotInMemory) => {}
                 Ok(Ok(found)) if !found.missing.is_empty() => {}
                 found => return Ok(found?.map(|found| (found, None))),
@@ -74,7 +75,7 @@ impl OpenStore {
         }
         let store = self.store.clone();
         self.look_in_task(Turn::Last, move |tables, is_wanted| {
-            Ok(query.run(&store.source(tables)?, is_wanted)?.map(|found| {
+            Ok(query.borrow().run(&store.source(tables)?, is_wanted)?.map(|found| {
                 let oldest = found.missing.iter().map(|(_, listing)| listing.oldest_revision()).min();
                 (found, oldest.map(|oldest| store.views.open(tables.clone(), oldest)))
             }))

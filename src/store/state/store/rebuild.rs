@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::NEW_STATE_FILE;
 use super::checkpoint::UNSAVED_WANTED_BYTES;
 use super::file::{Handle, build_database, create_database, remove_leftover};
-use crate::batch::{self, Batch};
+use crate::batch;
 use crate::corruption::CorruptionAlarm;
 use crate::db::OpenDatabaseError;
 use crate::disk::{Disk, RealDisk};
@@ -64,7 +64,7 @@ impl Rebuild {
 
     /// Applies the next entries of the log.
     pub(crate) fn apply(&mut self, entries: Vec<Entry>) -> Result<(), StateError> {
-        batch::apply_all(&mut self.tables, &Batch::of(entries)?.entries)?;
+        batch::replay(&mut self.tables, entries)?;
         self.save_if_due()
     }
 

@@ -12,7 +12,7 @@ async fn long_reply_outlives_checkpoints_and_the_compaction_of_its_revision() {
     let (reader, value) = (state.reader(), "x".repeat(40_000));
     apply(&mut state, (1..=3).map(|index| entry(index, &put(&format!("k{index}"), &value))).collect()).await;
     let (mut found, view) = reader.find(Query::Range(KeyRange::all().into())).await.unwrap();
-    let (view, mut listing) = (view.unwrap(), Box::new(found.missing.remove(0).1));
+    let (view, mut listing) = (view.unwrap(), found.missing.remove(0).1);
     let writes = [
         vec![Request::delete(KeyRange::all()), put("k0", "")],
         vec![Request::compact(Revision(6))],

@@ -173,7 +173,7 @@ async fn hanging_sync_of_the_state_holds_up_neither_reads_nor_writes() {
         apply(&mut store, (24..48).map(|index| entry(index, 900_000))).await.unwrap();
         let (mut found, view) =
             reader.find(crate::state::query::Query::Range(RangeRequest::get("k"))).await.unwrap();
-        let listing = Box::new(found.missing.remove(0).1);
+        let listing = found.missing.remove(0).1;
         reader.step(view.unwrap(), listing, 1_000_000, |kvs| kvs).await.unwrap()
     };
     let (_, read) =
