@@ -13,3 +13,4 @@ pub(crate) mod read;
 pub(crate) mod sessions;
 pub(crate) mod table;
 pub mod tables;
+pub mod tight;

@@ -7,6 +7,7 @@ use aspen_model::{
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::service::answer::Answer;
+use aspen_store::mvcc::tight::Tight;
 use tonic::Status;
 
 use super::{Caller, Etcd};
@@ -112,7 +113,11 @@ pub(super) async fn delete_range(
     etcd.change_keys(&caller, request).await
 }
 
-pub(super) async fn txn(etcd: Etcd, caller: Caller, request: TxnRequest) -> Result<Answer, Refusal> {
+pub(super) async fn txn(
+    etcd: Etcd,
+    caller: Caller,
+    Tight(request): Tight<TxnRequest>,
+) -> Result<Answer, Refusal> {
     etcd.change_keys(&caller, request).await
 }
 

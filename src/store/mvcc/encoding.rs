@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{DecodeRequestError, StateError};
 use super::table::Table;
+use super::tight::Tight;
 use crate::types::Proposal;
 
 /// Encodes a request for the log.
@@ -36,7 +37,7 @@ pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
 /// members, and the replicas would differ.
 pub fn decode_request(proposal: &Proposal) -> Result<Request, DecodeRequestError> {
     let bytes = proposal.0.len();
-    let request = Request::decode(proposal.0.clone())
+    let Tight(request) = Tight::<Request>::decode(proposal.0.clone())
         .map_err(|error| DecodeRequestError { bytes, reason: error.to_string() })?;
     if request.encoded_len() != bytes || !request.is_known() {
         return Err(DecodeRequestError {
