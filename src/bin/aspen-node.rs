@@ -63,9 +63,14 @@ fn main() -> ExitCode {
         for warning in loaded.warning().into_iter().chain(loaded.config.file_warnings()) {
             complain(&anyhow::Error::msg(warning));
         }
-        if let Some(error) = flags.check_config.then(|| check_start(&loaded.config).err()).flatten() {
-            complain(&error.into());
-            return ExitCode::from(REFUSED);
+        if flags.check_config {
+            match check_start(&loaded.config) {
+                Ok(ignored) => ignored.into_iter().for_each(|entry| complain(&entry.into())),
+                Err(error) => {
+                    complain(&error.into());
+                    return ExitCode::from(REFUSED);
+                }
+            }
         }
         return say(&if flags.print_config { loaded.render() } else { loaded.summary() });
     }

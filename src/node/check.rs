@@ -7,7 +7,8 @@ use std::path::Path;
 
 use aspen_model::{NodeId, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
-use aspen_transport::address_book::{AddressBook, DeclareError};
+use aspen_transport::address_book::AddressBook;
+use aspen_transport::address_book::configured::IgnoredPeer;
 use iroh::SecretKey;
 
 use crate::config::{Config, Storage};
@@ -16,22 +17,23 @@ use crate::error::NodeError;
 use crate::identity::Identity;
 use crate::medium::Medium;
 use crate::startup::resources::{
-    book, configured_access, listed_id, load_tls, peer, read_join_ticket, refuse_missing_metadata,
-    refuse_unused_id,
+    apply_peers, book, configured_access, listed_id, load_tls, read_join_ticket, refuse_contradictions,
+    refuse_missing_metadata, refuse_unused_id,
 };
 
-/// Refuses settings, and files that they name, with which the node would not start. It blocks.
+/// Refuses settings, and files that they name, with which the node would not start. Returns the entries of `peers` that it
+/// would ignore. It blocks.
 ///
 /// # Errors
 /// The [`NodeError`] with which the start would fail.
-pub fn check_start(config: &Config) -> Result<(), NodeError> {
+pub fn check_start(config: &Config) -> Result<Vec<IgnoredPeer>, NodeError> {
     let dir = config.data_dir.as_path();
     DataDir::check(dir)?;
     configured_access(config)?;
     load_tls(config)?;
     #[cfg(feature = "hiqlite")]
     if config.control_backend == crate::config::ControlBackend::Hiqlite {
-        return crate::hiqlite::check(config);
+        return crate::hiqlite::check(config).map(|()| Vec::new());
     }
     if dir.join(HIQLITE_DIR).exists() {
         return Err(NodeError::OtherBackend { dir: dir.to_owned(), holds: HIQLITE_DIR, backend: "hiqlite" });
@@ -44,7 +46,7 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
     match Metadata::read_only(dir) {
         Ok(stored) => check_member(config, dir, key, stored.filter(|_| config.storage == Storage::Redb)),
         // A running node may be writing it.
-        Err(_) => Ok(()),
+        Err(_) => Ok(Vec::new()),
     }
 }
 
@@ -54,7 +56,7 @@ fn check_member(
     dir: &Path,
     key: PublicKey,
     stored: Option<Metadata>,
-) -> Result<(), NodeError> {
+) -> Result<Vec<IgnoredPeer>, NodeError> {
     if let Some(stored) = stored.as_ref().map(Metadata::public_key).filter(|stored| *stored != key) {
         return Err(MetadataError::OtherKey { stored, given: key }.into());
     }
@@ -82,21 +84,17 @@ fn check_member(
             if stored.recovery().is_some() {
                 return Err(NodeError::RecoveryUnfinished { dir: dir.to_owned() });
             }
-            book(config, &stored).map(drop)
+            book(config, &stored).map(|(_, ignored)| ignored)
         }
         // The cluster assigns the ID.
-        _ if come_in.is_some() || !config.initial_cluster.is_empty() => Ok(()),
+        _ if come_in.is_some() || !config.initial_cluster.is_empty() => Ok(Vec::new()),
         Some(_) => Err(MetadataError::Unnamed.into()),
         None => check_peers(config, AddressBook::new(node_id.unwrap_or(NodeId(1)), key)),
     }
 }
 
-fn check_peers(config: &Config, book: AddressBook) -> Result<(), NodeError> {
-    for setting in &config.peers {
-        match book.declare_configured(peer(setting)?) {
-            Ok(()) | Err(DeclareError::Own(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
+fn check_peers(config: &Config, book: AddressBook) -> Result<Vec<IgnoredPeer>, NodeError> {
+    let ignored = apply_peers(config, &book)?.ignored;
+    refuse_contradictions(&ignored)?;
+    Ok(ignored)
 }

@@ -185,7 +185,7 @@ impl Node {
             service: services.clone(),
             in_force: settings,
             logs: logs.clone(),
-            book: started.dialer.book().clone(),
+            dialer: started.dialer.clone(),
             cluster: cluster.clone(),
         };
         let member = Member {

@@ -11,13 +11,13 @@ use aspen_api::Tls;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
-use aspen_transport::address_book::{AddressBook, DeclareError};
+use aspen_transport::Dialer;
 use tokio::sync::Notify;
 
 use crate::config::Loaded;
 use crate::logging::LogControl;
 use crate::os::systemd;
-use crate::startup::resources::configured_access;
+use crate::startup::resources::{apply_peers, configured_access};
 
 /// The settings that take effect without a restart.
 const RELOADED: [&str; 5] = ["log_filter", "leader_priority", "peers", "client_keys", "http_token_file"];
@@ -44,7 +44,7 @@ pub(super) struct Reload {
     pub access: AccessList,
     pub tls: Option<Tls>,
     pub service: Services,
-    pub book: AddressBook,
+    pub dialer: Dialer,
     pub cluster: Arc<RaftCluster>,
 }
 
@@ -83,14 +83,9 @@ impl Reload {
             let before = self.logs.configure(filter)?;
             tracing::info!("changed the log filter from '{before}' to '{filter}'");
         }
-        for setting in &loaded.config.peers {
-            let peer = crate::startup::resources::peer(setting)?;
-            self.book.set_host_names(peer.info.public_key, setting.host_names());
-            match self.book.declare_configured(peer) {
-                Ok(()) | Err(DeclareError::Own(_)) => {}
-                Err(error) => tracing::warn!("ignoring a configured peer: {error}"),
-            }
-        }
+        let applied = apply_peers(&loaded.config, self.dialer.book())?;
+        self.dialer.cut_off(&applied.replaced);
+        applied.ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
         let gone = in_force.config.peers.iter().filter(|peer| !loaded.config.peers.contains(peer)).count();
         if gone > 0 {
             tracing::warn!(

@@ -15,6 +15,7 @@
 //! it in again, until the node's next start.
 
 mod addresses;
+pub mod configured;
 pub mod host_names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,9 @@ pub enum DeclareError {
     /// The configuration names a node that was a member and is none.
     #[error("node {0} ({1}) was removed from the cluster: remove it from `peers`")]
     Removed(NodeId, PublicKey),
+    /// The configuration names more nodes than can be stored.
+    #[error("this node already knows {0} others, which is the limit")]
+    TooMany(usize),
     /// A known key has another id.
     #[error("the key {key:?} belongs to node {known}, not {given}")]
     OtherId {
@@ -143,22 +147,6 @@ impl AddressBook {
         Ok(())
     }
 
-    /// The same for a node that stands in the configuration, which may be older than its removal.
-    ///
-    /// # Errors
-    /// [`DeclareError`] if the ticket contradicts what is known, or the node was removed.
-    pub fn declare_configured(&self, peer: Peer) -> Result<(), DeclareError> {
-        let state = self.lock();
-        let key = peer.info.public_key;
-        if state.once_members.contains(&key) && !state.keys_of_members().contains(&key) {
-            return Err(DeclareError::Removed(peer.node_id, key));
-        }
-        drop(state);
-        self.declare(peer)?;
-        self.lock().configured.insert(key);
-        Ok(())
-    }
-
     /// Whether a node could be declared.
     ///
     /// # Errors
@@ -192,7 +180,7 @@ impl AddressBook {
 
     /// Takes over the membership in the own log, and returns the keys of those who are no longer let in.
     pub fn set_members(&self, mut members: Members) -> Vec<PublicKey> {
-        members.nodes.remove(&self.0.own.0);
+        let is_member = members.nodes.remove(&self.0.own.0).is_some_and(|own| own.public_key == self.0.own.1);
         let mut state = self.lock();
         let mut before = state.keys_of_members();
         if members.log_id.is_some() {
@@ -204,10 +192,14 @@ impl AddressBook {
         }
         state.members = members;
         let after = state.keys_of_members();
-        let removed: Vec<PublicKey> = before.difference(&after).copied().collect();
+        let mut removed: Vec<PublicKey> = before.difference(&after).copied().collect();
         let after: Vec<PublicKey> = after.into_iter().collect();
         state.remember_members(&after);
         state.undeclare(&removed);
+        // A new node first replays memberships from before its time, and its declared peers are newer than those.
+        if is_member {
+            removed.extend(state.undeclare_contradictions());
+        }
         state.publish_members();
         drop(state);
         self.notify();
@@ -442,6 +434,10 @@ impl State {
         if node_id == own_id {
             return Err(DeclareError::OwnId(own_id));
         }
+        self.check_others(node_id, given)
+    }
+
+    fn check_others(&self, node_id: NodeId, given: PublicKey) -> Result<(), DeclareError> {
         if let Some(known) = self.info(node_id).filter(|known| known.public_key != given) {
             return Err(DeclareError::OtherKey { node_id, known: known.public_key, given });
         }

@@ -163,6 +163,10 @@ fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdic
             return Verdict::Wait(format!("waiting for initial member {node_id}: {reason}"));
         }
     }
+    // Raft's metrics may not show the log yet right after a start, and `peers` may have been edited since the bootstrap.
+    if own.has_log {
+        return Verdict::Wait("this node already has a log; waiting for its leader".to_owned());
+    }
     let views = || answers.values().flatten().chain([own]);
     let mut taken = None;
     for view in views() {
@@ -225,6 +229,7 @@ mod tests {
     fn nothing_is_founded_where_somebody_has_a_log() {
         let (all, cluster_id) = (view(&[1, 2, 3]), Some(ClusterId::random()));
         let old = FoundingView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
+        assert!(reason(of(&old, &[])).contains("this node already has a log"));
         let waits = reason(of(&all, &[(2, Err("gone".to_owned())), (3, Ok(old))]));
         assert!(waits.contains("node 3 already belongs to cluster") && waits.contains("--join"), "{waits}");
     }

@@ -14,6 +14,7 @@ use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
 use aspen_store::state::store::STATE_FILE;
 use aspen_store::wal::LOG_DIR;
+use aspen_transport::address_book::configured::{AppliedPeers, IgnoredPeer};
 use aspen_transport::address_book::{AddressBook, DeclareError};
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::ticket::node::NodeTicket;
@@ -117,7 +118,8 @@ impl Resources {
         }
         drop(waiting);
         let metadata = metadata(&config, &medium, &data_dir, &identity)?;
-        let book = book(&config, &metadata)?;
+        let (book, ignored) = book(&config, &metadata)?;
+        ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
 
         let listener = ClientPort::listen(config.http_addr);
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
@@ -246,8 +248,11 @@ fn metadata(
     Ok(metadata)
 }
 
-/// The peers that the configuration names, and those that were known at the last stop.
-pub(crate) fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, NodeError> {
+/// The peers that the configuration names, and those that were known at the last stop. Also returns the entries to report.
+pub(crate) fn book(
+    config: &Config,
+    metadata: &Metadata,
+) -> Result<(AddressBook, Vec<IgnoredPeer>), NodeError> {
     let book = AddressBook::new(metadata.node_id(), metadata.public_key());
     for peer in metadata.peers() {
         if let Err(error) = book.declare(peer) {
@@ -255,32 +260,29 @@ pub(crate) fn book(config: &Config, metadata: &Metadata) -> Result<AddressBook, 
         }
     }
     declare_initial_members(&book, metadata)?;
-    for setting in &config.peers {
-        let peer = peer(setting)?;
-        book.set_host_names(peer.info.public_key, setting.host_names());
-        match book.declare_configured(peer.clone()) {
-            // One list of peers for all nodes names each of them as well.
-            Ok(()) | Err(DeclareError::Own(_)) => {}
-            // A member's key has joined again, which gave it a higher ID. Either side may have missed that.
-            Err(DeclareError::OtherId { key, known, given }) if metadata.once_members().contains(&key) => {
-                if known > given {
-                    tracing::warn!(
-                        "`peers` lists the key {key} as node {given}, but that key has joined again as node {known}: update the entry"
-                    );
-                } else {
-                    tracing::warn!(
-                        "`peers` lists the key {key} as node {given}, but this node knows it as node {known}: assuming that it has joined again"
-                    );
-                    book.forget(known);
-                    book.declare_configured(peer)?;
-                }
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
     book.recall_members(&metadata.once_members());
     book.recall_processes(metadata.processes());
-    Ok(book)
+    let ignored = apply_peers(config, &book)?.ignored;
+    if metadata.cluster_id().is_none() && metadata.once_members().is_empty() {
+        refuse_contradictions(&ignored)?;
+    }
+    Ok((book, ignored))
+}
+
+/// Puts the setting `peers` into the address book.
+pub(crate) fn apply_peers(config: &Config, book: &AddressBook) -> Result<AppliedPeers, NodeError> {
+    let peers: Vec<Peer> = config.peers.iter().map(peer).collect::<Result<_, _>>()?;
+    for (peer, setting) in peers.iter().zip(&config.peers) {
+        book.set_host_names(peer.info.public_key, setting.host_names());
+    }
+    Ok(book.configure(peers))
+}
+
+/// Refuses the list of a node that is in no cluster, because no membership decides which entry is right.
+pub(crate) fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
+    // A key may be added again under another ID than the list has for it.
+    let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::Own(_)));
+    contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
 }
 
 /// The ID that `peers` lists for a key.
@@ -295,7 +297,7 @@ pub(crate) fn listed_id(config: &Config, key: PublicKey) -> Result<Option<NodeId
 }
 
 /// The node that a setting names.
-pub(crate) fn peer(setting: &PeerSetting) -> Result<Peer, NodeError> {
+fn peer(setting: &PeerSetting) -> Result<Peer, NodeError> {
     match setting {
         PeerSetting::Ticket(ticket) => Ok(ticket.parse::<NodeTicket>()?.into()),
         PeerSetting::Node(peer, _) => Ok(peer.clone()),

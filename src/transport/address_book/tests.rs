@@ -268,3 +268,38 @@ fn the_address_that_works_is_kept_and_no_source_displaces_another_from_a_dial() 
     assert_eq!((kept[0].port(), kept.len()), (7, PEER_ADDRESSES_MAX_COUNT));
     assert_eq!(book.to_dial(NodeId(2)).unwrap().info.addresses.len(), 2 + 2 * PEER_ADDRESSES_MAX_COUNT);
 }
+
+#[test]
+fn a_listed_key_is_disconnected_when_a_member_gets_its_id() {
+    let (book, listed) = (book(), PublicKey([9; 32]));
+    assert!(book.configure(vec![peer(2, 9, 1), peer(7, 3, 1)]).ignored.is_empty());
+    assert_eq!(book.set_members(members(1, [peer(2, 2, 1)])), [], "it is from before this node's time");
+    assert_eq!(book.set_members(members(2, [peer(1, 1, 1), peer(2, 2, 1), peer(3, 3, 1)])), [listed]);
+    assert_eq!(book.admitted(&listed), None);
+    assert_eq!(book.to_keep(), [peer(2, 2, 1), peer(3, 3, 1)]);
+}
+
+#[test]
+fn the_list_overrides_stored_peers_but_neither_members_nor_their_last_addresses() {
+    let book = book();
+    book.declare(peer(2, 2, 7)).unwrap();
+    book.declare(peer(4, 4, 1)).unwrap();
+    book.recall_members(&[PublicKey([2; 32])]);
+    let applied = book.configure(vec![peer(2, 9, 1), peer(2, 2, 1), peer(4, 5, 1), peer(4, 6, 1)]);
+    assert_eq!((applied.ignored.len(), applied.replaced), (2, vec![PublicKey([4; 32])]));
+    let ids = [2, 9, 4, 5, 6].map(|key| book.admitted(&PublicKey([key; 32])).map(|id| id.0));
+    assert_eq!(ids, [Some(2), None, None, Some(4), None]);
+    assert_eq!(ports(&book), [7, 1]);
+}
+
+#[test]
+fn no_list_is_too_long_to_be_stored() {
+    let book = book();
+    let list = (2..).take(PEERS_MAX_COUNT + 1).map(|id| {
+        let mut peer = peer(id, 0, 1);
+        peer.info.public_key.0[..8].copy_from_slice(&id.to_be_bytes());
+        peer
+    });
+    assert!(matches!(book.configure(list.collect()).ignored[0].reason, DeclareError::TooMany(_)));
+    assert!(book.to_keep().len() < PEERS_MAX_COUNT);
+}

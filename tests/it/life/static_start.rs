@@ -276,7 +276,7 @@ fn members_start_with_a_list_that_has_a_rejoined_key_under_either_id() {
     println!("phase: node 2 restarts with the old list");
     nodes[1].terminate();
     nodes[1].start_serving();
-    wait_for_log(&nodes[1], &["has joined again as node 5"]);
+    wait_for_log(&nodes[1], &["ignoring node 4 in `peers`", "belongs to node 5"]);
 
     println!("phase: node 3 restarts with the new list");
     let list = [&tickets[..3], &[rejoined.endpoint()]].concat().join(",");
@@ -284,4 +284,64 @@ fn members_start_with_a_list_that_has_a_rejoined_key_under_either_id() {
     let mut late = Node::new(3, dir.path(), &flags).at_iroh_addr(nodes[2].iroh_addr());
     late.start_serving();
     assert_eq!(late.value("absent"), None);
+}
+
+#[test]
+fn no_list_stops_a_member_or_gives_a_vote_to_another_key() {
+    let dir = temporary_directory();
+    let (mut nodes, tickets) = nodes_with_tickets(dir.path(), &[1, 2, 3, 4, 5]);
+    // Each entry has an ID, and the node whose key and address it names.
+    let list = |entries: &[(u64, usize)]| {
+        let entries = entries.iter().map(|(id, owner)| {
+            let NodeTicket(peer) = tickets[owner - 1].parse().unwrap();
+            NodeTicket(Peer { node_id: NodeId(*id), ..peer }).to_string()
+        });
+        entries.collect::<Vec<_>>()
+    };
+    let config = dir.path().join("aspen.toml").display().to_string();
+    let declare =
+        |entries: &[(u64, usize)]| fs::write(&config, format!("peers = {:?}", list(entries))).unwrap();
+    let mut reinstalled = nodes.remove(3).with_flags(["--config", &config, "--node-id", "3"]);
+    let mut nodes: Vec<_> =
+        nodes.into_iter().take(3).map(|node| node.with_flags(["--config", &config])).collect();
+    declare(&[(1, 1), (2, 2), (3, 3)]);
+    nodes.iter_mut().for_each(Node::start);
+    assert_one_cluster(&mut nodes);
+
+    for (what, entries, reason) in [
+        ("an empty list", [].as_slice(), None),
+        ("another key under its own ID", &[(1, 4)], Some("which is this node's ID")),
+        ("its own key under another ID", &[(2, 1)], Some("this node's own")),
+        ("swapped keys", &[(3, 2), (2, 3)], Some("node 2 is known with the key")),
+        ("a member under a new ID", &[(9, 2)], Some("belongs to node 2, not 9")),
+        ("one ID twice", &[(8, 5), (8, 4)], Some("node 8 is known with the key")),
+        ("a new key under an old ID", &[(1, 1), (2, 2), (3, 4)], Some("node 3 is known with the key")),
+    ] {
+        println!("phase: node 1 is reloaded and restarted with {what}");
+        let reports =
+            |node: &Node| reason.iter().for_each(|reason| wait_for_log(node, &["in `peers`", reason]));
+        declare(entries);
+        nodes[0].signal("HUP");
+        reports(&nodes[0]);
+        assert!(nodes[0].terminate().success());
+        nodes[0].start_serving();
+        reports(&nodes[0]);
+        nodes[0].put("list", what);
+    }
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_aspen-node"));
+    check.args(["--check-config", "--config", &config, "--data-dir"]).arg(&nodes[0].dir);
+    assert!(nodes[0].terminate().success());
+    let checked = check.output().unwrap();
+    let warns = String::from_utf8_lossy(&checked.stderr).contains("ignoring node 3 in `peers`");
+    assert!(checked.status.success() && warns, "{checked:?}");
+
+    println!("phase: the new key is refused as node 3");
+    nodes[0].start_serving();
+    reinstalled.start();
+    wait_for_log(
+        &nodes[0],
+        &["rejected a connection", &reinstalled.peer().info.public_key.to_string()[..10]],
+    );
+    assert_eq!(cluster_id(&reinstalled), None);
+    assert_one_cluster(&mut nodes);
 }

@@ -1,0 +1,121 @@
+//! Applies the setting `peers` to the address book.
+//!
+//! # Invariants
+//! - The membership overrides the list. An entry that contradicts it is reported and admits no key, whichever came first.
+//! - The list overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
+//! - No entry takes away the address at which a member was last reached.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::PEERS_MAX_COUNT;
+
+use super::{AddressBook, DeclareError, State};
+
+/// Known nodes up to which the list adds more. The rest of what can be stored is left to members.
+const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
+
+/// An entry of `peers` that was not applied.
+#[derive(Debug, thiserror::Error)]
+#[error("ignoring node {node_id} in `peers`: {reason}. Compare the entry with `aspen member list`")]
+pub struct IgnoredPeer {
+    /// The ID in the entry.
+    pub node_id: NodeId,
+    /// What it contradicts.
+    pub reason: DeclareError,
+}
+
+/// The result of applying the list.
+#[derive(Debug)]
+pub struct AppliedPeers {
+    /// The entries to report.
+    pub ignored: Vec<IgnoredPeer>,
+    /// The keys that have lost their IDs, and must be disconnected.
+    pub replaced: Vec<PublicKey>,
+}
+
+impl AddressBook {
+    /// Declares the nodes that `peers` lists. Of two entries that contradict only each other, the first counts.
+    pub fn configure(&self, peers: Vec<Peer>) -> AppliedPeers {
+        let before = self.all();
+        self.lock().configured.clear();
+        let mut ignored = Vec::new();
+        // One list for all nodes names this one as well.
+        for peer in peers.into_iter().filter(|peer| (peer.node_id, peer.info.public_key) != self.0.own) {
+            if let Err(reason) = self.declare_configured(peer.clone()) {
+                // A known key may well be at these addresses, under its right ID.
+                self.told_of(&peer.info.public_key, peer.info.addresses);
+                ignored.push(IgnoredPeer { node_id: peer.node_id, reason });
+            }
+        }
+        let state = self.lock();
+        let is_replaced =
+            |peer: &&Peer| state.info(peer.node_id).is_none_or(|now| now.public_key != peer.info.public_key);
+        let replaced = before.iter().filter(is_replaced).map(|peer| peer.info.public_key).collect();
+        AppliedPeers { ignored, replaced }
+    }
+
+    pub(super) fn declare_configured(&self, mut peer: Peer) -> Result<(), DeclareError> {
+        let mut state = self.lock();
+        let (node_id, key) = (peer.node_id, peer.info.public_key);
+        let was_member = state.once_members.contains(&key);
+        if was_member && state.members.log_id.is_some() && !state.keys_of_members().contains(&key) {
+            return Err(DeclareError::Removed(node_id, key));
+        }
+        if state.info(node_id).is_none() && state.ids().len() >= CONFIGURED_MAX_COUNT {
+            return Err(DeclareError::TooMany(CONFIGURED_MAX_COUNT));
+        }
+        let overridden = state.take_overridden(node_id, key);
+        if let Err(error) = state.check(self.0.own, &peer) {
+            state.declared.extend(overridden);
+            return Err(error);
+        }
+        // The stored addresses begin with the one that last worked.
+        if was_member
+            && let Some(stored) = state.declared.get(&node_id).and_then(|info| info.addresses.first())
+        {
+            peer.info.addresses.insert(0, *stored);
+        }
+        state.declared.insert(node_id, peer.info);
+        state.configured.insert(key);
+        state.forget_what_strangers_said();
+        state.publish(node_id);
+        drop(state);
+        self.notify();
+        Ok(())
+    }
+}
+
+impl State {
+    /// Removes the declarations of an ID or a key that are neither a member's nor from the current list.
+    fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
+        // Until the log is open, `once_members` shows which of the stored peers are members.
+        let (overridden, kept) = std::mem::take(&mut self.declared).into_iter().partition(|(id, info)| {
+            (*id == node_id || info.public_key == key)
+                && !self.once_members.contains(&info.public_key)
+                && !self.configured.contains(&info.public_key)
+        });
+        self.declared = kept;
+        overridden
+    }
+
+    /// Removes the declarations that contradict the membership, and returns the keys that must be disconnected.
+    pub(super) fn undeclare_contradictions(&mut self) -> Vec<PublicKey> {
+        let mut keys = Vec::new();
+        for (node_id, info) in std::mem::take(&mut self.declared) {
+            let key = info.public_key;
+            let Err(reason) = self.check_others(node_id, key) else {
+                self.declared.insert(node_id, info);
+                continue;
+            };
+            if self.configured.contains(&key) {
+                tracing::warn!("{}", IgnoredPeer { node_id, reason });
+            }
+            if self.node_of(&key).is_none() {
+                keys.push(key);
+            }
+        }
+        self.forget_what_strangers_said();
+        keys
+    }
+}
