@@ -21,7 +21,7 @@ from pathlib import Path
 
 START_TIMEOUT_S = 60
 HEADER = "# The interface of a release, written by scripts/freeze-interface.py. Lines may be added, never removed.\n"
-OPTION = re.compile(r"^ +(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ +(?:-\w, )?--[\w-]+(?: <|$|  )|\Z)", re.M | re.S)
+OPTION = re.compile(r"^ +(?:(-\w), )?(--[\w-]+)( <)?(.*?)(?=^ +(?:-\w, )?--[\w-]+(?: <|\[|$|  )|\Z)", re.M | re.S)
 
 
 def output(*words: str | Path) -> str:
@@ -46,7 +46,7 @@ def command_line(program: Path, words: list[str], inherited: set[str]) -> Iterat
     arguments = re.findall(r"^  [<\[]", section(text, "Arguments"), re.M)
     yield f"command {name}: {len(arguments)}"
     own = set()
-    for short, long, value, description in OPTION.findall(section(text, "Options")):
+    for short, long, value, description in OPTION.findall(section(text, "Options") + section(text, "Flags of etcd")):
         variable = re.search(r"\[env: (\w+)", description)
         for flag in {short, long} - {"", "-h", "--help"} - inherited:
             own.add(flag)

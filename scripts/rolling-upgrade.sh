@@ -3,7 +3,7 @@
 # that no acknowledged write is lost, that watches see each write once, that the members agree, and that the cluster's
 # version rises only when all of them are upgraded.
 #
-#   scripts/rolling-upgrade.sh              from 7a7473f, which it builds from git's history in the target directory
+#   scripts/rolling-upgrade.sh              from e7f28e7, which it builds from git's history in the target directory
 #   scripts/rolling-upgrade.sh COMMIT       from another commit or tag
 #   scripts/rolling-upgrade.sh DIRECTORY    from the aspen-node in this directory
 #
@@ -11,7 +11,7 @@
 # they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-from="${1:-7a7473f}"
+from="${1:-e7f28e7}"
 [[ ! -d $from ]] || from="$(realpath "$from")"
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -2,6 +2,7 @@
 //!
 //! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
+//! Release e7f28e7 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,9 @@ use aspen_model::{ClusterVersion, Peer, limits};
 use aspen_store::StorageOptions;
 use aspen_store::state::store;
 use aspen_transport::ticket::node::NodeTicket;
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::support::eventually;
 use crate::support::node::Node;
@@ -35,7 +37,7 @@ fn read_json(name: &str) -> Value {
 fn expected_after_kill(release: &str) -> Value {
     let mut expected = read_json(&format!("{release}/expected.json"));
     let killed = read_json(&format!("{release}/expected-killed.json"));
-    for field in ["revision", "kvs"] {
+    for field in ["revision", "kvs", "large_values"] {
         expected[field] = killed[field].clone();
     }
     expected
@@ -105,10 +107,19 @@ fn assert_identity(node: &Node, expected: &Value) {
     assert_eq!(Peer::from(ticket).info.public_key, node.peer().info.public_key);
 }
 
+fn assert_large_value(node: &Node, revision: u64, expected: &Value) {
+    let reply = etcd(node, "kv/range", &json!({ "key": base64(&expected["key"]), "revision": revision }));
+    let value = BASE64.decode(reply["kvs"][0]["value"].as_str().unwrap().as_bytes()).unwrap();
+    assert_eq!(expected["sha256"], HEXLOWER.encode(&Sha256::digest(value)), "{expected}");
+}
+
 fn assert_history(node: &Node, expected: &Value) {
     assert_keys(node, number(&expected["revision"]), list(&expected["kvs"]));
     for (revision, kvs) in expected["kvs_at_revision"].as_object().unwrap() {
         assert_keys(node, revision.parse().unwrap(), list(kvs));
+    }
+    for large in list(&expected["large_values"]) {
+        assert_large_value(node, number(&large["revision"]), large);
     }
     let compacted = number(&expected["compacted_revision"]);
     etcd(node, "kv/range", &all_keys_at(compacted));
@@ -243,6 +254,16 @@ fn assert_opens(archive: &str, expected: &Value) {
 }
 
 #[tokio::test]
+async fn the_data_directory_of_a_stopped_e7f28e7_opens_intact() {
+    assert_opens("e7f28e7/data-dir.tar.gz", &read_json("e7f28e7/expected.json"));
+}
+
+#[tokio::test]
+async fn the_data_directory_of_a_killed_e7f28e7_opens_intact() {
+    assert_opens("e7f28e7/data-dir-killed.tar.gz", &expected_after_kill("e7f28e7"));
+}
+
+#[tokio::test]
 async fn the_data_directory_of_a_stopped_7a7473f_opens_intact() {
     assert_opens("7a7473f/data-dir.tar.gz", &read_json("7a7473f/expected.json"));
 }
@@ -346,37 +367,89 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
     node.post("/write", &twice).ok();
 }
 
-#[test]
-fn a_backup_of_7a7473f_is_checked_and_restored() {
-    let expected = read_json("7a7473f/expected.json");
-    let base = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, base.path(), &[]);
+fn decompressed(name: &str, base: &Path) -> PathBuf {
+    let file = base.join("decompressed");
+    output_of(Command::new("gzip").arg("-dc").arg(fixture(name)).stdout(fs::File::create(&file).unwrap()));
+    file
+}
+
+/// A new node into which a file was restored.
+struct Restored {
+    node: Node,
+    /// The output of `aspen backup --check`.
+    checked: Value,
+    revision: u64,
+}
+
+fn restore(file: &Path, base: &Path) -> Restored {
+    let mut node = Node::new(1, base, &[]);
     node.start_serving();
     let aspen = |words: &[&str]| -> Value {
-        let mut command = crate::support::tunnel::aspen(base.path());
+        let mut command = crate::support::tunnel::aspen(base);
         command.args(["--json", "--addr", &node.http().to_string()]).args(words);
-        serde_json::from_str(&output_of(command.arg(fixture("7a7473f/backup.aspen")))).unwrap()
+        serde_json::from_str(&output_of(command.arg(file))).unwrap()
     };
-
     let checked = aspen(&["backup", "--check"]);
+    let revision = number(&aspen(&["restore"])["revision"]);
+    Restored { node, checked, revision }
+}
+
+/// Compares the keys and leases of a restored backup before and after a restart, and returns the node.
+fn assert_backup_restores(file: &Path, expected: &Value, base: &Path) -> Node {
+    let Restored { mut node, checked, revision } = restore(file, base);
     for field in ["cluster_id", "node_id", "revision"] {
         assert_eq!(checked[field], expected[field], "{field}");
     }
     assert_eq!(checked["keys"], list(&expected["kvs"]).len());
 
-    let revision = number(&aspen(&["restore"])["revision"]);
     assert!(revision > number(&expected["revision"]), "revision {revision} was seen before");
     let mut kvs = list(&expected["kvs"]).to_vec();
     for kv in &mut kvs {
         kv["mod_revision"] = revision.into();
     }
-    // A backup has only the leases that have keys.
-    let mut leases = list(&expected["leases"]).to_vec();
-    leases.retain(|lease| !list(&lease["keys"]).is_empty());
     assert_keys(&node, 0, &kvs);
-    assert_leases(&node, &leases);
+    assert_leases(&node, list(&expected["leases"]));
 
     write_and_restart(&mut node, revision);
     assert_keys(&node, revision, &kvs);
-    assert_leases(&node, &leases);
+    assert_leases(&node, list(&expected["leases"]));
+    node
+}
+
+#[test]
+fn a_backup_of_7a7473f_is_checked_and_restored() {
+    let (mut expected, base) = (read_json("7a7473f/expected.json"), tempfile::tempdir().unwrap());
+    // Its backups have only the leases that have keys.
+    expected["leases"].as_array_mut().unwrap().retain(|lease| !list(&lease["keys"]).is_empty());
+    assert_backup_restores(&fixture("7a7473f/backup.aspen"), &expected, base.path());
+}
+
+#[test]
+fn a_backup_of_e7f28e7_is_restored_with_its_users_and_clients() {
+    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
+    let node = assert_backup_restores(&fixture("e7f28e7/backup.aspen"), &expected, base.path());
+    assert_access(&node, &expected);
+    assert_passwords(&node, &expected);
+}
+
+#[test]
+fn a_backup_of_e7f28e7_with_a_large_value_is_restored() {
+    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
+    let file = decompressed("e7f28e7/backup-large.aspen.gz", base.path());
+    let Restored { mut node, checked, revision } = restore(&file, base.path());
+    for field in ["revision", "keys"] {
+        assert_eq!(checked[field], expected["large_backup"][field], "{field}");
+    }
+    write_and_restart(&mut node, revision);
+    assert_eq!(checked["keys"], number(&etcd(&node, "kv/range", &all_keys_at(revision))["count"]));
+    assert_large_value(&node, 0, &expected["large_values"][0]);
+}
+
+#[test]
+fn a_snapshot_that_e7f28e7_wrote_for_etcd_is_restored_with_its_users_and_clients() {
+    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
+    let node =
+        assert_backup_restores(&decompressed("e7f28e7/snapshot.db.gz", base.path()), &expected, base.path());
+    assert_access(&node, &expected);
+    assert_passwords(&node, &expected);
 }

@@ -38,6 +38,14 @@ const DIFFERENCES: &[Difference] = &[
         documented: r#""supports_version":1"#,
         today: r#""supports_version":…"#,
     },
+    Difference {
+        release: "e7f28e7", documented: r#""cluster_version":3"#, today: r#""cluster_version":…"#
+    },
+    Difference {
+        release: "e7f28e7",
+        documented: r#""supports_version":3"#,
+        today: r#""supports_version":…"#,
+    },
 ];
 
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is dropped.
