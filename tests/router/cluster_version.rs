@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aspen_model::{Admission, Admitted, ClusterVersion, NodeId, Peer, Request};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::observe::Metrics;
-use aspen_raft::service::membership::{RaftCluster, promotion};
+use aspen_raft::service::membership::{RaftCluster, reconciler};
 use aspen_store::metadata::Metadata;
 use aspen_store::mvcc::encoding::encode_request;
 use tokio_util::task::AbortOnDropHandle;
@@ -18,6 +18,7 @@ use crate::support::{AspenRouter, RouterSettings, info};
 in_memory!(
     a_learner_with_an_old_program_keeps_the_version_down,
     a_new_leader_completes_the_raise_that_the_old_one_began,
+    the_version_rises_although_no_leader_lasts_for_the_whole_wait,
     a_new_cluster_has_the_newest_version_at_once,
     there_is_a_way_back_while_members_are_started_again,
     each_start_of_a_member_is_recorded,
@@ -97,6 +98,17 @@ async fn a_new_leader_completes_the_raise_that_the_old_one_began(storage: Storag
     router.eventually("the old leader follows", |router| version(router, 1) == NEW).await;
     proposed.abort();
     drop(looked_after);
+}
+
+/// Each term lasts 0.6 s on the paused clock, and the wait is 1.5 s.
+async fn the_version_rises_although_no_leader_lasts_for_the_whole_wait(storage: Storage) {
+    let (router, _looked_after) = with_an_old_learner(storage).await;
+    router.set_program(4, NEW);
+    for (from, to) in [(1, 2), (2, 3), (3, 1)].repeat(3) {
+        router.transfer(from, to).await;
+        router.never(to, 1, "it is deposed", |metrics| metrics.current_leader != Some(NodeId(to))).await;
+    }
+    assert_eq!(version(&router, 1), NEW);
 }
 
 /// No older program has run there, so there is none to go back to.

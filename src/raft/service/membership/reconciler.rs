@@ -39,7 +39,8 @@ pub async fn reconcile(services: Services) {
     loop {
         ticks.tick().await;
         if replica.route() != Route::Local {
-            (steady, starts) = (Steady::default(), Starts::default());
+            steady = Steady::default();
+            starts.observe(&replica);
             continue;
         }
         reconfiguration.admissions.note_members().await;

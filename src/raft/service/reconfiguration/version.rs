@@ -12,13 +12,16 @@ use tokio::time::Instant;
 use super::join::Admissions;
 use crate::service::replica::Replica;
 
-/// The starts of all members, each with the time at which this leader first saw it.
+/// The starts of all members, each with the time at which this node first saw it.
 #[derive(Default)]
 pub(crate) struct Starts(BTreeMap<NodeId, (u64, Instant)>);
 
 impl Starts {
-    /// Time since a member was last started, as far as this leader knows.
-    fn last_ago(&mut self, members: &[(NodeId, Admitted)], now: Instant) -> Duration {
+    /// Notes the recorded starts. Followers do that too, so that a change of leader does not restart the wait for the next
+    /// version.
+    pub(crate) fn observe(&mut self, replica: &Replica) {
+        let Some(members) = recorded_members(replica) else { return };
+        let now = Instant::now();
         let before = std::mem::take(&mut self.0);
         self.0 = members
             .iter()
@@ -27,20 +30,32 @@ impl Starts {
                 (*node_id, seen.copied().unwrap_or((*starts, now)))
             })
             .collect();
-        self.0.values().map(|(_, seen_at)| now - *seen_at).min().unwrap_or_default()
     }
+
+    /// Time since one of these members was last started. A start that was not observed yet has just happened.
+    fn last_ago(&self, members: &[(NodeId, Admitted)]) -> Duration {
+        let ago = |(node_id, member): &(NodeId, Admitted)| {
+            let seen = self.0.get(node_id).filter(|(starts, _)| *starts == member.starts);
+            seen.map_or(Duration::ZERO, |(_, seen_at)| seen_at.elapsed())
+        };
+        members.iter().map(ago).min().unwrap_or_default()
+    }
+}
+
+/// The records of all members, unless one is missing.
+fn recorded_members(replica: &Replica) -> Option<Vec<(NodeId, Admitted)>> {
+    replica.recorded_members().ok()?.into_iter().map(|(node_id, known)| Some((node_id, known?))).collect()
 }
 
 /// Raises the version to the newest one that all members support, on the leader. An old program cannot come back
 /// afterwards, so this waits until no member was started for a while: the new one may have crashed.
 pub(crate) async fn raise(admissions: &Admissions, starts: &mut Starts) {
     let replica = &admissions.replica;
-    let (Ok(version), Ok(members)) = (replica.reader.cluster_version(), replica.recorded_members()) else {
+    starts.observe(replica);
+    let (Ok(version), Some(members)) = (replica.reader.cluster_version(), recorded_members(replica)) else {
         return;
     };
-    let members = members.into_iter().map(|(node_id, known)| Some((node_id, known?)));
-    let Some(members) = members.collect::<Option<Vec<_>>>() else { return };
-    let last_start_ago = starts.last_ago(&members, Instant::now());
+    let last_start_ago = starts.last_ago(&members);
     let Some(lowest) = members.iter().map(|(_, known)| known.supports).min() else { return };
     let wait = Duration::from_millis(replica.timings.version_raised_after_ms);
     if lowest <= version || (last_start_ago < wait && !has_run_no_other_program(replica, &members)) {
