@@ -14,7 +14,7 @@ use crate::output::Terminal;
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time to tell the cluster that a restore was given up. Without it, the next restore discards what was staged.
+/// Time to tell the cluster that a restore was given up. Without it, the leader aborts the restore once it is idle.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a cluster takes catalogs.
@@ -59,7 +59,7 @@ pub(super) async fn send(client: &KvClient, id: RestoreId, catalog: &BackupCatal
     Ok(())
 }
 
-/// Has the cluster throw away what was sent. If it cannot be told, the next restore does so.
+/// Has the cluster throw away what was sent. If it cannot be told, the leader does so later.
 pub(super) async fn give_up(client: &KvClient, id: RestoreId) {
     let abort = RestoreStep::abort(Some(id));
     tokio::time::timeout(ABORT_TIMEOUT, client.restore_step(&abort)).await.ok();

@@ -233,6 +233,8 @@ pub struct KvConfig {
     pub history_revisions: Option<u64>,
     /// Age below which history is kept, unless `history_revisions` is set.
     pub history_min_age_s: u64,
+    /// Time without new data after which a restore is aborted.
+    pub restore_idle_timeout_s: u64,
     /// Operations in one branch of a transaction, and its comparisons.
     pub max_txn_ops: usize,
     /// Longest encoded request.

@@ -6,6 +6,7 @@ use aspen_model::limits::{REQUEST_MAX_BYTES, TXN_OPS_MAX_COUNT};
 use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
 use aspen_raft::consensus::start::{SNAPSHOT_EVERY_ENTRIES, VERSION_RAISED_AFTER_MS};
 use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
+use aspen_raft::service::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
 
 use crate::logging;
@@ -428,6 +429,14 @@ pub const KEYS: &[Key] = &[
         allowed: "1 to 31622400 (366 days) seconds",
         description: "The time for which automatic compaction keeps all history, unless a disk is short of space \
             or `kv.history_revisions` is set.",
+    },
+    Key {
+        name: "kv.restore_idle_timeout_s",
+        kind: Kind::Number,
+        default: Default::Number(RESTORE_IDLE_TIMEOUT_S),
+        allowed: "1 to 2592000 (30 days) seconds",
+        description: "The time after which the leader aborts a restore or an import that has stopped \
+            uploading, and discards the upload.",
     },
     Key {
         name: "kv.max_txn_ops",

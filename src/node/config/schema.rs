@@ -77,6 +77,7 @@ mod tests {
             ("threads", [1, THREADS_MAX_COUNT]),
             ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
             ("kv.history_min_age_s", [1, HISTORY_MAX_AGE_S]),
+            ("kv.restore_idle_timeout_s", [1, RESTORE_IDLE_MAX_S]),
             ("initial_cluster", [2, aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT as u64]),
             ("kv.max_txn_ops", [1, TXN_OPS_CEILING_COUNT as u64]),
             ("kv.max_request_bytes", [REQUEST_MIN_BYTES, REQUEST_CEILING_BYTES as u64]),

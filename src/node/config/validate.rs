@@ -74,6 +74,9 @@ pub(super) const HISTORY_MAX_REVISIONS: u64 = 1_000_000_000;
 /// Longest time for which history is kept by its age: a year.
 pub(super) const HISTORY_MAX_AGE_S: u64 = 366 * 24 * 60 * 60;
 
+/// Longest time for which an idle restore is kept: a month, for an upload that waits for a planned switch.
+pub(super) const RESTORE_IDLE_MAX_S: u64 = 30 * 24 * 60 * 60;
+
 /// Lowest limit of a request's size. A smaller number is taken for a mistake in the unit.
 pub(super) const REQUEST_MIN_BYTES: u64 = 1024;
 
@@ -168,6 +171,7 @@ fn check_kv(loaded: &Loaded) -> Result<(), ConfigError> {
         within(loaded, "kv.history_revisions", revisions, 1..=HISTORY_MAX_REVISIONS)?;
     }
     within(loaded, "kv.history_min_age_s", kv.history_min_age_s, 1..=HISTORY_MAX_AGE_S)?;
+    within(loaded, "kv.restore_idle_timeout_s", kv.restore_idle_timeout_s, 1..=RESTORE_IDLE_MAX_S)?;
     within(loaded, "kv.max_txn_ops", kv.max_txn_ops as u64, 1..=limits::TXN_OPS_CEILING_COUNT as u64)?;
     let allowed = REQUEST_MIN_BYTES..=limits::REQUEST_CEILING_BYTES as u64;
     within(loaded, "kv.max_request_bytes", kv.max_request_bytes as u64, allowed)

@@ -8,7 +8,7 @@ use aspen_cluster::connections::Connections;
 use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
-use aspen_raft::service::disk::{monitor, reclaim};
+use aspen_raft::service::disk::{abandoned_restore, monitor, reclaim};
 use aspen_raft::service::membership::{RaftCluster, reconciler, removal};
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
@@ -71,6 +71,10 @@ fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .
             tasks.keep("history", &services.state, move |state| compactor::keep_recent(state, min_age));
         }
     }
+    let idle_timeout = Duration::from_secs(config.kv.restore_idle_timeout_s);
+    tasks.keep("restore", *services, move |services| {
+        abandoned_restore::abort_when_idle(services, idle_timeout)
+    });
     tasks.once("log-bounds", *started, move |StartedRaft { raft, reader, .. }| {
         snapshot_policy::keep_bounded(raft, reader, every_entries, every_bytes)
     });

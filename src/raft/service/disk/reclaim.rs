@@ -5,13 +5,12 @@
 //!
 //! # Invariants
 //! - Nothing is done while the disk has room for data.
-//! - One attempt is made when room gets short, and up to two for each compaction since. An attempt is followed by a pause of
-//!   `ROOM_PAUSE_FACTOR` times as long.
+//! - One attempt is made when room gets short, up to two for each compaction since, and one when a restore ends. An attempt
+//!   is followed by a pause of `ROOM_PAUSE_FACTOR` times as long.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_model::Revision;
 use aspen_store::disk_space::Fullness;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
@@ -33,7 +32,7 @@ const ROOM_PAUSE_FACTOR: u32 = 4;
 pub async fn make(replica: Arc<Replica>) {
     let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut tried: Option<(Revision, bool)> = None;
+    let mut tried = None;
     loop {
         ticks.tick().await;
         if replica.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
@@ -43,10 +42,12 @@ pub async fn make(replica: Arc<Replica>) {
         // A compaction frees its space only once the history is purged.
         let compacted =
             (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
-        if tried == Some(compacted) {
+        // An aborted restore frees the space of its staged keys.
+        let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
+        if tried == Some((compacted, restore)) {
             continue;
         }
-        tried = Some(compacted);
+        tried = Some((compacted, restore));
         let began = Instant::now();
         give_back(&replica).await;
         tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;

@@ -1,0 +1,34 @@
+//! Reads how far the restore in progress has come.
+
+use aspen_model::RestoreId;
+
+use super::Turn;
+use crate::mvcc::error::StateError;
+use crate::mvcc::head;
+use crate::state::StateReader;
+
+/// A restore or an import that has begun, and is neither committed nor aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StagedRestore {
+    /// The ID that its steps carry.
+    pub id: RestoreId,
+    /// The number of keys that it has staged.
+    pub keys: u64,
+    /// The number of leases that it has staged.
+    pub leases: u64,
+}
+
+impl StateReader {
+    /// The restore in progress, as of the newest applied state.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn staged_restore(&self) -> Result<Option<StagedRestore>, StateError> {
+        let found = self.state.look_in_task(Turn::Last, |tables, _| head::load_restoring(tables)).await?;
+        Ok(found.map(|found| StagedRestore {
+            id: found.id,
+            keys: found.staged.keys,
+            leases: found.staged_leases,
+        }))
+    }
+}
