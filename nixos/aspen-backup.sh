@@ -19,8 +19,6 @@ if [ "${1:-}" = --advise ]; then
 fi
 
 cd "$BACKUP_DIRECTORY"
-# What a backup that was cut off has left behind: the unit runs once at a time.
-rm -f aspen-*.backup.partial aspen-*.backup.age.partial
 
 # A node that lost its data directory may answer as another cluster, whose backups must not pass for this one's.
 export XDG_STATE_HOME="$PWD/.state"

@@ -103,6 +103,7 @@ pub(super) async fn run(
     }
     let (destination, body) = match destination.is_directory() {
         true => {
+            retention::remove_abandoned(&destination).await;
             let body = client.backup().await?;
             // The response has named the cluster.
             let cluster_id = client.cluster_id().ok_or(StorageError::NoCluster)?;

@@ -17,7 +17,7 @@ use crate::error::CliError;
 const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 
 /// Behind the name of a file that is not whole yet.
-const PARTIAL: &str = ".partial";
+pub(super) const PARTIAL: &str = ".partial";
 
 /// A file that is not complete yet. It is removed unless it is kept. Whoever holds the lock on the file that has
 /// the name is the only one who writes to it, renames it or removes it.
@@ -70,6 +70,16 @@ impl Drop for Partial {
             fs::remove_file(&self.path).ok();
         }
     }
+}
+
+/// Removes an incomplete file unless a backup is writing it. Its name must be one that no later backup uses.
+pub(super) fn remove_if_abandoned(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    // An empty file may belong to a backup that is about to lock it.
+    if file.metadata()?.len() > 0 && file.try_lock().is_ok() {
+        fs::remove_file(path)?;
+    }
+    Ok(())
 }
 
 /// Opens a file, empties it once it is locked, and gives it if it has the name still.

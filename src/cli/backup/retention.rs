@@ -17,6 +17,7 @@ use chrono::{DateTime, NaiveDateTime};
 use futures::{StreamExt, stream};
 
 use super::destination::Destination;
+use super::partial::{self, PARTIAL};
 use crate::error::storage::StorageError;
 
 // Backups of earlier runs are recognized by these, so they must stay stable.
@@ -81,6 +82,18 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
             return header.origin.cluster_id;
         }
     }
+}
+
+/// Removes the incomplete files that killed backups have left in a directory. A failure must not prevent the next backup,
+/// so it is ignored.
+pub(super) async fn remove_abandoned(directory: &Destination) {
+    let Destination::File(path) = directory else { return };
+    let remove = |name: &str, _| {
+        if name.strip_suffix(PARTIAL).and_then(Name::parse).is_some() {
+            partial::remove_if_abandoned(&path.join(name)).ok();
+        }
+    };
+    directory.list(PREFIX, remove).await.ok();
 }
 
 /// Deletes backups that are older than `stored`, so that `keep` remain with it. Returns how many were deleted.
