@@ -358,6 +358,27 @@ async fn import_into_hiqlite_copies_and_follows_the_keys_and_says_what_it_cannot
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_outlives_the_leader_and_leaves_a_usable_cluster_when_it_is_killed() {
+    let (source, mut cluster) = (Cluster::start(1, &[]).await, Cluster::start(3, &[]).await);
+    source.nodes[0].put("copied", "1");
+    let leader = cluster.leader().await;
+    let mut import = Import::start(source.nodes[0].http(), &cluster.nodes[(leader + 1) % 3]);
+    import.follows().await;
+
+    cluster.nodes[leader].kill();
+    let revision = source.client().put("mirrored", "2").await.unwrap().revision;
+    let client = cluster.client();
+    eventually("the change is mirrored at its revision", async || {
+        client.get("mirrored").await.is_ok_and(|kv| kv.is_some_and(|kv| kv.mod_revision == revision))
+    })
+    .await;
+
+    import.process.kill().unwrap();
+    assert_eq!(import.ended().0.code(), None, "it had ended by itself");
+    assert_eq!(client.put("own", "3").await.unwrap().revision, revision + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn import_whose_old_store_goes_says_how_far_it_has_come() {
     let cluster = Cluster::start(1, &[]).await;
     let old = Old::start().await;
