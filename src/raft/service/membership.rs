@@ -226,7 +226,15 @@ impl ClusterController for RaftCluster {
         let promote = voters.contains(&old).then_some(new_id).into_iter().collect();
         let change =
             MembershipChange { promote, remove: BTreeSet::from([old]), ..MembershipChange::default() };
-        self.change_membership(change).await
+        let changed = self.change_membership(change.clone()).await;
+        if let Err(ClusterError::ChangeInProgress | ClusterError::UnknownNode { .. }) = changed {
+            // The leader's reconciler may have been first.
+            let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+            let is_gone = |metrics: &Metrics| metrics.membership_config.get_node(&old).is_none();
+            self.replica.raft.wait(Some(bound)).metrics(is_gone, "the old member is removed").await.ok();
+            return self.made(&change, bound).await.map_or(changed, Ok);
+        }
+        changed
     }
 
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {

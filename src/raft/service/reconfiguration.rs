@@ -27,7 +27,8 @@ pub struct Reconfiguration {
 impl Reconfiguration {
     pub(super) fn new(leader: Arc<Leader>, operations: Operations, transfer: LeaderTransfer) -> Self {
         let replica = leader.replica.clone();
-        let changes = Arc::new(Changes { replica: replica.clone(), leader, operations });
+        let changes =
+            Arc::new(Changes { replica: replica.clone(), leader, operations, turn: Default::default() });
         Self { admissions: Admissions { replica, changes: changes.clone() }, changes, transfer }
     }
 

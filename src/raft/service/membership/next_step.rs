@@ -93,10 +93,10 @@ pub(super) fn next_step(
     }
     let departure = |(&old, &successor): (&NodeId, &Option<NodeId>)| match (voters.contains(&old), successor)
     {
-        (_, Some(new)) if !steady.contains(&new) && !voters.contains(&new) => None,
-        (true, Some(new)) => Some(Step::Replace { old, new }),
-        // The removal was refused, or interrupted before it changed anything.
+        (true, Some(new)) => steady.contains(&new).then_some(Step::Replace { old, new }),
+        // The removal was interrupted before it changed anything.
         (true, None) => None,
+        (false, Some(new)) if !steady.contains(&new) && !voters.contains(&new) => None,
         (false, _) => Some(Step::Remove(old)),
     };
     let promotion = || intents.want_votes.intersection(steady).next().copied().map(Step::Promote);
@@ -142,6 +142,7 @@ mod tests {
     fn a_replacement_is_completed_once_the_successor_is_fit() {
         assert_eq!(step(&[&[1, 2, 3]], Some((3, Some(4))), &[]), "wait");
         assert_eq!(step(&[&[1, 2, 3]], Some((3, Some(4))), &[4]), "replace 3 with 4");
+        assert_eq!(step(&[&[1, 2, 3, 4]], Some((3, Some(4))), &[]), "wait");
         assert_eq!(step(&[&[1, 2, 4]], Some((3, Some(4))), &[]), "remove 3");
         assert_eq!(step(&[&[1, 2]], Some((3, Some(4))), &[]), "wait");
         assert_eq!(step(&[&[1, 2]], Some((3, Some(4))), &[4]), "remove 3");

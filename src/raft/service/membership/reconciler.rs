@@ -25,6 +25,9 @@ use crate::service::replica::Replica;
 /// Pause between two checks for a step to take.
 const CHECK_INTERVAL_MS: u64 = 500;
 
+/// Pause after a step has failed, in which requested changes get their turn.
+const RETRY_PAUSE_MS: u64 = 2_000;
+
 /// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
 /// A voter that comes and goes would weaken the quorum.
 const PROMOTION_AFTER_MS: u64 = 3_000;
@@ -51,10 +54,11 @@ pub async fn reconcile(services: Services) {
         let Some(step) = due.filter(|step| is_overdue || matches!(step, Step::Promote(_))) else { continue };
         match take(&services, &step).await {
             Ok(()) | Err(ClusterError::ChangeInProgress) => {}
-            Err(_) if failed.as_ref() == Some(&step) => {}
             Err(error) => {
-                tracing::warn!("the leader could not {step} yet, and keeps trying: {error}");
-                failed = Some(step);
+                if failed.replace(step.clone()).as_ref() != Some(&step) {
+                    tracing::warn!("the leader could not {step} yet, and keeps trying: {error}");
+                }
+                tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
             }
         }
     }

@@ -66,6 +66,15 @@ pub(super) fn status(
     {
         detail = format!("{detail}; {joint}");
     }
+    for (old, new) in replica.reader.departures().into_iter().flatten() {
+        let is_learner =
+            |new: &NodeId| metrics.membership_config.membership().learner_ids().any(|id| id == *new);
+        if let Some(new) = new.filter(is_learner) {
+            detail = format!(
+                "{detail}; node {new} replaces node {old} once it has caught up, unless you remove node {new}"
+            );
+        }
+    }
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
     }

@@ -18,6 +18,8 @@ pub(crate) struct Changes {
     pub(crate) replica: Arc<Replica>,
     pub(crate) leader: Arc<Leader>,
     pub(crate) operations: Operations,
+    /// Held by a request from before it records its departures until it has ended.
+    pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 impl Changes {
@@ -42,18 +44,22 @@ impl Changes {
 
     /// Adds a node without a vote, once it has answered as itself. One that nobody knew and that is not added is
     /// let in no more: its ticket may be revoked, and no membership that could tell of its removal has it.
-    pub(crate) async fn meet_and_add(&self, peer: Peer, bound: Duration) -> Attempt<ForwardReply> {
-        let met = self.replica.peers.introduce(&peer, limits::REQUEST_TIMEOUT_MS).await;
+    pub(crate) async fn meet_and_add(
+        &self,
+        peer: &Peer,
+        add: impl Future<Output = Attempt<ForwardReply>>,
+    ) -> Attempt<ForwardReply> {
+        let met = self.replica.peers.introduce(peer, limits::REQUEST_TIMEOUT_MS).await;
         let before = match met {
             Ok(before) => before,
             Err(
                 ForwardError::Unreachable { node_id, reason } | ForwardError::NoAnswer { node_id, reason },
             ) => return Attempt::Done(Err(ClusterError::Unreachable { node_id, reason })),
         };
-        let added = self.run(Operation::AddLearner(peer.clone()), bound).await;
+        let added = add.await;
         let is_refused = matches!(added, Attempt::Done(Err(_)) | Attempt::NotDelivered(_));
-        if is_refused && before == Acquaintance::New && !self.has_member(&peer) {
-            self.replica.peers.forget(&peer);
+        if is_refused && before == Acquaintance::New && !self.has_member(peer) {
+            self.replica.peers.forget(peer);
         }
         added
     }

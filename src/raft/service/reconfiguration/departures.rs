@@ -1,13 +1,16 @@
 //! Records that a member is to leave before its removal or replacement begins, so that any leader can complete it.
 //!
 //! # Invariants
-//! A record has no effect until its member has lost the vote, or its successor is a member. A request that brings either
-//! about for another purpose deletes the record first.
+//! - A record has no effect until its member has lost the vote, or its successor is a member. A request that brings
+//!   either about for another purpose deletes the record first.
+//! - A request that is refused leaves the records as they were.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aspen_model::{Admission, ClusterError, ClusterVersion, KvError, MembershipChange, NodeId, Peer};
+use aspen_model::{
+    Admission, ClusterError, ClusterVersion, KvError, MembershipChange, NodeId, NodeInfo, Peer,
+};
 
 use super::join::{Admissions, JUST_ELECTED};
 use crate::consensus::operations::Operation;
@@ -25,24 +28,19 @@ pub(super) async fn add(
     replaces: Option<NodeId>,
     bound: Duration,
 ) -> Attempt<ForwardReply> {
-    let node_id = new.node_id;
-    let known_key = observe::look(&admissions.replica.raft, |metrics| {
-        metrics.membership_config.get_node(&node_id).map(|known| known.public_key)
-    });
     let edit = |departures: &mut Departures| {
-        if known_key.is_none() {
-            departures.retain(|_, successor| *successor != Some(node_id));
-        }
-        // A member with this ID and another key is no successor, and the request is refused below.
-        if let Some(old) = replaces.filter(|_| known_key.is_none_or(|key| key == new.info.public_key)) {
-            departures.retain(|_, successor| *successor != Some(node_id));
-            departures.insert(old, Some(node_id));
+        let membership = observe::look(&admissions.replica.raft, |metrics| metrics.membership_config.clone());
+        let is_learner = membership.membership().learner_ids().any(|id| id == new.node_id);
+        // A voter needs no catching up, and a member with another key is refused.
+        let is_successor =
+            |known: &NodeInfo| replaces.is_some() && is_learner && known.public_key == new.info.public_key;
+        if membership.get_node(&new.node_id).is_none_or(is_successor) {
+            departures.retain(|_, successor| *successor != Some(new.node_id));
+            departures.extend(replaces.map(|old| (old, Some(new.node_id))));
         }
     };
-    match record(admissions, edit).await {
-        Ok(()) => admissions.changes.meet_and_add(new, bound).await,
-        Err(error) => Attempt::of_refusal(error),
-    }
+    let added = run_recorded(admissions, edit, Operation::AddLearner(new.clone()), bound);
+    admissions.changes.meet_and_add(&new, Box::pin(added)).await
 }
 
 /// Changes voters and members.
@@ -51,27 +49,60 @@ pub(super) async fn change(
     change: MembershipChange,
     bound: Duration,
 ) -> Attempt<ForwardReply> {
-    let voters = observe::look(&admissions.replica.raft, membership::newest_voters);
-    let after = change.voters_after(&voters);
     let edit = |departures: &mut Departures| {
-        for old in voters.difference(&after) {
-            let successor = departures.remove(old).flatten().filter(|new| after.contains(new));
-            if change.remove.contains(old) {
-                departures.insert(*old, successor);
-            }
-        }
+        prepare(departures, &observe::look(&admissions.replica.raft, membership::newest_voters), &change);
     };
-    match record(admissions, edit).await {
-        Ok(()) => admissions.changes.run(Operation::Change(change), bound).await,
-        Err(error) => Attempt::of_refusal(error),
+    run_recorded(admissions, edit, Operation::Change(change.clone()), bound).await
+}
+
+/// Makes the records say what is left to do if a change of these voters is interrupted.
+fn prepare(departures: &mut Departures, voters: &BTreeSet<NodeId>, change: &MembershipChange) {
+    let after = change.voters_after(voters);
+    let is_promoted = |new: &NodeId| after.contains(new) && !voters.contains(new);
+    departures.retain(|old, new| change.remove.contains(old) || !new.as_ref().is_some_and(is_promoted));
+    for old in voters.difference(&after) {
+        let successor = departures.remove(old).flatten().filter(is_promoted);
+        if change.remove.contains(old) {
+            departures.insert(*old, successor);
+        }
     }
 }
 
-/// Logs what `edit` changes in the departures, if the cluster's version has them.
-async fn record(admissions: &Admissions, edit: impl FnOnce(&mut Departures)) -> Result<(), ClusterError> {
+async fn run_recorded(
+    admissions: &Admissions,
+    edit: impl FnOnce(&mut Departures),
+    operation: Operation,
+    bound: Duration,
+) -> Attempt<ForwardReply> {
+    let Ok(_turn) = admissions.changes.turn.try_lock() else {
+        return Attempt::Done(Err(ClusterError::ChangeInProgress));
+    };
+    let membership = || observe::look(&admissions.replica.raft, membership::current);
+    let members_before = membership();
+    let before = match record(admissions, edit).await {
+        Ok(before) => before,
+        Err(error) => return Attempt::of_refusal(error),
+    };
+    let attempt = admissions.changes.run(operation, bound).await;
+    let is_refused = match &attempt {
+        Attempt::Done(Err(ClusterError::ChangeInProgress)) => true,
+        Attempt::Done(Err(_)) => membership().log_index == members_before.log_index,
+        _ => false,
+    };
+    if is_refused && let Err(error) = record(admissions, |departures| *departures = before).await {
+        return Attempt::Unknown(error.to_string());
+    }
+    attempt
+}
+
+/// Logs what `edit` changes in the departures, if the cluster's version has them. Returns the earlier ones.
+async fn record(
+    admissions: &Admissions,
+    edit: impl FnOnce(&mut Departures),
+) -> Result<Departures, ClusterError> {
     let no_quorum = |reason: &str| KvError::NoQuorum { waited_ms: 0, reason: reason.to_owned() }.into();
     if admissions.replica.cluster_version()? < ClusterVersion::FOURTH {
-        return Ok(());
+        return Ok(Departures::new());
     }
     if !admissions.has_applied_an_own_entry() {
         return Err(no_quorum(JUST_ELECTED));
@@ -90,5 +121,38 @@ async fn record(admissions: &Admissions, edit: impl FnOnce(&mut Departures)) -> 
             () = admissions.changes.leader.deserted() => return Err(no_quorum("the leader has lost its quorum")),
         };
     }
-    Ok(())
+    Ok(before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The record of node 3, one of three voters, before a change to `voters` that removes `remove`.
+    fn record_of_3(earlier: Option<Option<u64>>, voters: &[u64], remove: &[u64]) -> Option<Option<u64>> {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        let mut departures = earlier.map(|new| (NodeId(3), new.map(NodeId))).into_iter().collect();
+        let change = MembershipChange {
+            voters: Some(ids(voters)),
+            remove: ids(remove),
+            ..MembershipChange::default()
+        };
+        prepare(&mut departures, &ids(&[1, 2, 3]), &change);
+        departures.get(&NodeId(3)).map(|new| new.map(|new| new.0))
+    }
+
+    #[test]
+    fn a_removal_is_recorded_and_a_demotion_deletes_the_record() {
+        assert_eq!(record_of_3(None, &[1, 2], &[3]), Some(None));
+        assert_eq!(record_of_3(Some(None), &[1, 2], &[]), None);
+    }
+
+    #[test]
+    fn a_replacement_lasts_until_one_of_its_halves_is_requested_alone() {
+        let pending = Some(Some(4));
+        assert_eq!(record_of_3(pending, &[1, 2, 4], &[3]), pending);
+        assert_eq!(record_of_3(pending, &[1, 2, 3, 5], &[]), pending);
+        assert_eq!(record_of_3(pending, &[1, 2, 3, 4], &[]), None);
+        assert_eq!(record_of_3(pending, &[1, 2], &[3]), Some(None));
+    }
 }

@@ -85,24 +85,27 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
     async move {
         run.form_newest().await?;
         let clients = run.start_clients();
-        serve_under_lasting_faults(&run).await?;
+        let (incident, old) = (Incident::choose(&run.cluster), chance::one_of(&run.cluster.machines()).id());
+        let may_leave = matches!(incident, Incident::Removal | Incident::Replacement).then_some(old);
+        serve_under_lasting_faults(&run, incident, old).await?;
         survive_what_the_doctor_promises(&run).await?;
         let is_complete =
             || run.cluster.settled().is_some_and(|it| it.get_joint_config()[..] == [run.cluster.members()]);
         within_time(&run, "a membership change stays half done", until(is_complete)).await?;
+        let mut stay = (1..=run.cluster.settings().voters).map(NodeId).filter(|id| Some(*id) != may_leave);
+        assert!(stay.all(|id| run.cluster.voters().contains(&id)), "only {may_leave:?} was to leave");
         run.finish(clients).await
     }
     .boxed()
 }
 
-async fn serve_under_lasting_faults(run: &Run) -> Result<(), Violation> {
+async fn serve_under_lasting_faults(run: &Run, incident: Incident, old: NodeId) -> Result<(), Violation> {
     let cluster = &run.cluster;
     // Faults end in tasks of this node, so they stay when it is killed.
     let faults = Handle::current().create_node().name("nemesis").build();
     faults.spawn(nemesis::torment(cluster.clone(), Default::default()));
     madsim::time::sleep(chance::millis(300, 4_000)).await;
-    let incident = Incident::choose(cluster);
-    let dead = incident.provoke(cluster).await;
+    let dead = incident.provoke(cluster, old).await;
     Handle::current().kill(faults.id());
 
     let mut survivors = Survivors::heal(cluster, dead, incident.sync_ms(cluster));

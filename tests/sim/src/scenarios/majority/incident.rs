@@ -62,10 +62,11 @@ impl Incident {
     }
 
     /// Returns at the moment at which all faults are to become permanent, with a node that is to stay dead.
-    pub(super) async fn provoke(self, cluster: &Cluster) -> Option<NodeId> {
+    /// `old` is the voter to remove or replace.
+    pub(super) async fn provoke(self, cluster: &Cluster, old: NodeId) -> Option<NodeId> {
         cluster.world().milestone(CLIENTS, format_args!("FAULT {self:?}"));
         cluster.world().count(format!("incident: {self:?}"));
-        let (caller, old) = (chance::one_of(&cluster.machines()), chance::one_of(&cluster.machines()).id());
+        let caller = chance::one_of(&cluster.machines());
         let operator = caller.clone();
         match self {
             Self::Transfer => return fail_transfer(cluster).await,
