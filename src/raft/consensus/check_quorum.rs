@@ -15,7 +15,7 @@ use openraft::alias::InstantOf;
 use openraft::{Instant, ServerState};
 
 use super::observe;
-use super::quorum_clock::QuorumClock;
+use super::staleness::Freshness;
 use super::timings::{RaftTimings, SYNC_TOLERATED};
 use crate::RaftHandle;
 
@@ -40,7 +40,7 @@ impl CheckQuorum {
     pub fn allows_heartbeat(
         &mut self,
         raft: &RaftHandle,
-        clock: &QuorumClock,
+        freshness: &Freshness,
         timings: &RaftTimings,
     ) -> bool {
         let (term, answered) = observe::look(raft, |metrics| {
@@ -48,7 +48,7 @@ impl CheckQuorum {
             let leads = metrics.state == ServerState::Leader && needs_others;
             let answered = metrics.last_quorum_acked.as_ref().map(|at| Instant::elapsed(&**at));
             let lease = Duration::from_millis(timings.election_timeout_max_ms);
-            if leads && clock.confirmed_at(metrics).is_some_and(|at| at.elapsed() < lease) {
+            if leads && freshness.quorum.confirmed_at(metrics).is_some_and(|at| at.elapsed() < lease) {
                 self.established = Some(metrics.current_term);
             }
             (leads.then_some(metrics.current_term), answered)
@@ -60,7 +60,8 @@ impl CheckQuorum {
         let unanswered = self.elected.map(|(_, since)| {
             let since = Instant::elapsed(&since);
             if self.established != term {
-                return since.saturating_sub(SYNC_TOLERATED * SYNCS_BEFORE_FIRST_ANSWER_COUNT);
+                let sync = freshness.elections.last_duration().min(SYNC_TOLERATED);
+                return since.saturating_sub(sync * SYNCS_BEFORE_FIRST_ANSWER_COUNT);
             }
             answered.map_or(since, |answered| answered.min(since))
         });

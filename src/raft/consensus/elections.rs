@@ -35,6 +35,8 @@ pub(crate) struct Elections(Mutex<State>);
 struct State {
     saved: Option<Vote>,
     in_progress_until: Option<Instant>,
+    voted_at: Option<Instant>,
+    last_duration: Duration,
     /// The transfer that this node began as the leader, and when.
     transfer: Option<(TransferLeaderRequest<TypeConfig>, Instant)>,
     ballots: Ballots,
@@ -46,12 +48,19 @@ impl Elections {
         let until = Instant::now() + took.min(SYNC_TOLERATED) * SYNCS_AFTER_VOTE_COUNT;
         state.in_progress_until = state.in_progress_until.max(Some(until));
         state.saved = Some(vote);
+        let voted_at = state.voted_at.replace(Instant::now() - took);
+        state.last_duration = voted_at.map_or(took, |at| at.elapsed());
         state.ballots.note_saved(&vote, took);
     }
 
     /// Whether the election in which this node last voted may still be waiting for disks.
     pub(super) fn is_in_progress(&self) -> bool {
         self.lock().in_progress_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// How long the election of this node took, if it leads. It includes a sync on each disk of a majority.
+    pub(super) fn last_duration(&self) -> Duration {
+        self.lock().last_duration
     }
 
     /// Whether answers to this node's request for a vote can still count.

@@ -34,7 +34,7 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
         let Replica { raft, timings, freshness, .. } = &*replica;
         raft.runtime_config().heartbeat(false);
         let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
-        if check_quorum.allows_heartbeat(raft, &freshness.quorum, timings) && leads {
+        if check_quorum.allows_heartbeat(raft, freshness, timings) && leads {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();
         }
