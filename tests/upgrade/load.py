@@ -1,6 +1,7 @@
 """Writers and a watcher on every member, and the check of what they were told against what the members hold."""
 
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -15,6 +16,9 @@ from stores import Store
 PREFIX = b"load/"
 # It keeps the history below the 100,000 revisions at which 7a7473f compacts by itself.
 WRITE_PAUSE_S = 0.02
+# A writer also pauses for as long as its write took, up to this limit. On a slow machine the leader's updater could
+# otherwise win every comparison, and starve the others.
+BACKOFF_MAX_S = 0.5
 WRITE_TIMEOUT_S = 10
 # No lease expires during a run.
 LEASE_TTL_S = 3600
@@ -64,8 +68,10 @@ class Load:
             if self.stopped.wait(WRITE_PAUSE_S):
                 return
             try:
+                began = time.monotonic()
                 write(client, PREFIX + name.encode(), b"%d" % number)
                 self.rounds[name] += 1
+                self.stopped.wait(min(time.monotonic() - began, BACKOFF_MAX_S))
             except grpc.RpcError as error:
                 if error.code() not in TRANSIENT:
                     raise
