@@ -3,12 +3,16 @@
 //! Each method is one function, from a message to a message. [`grpc`] and [`gateway`] serve it. Names, error codes and
 //! texts are those that clients of etcd know; what Aspen does otherwise is in `docs/etcd.md`.
 
+mod admission;
 mod auth;
 mod cluster;
 mod election;
 mod framing;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod gateway;
 mod grpc;
+mod guard;
 mod health;
 mod json;
 mod kv;
@@ -126,7 +130,7 @@ impl Etcd {
     }
 }
 
-/// All methods.
+/// All methods. [`crate::auth::policy`] says who may call each.
 pub(crate) fn methods() -> Methods {
     Methods::default()
         .keys::<_, RangeResponse, _>("etcdserverpb.KV/Range", "kv/range", kv::range)

@@ -14,6 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
+pub use super::etcd::fuzz::{etcd_json, etcd_message, json_seeds, message_seeds};
 use super::fakes::{FakeAgents, FakeCluster, FakePeers, connection_of};
 use super::{Api, ApiState};
 

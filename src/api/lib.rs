@@ -10,7 +10,7 @@
 //!   Probes and figures are exempt: they must answer when nothing else does. Requests that wait for other clients,
 //!   logins and open streams each have a limit of their own.
 //! * Bodies of requests together take at most [`limits::CLIENT_REQUESTS_MAX_BYTES`], by gRPC too. Short messages in
-//!   streams of gRPC are exempt.
+//!   streams of gRPC are exempt. A request also reserves memory for the elements of its lists before it decodes them.
 //! * A request that has its turn begins its reply within [`limits::HTTP_REQUEST_TIMEOUT_MS`], except locks and elections,
 //!   which wait for other clients, and defragmentation.
 //! * Connections are bounded in number and in each of their waits; see [`serve`].
@@ -19,6 +19,7 @@ mod auth;
 pub mod client_url;
 mod client_urls;
 mod console;
+mod elements;
 mod error;
 mod etcd;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -72,6 +73,8 @@ use aspen_client::token::HTTP_TOKEN_MAX_BYTES;
 use aspen_model::limits;
 use aspen_raft::backend::{ClusterController, KeyValueStore, NodeAgents};
 use aspen_raft::service::Services;
+use aspen_raft::service::offload::Offload;
+use aspen_raft::service::reply_memory::ReplyMemory;
 
 /// Largest head of an HTTP request. The longest token takes a sixteenth of it, and the heads of all strangers
 /// together take 32 MiB.
@@ -168,6 +171,12 @@ struct Shared {
     logins: Semaphore,
     streams: Arc<Semaphore>,
     bodies: BodyMemory,
+    /// Has the memory for decoded operations.
+    replies: Arc<ReplyMemory>,
+    /// Decompresses, counts and parses long bodies.
+    parsing: Offload,
+    /// Runs calls with many operations. Their deadlines have begun, so they do not wait behind `parsing`.
+    large_calls: Offload,
     methods: etcd::Methods,
     figures: RequestFigures,
     tunnel_metrics: TunnelMetrics,
@@ -207,6 +216,13 @@ impl Api {
 
     fn within(state: ApiState, bounds: Bounds) -> Self {
         let shared = Arc::new(Shared {
+            replies: state
+                .service
+                .as_ref()
+                .map(|service| service.kv.reply_memory().clone())
+                .unwrap_or_default(),
+            parsing: Offload::default(),
+            large_calls: Offload::default(),
             api: state,
             bounds,
             requests: Semaphore::new(bounds.requests_max_count),
@@ -254,6 +270,11 @@ impl Api {
         };
         middleware::reply_budget::hold(response, &sender.connection)
     }
+}
+
+/// The paths of all of etcd's methods, as gRPC and as JSON, in no order.
+pub fn etcd_paths() -> Vec<String> {
+    etcd::methods().into_paths()
 }
 
 /// The routes of probes, which the client port and the metrics port share.

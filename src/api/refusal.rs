@@ -84,6 +84,18 @@ impl From<Refusal> for Status {
     }
 }
 
+/// Cuts the middle out of a parser's error that quotes a long string. An error takes no memory that is counted.
+pub(crate) fn shortened(error: serde_json::Error) -> serde_json::Error {
+    let text = error.to_string();
+    if text.len() <= REASON_MAX_BYTES {
+        return error;
+    }
+    let start = &text[..text.floor_char_boundary(REASON_MAX_BYTES / 2)];
+    let end = &text[text.floor_char_boundary(text.len() - REASON_MAX_BYTES / 2)..];
+    // The new error takes its line and column from the end of the message.
+    serde::de::Error::custom(format!("{start}...{end}"))
+}
+
 /// An error for a client of etcd.
 pub(crate) fn of(error: &KvError) -> Status {
     let Some((code, text)) = known(error) else {

@@ -113,6 +113,15 @@ impl SentQuery {
         }
     }
 
+    /// The comparisons and operations that it has.
+    pub(crate) fn operations(&self) -> usize {
+        match self {
+            Self::Read(RequestOp { request: Some(OneOf::RequestTxn(txn)) })
+            | Self::Deferred(RequestOp { request: Some(OneOf::RequestTxn(txn)) }, _) => txn.operation_count(),
+            _ => 1,
+        }
+    }
+
     /// The query, if a state at the revision `current` can run it.
     ///
     /// # Errors

@@ -28,6 +28,7 @@ mod leader_view;
 pub mod lease_keeper;
 pub mod leases;
 pub mod membership;
+pub mod offload;
 pub mod reconfiguration;
 pub mod replica;
 pub mod replicated_state;
@@ -180,8 +181,13 @@ impl Services {
         let leader_reads = LeaderReads::start(state.clone());
         let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
         let reads = ServedReads::start(state.clone(), kv.clone());
-        let forwarded =
-            ForwardedRequests { replica: replica.clone(), state: state.clone(), audit: audit.clone(), reads };
+        let forwarded = ForwardedRequests {
+            replica: replica.clone(),
+            state: state.clone(),
+            audit: audit.clone(),
+            offload: Default::default(),
+            reads,
+        };
         Self {
             leader_reads,
             kv,

@@ -27,7 +27,7 @@ pub(super) async fn campaign(
     caller: Caller,
     CampaignRequest { name, lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Refusal> {
-    let lease = etcd.lease_or_new(&caller, lease).await?;
+    let lease = etcd.lease_or_new(&caller, &name, lease).await?;
     let Place { key, created: rev } = etcd.queue(&caller, &name, lease, value).await.map_err(as_of_client)?;
     Ok(CampaignResponse { header: etcd.header_now()?, leader: Some(LeaderKey { name, key, rev, lease }) })
 }
@@ -103,7 +103,8 @@ pub(super) async fn observe(
     let watched = Watched { range: range.clone(), puts: true, deletions: true, with_previous: false };
     changes.add(0, watched, Some(revision.next()));
     let (told, ready) = Default::default();
-    let (name, queue) = (request.name, found.kvs);
+    // A copy, because a slice would keep the memory of the request.
+    let (name, queue) = (request.name.to_vec().into(), found.kvs);
     let mut observer = Observer { etcd, caller, name, range, queue, changes, told, ready };
     observer.note(revision);
     let leaders =

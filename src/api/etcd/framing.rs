@@ -21,6 +21,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Bytes before a message: a flag for compression, and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
+/// Longest message that a task decompresses itself. On a stream, it takes no memory that is counted.
+pub(super) const SHORT_MAX_BYTES: usize = 16 * 1024;
+
 /// First size of the buffer for a decompressed message. Most messages are short.
 const DECODE_BUFFER_BYTES: usize = 1024;
 
@@ -69,10 +72,20 @@ pub(super) fn too_long(framed_bytes: usize, framed_max_bytes: usize) -> Status {
 }
 
 /// The message after a prefix, decompressed if need be.
-pub(super) async fn unframe(framed: Bytes, max_bytes: usize) -> Result<Bytes, Status> {
+pub(super) async fn unframe(etcd: &Etcd, framed: Bytes, max_bytes: usize) -> Result<Bytes, Refusal> {
+    match unframe_cheaply(&framed).await {
+        Some(message) => Ok(message),
+        None => Ok(etcd.parsing.run(decompress(framed, max_bytes)).await??),
+    }
+}
+
+/// The same for a valid message that is plain, or short both before and after its decompression.
+pub(super) async fn unframe_cheaply(framed: &Bytes) -> Option<Bytes> {
     match framed.split_first_chunk() {
-        Some((prefix, message)) if *prefix == plain_prefix(message.len()) => Ok(framed.slice(PREFIX_BYTES..)),
-        _ => decompress(framed, max_bytes).boxed().await,
+        Some((prefix, message)) if *prefix == plain_prefix(message.len()) => {
+            Some(framed.slice(PREFIX_BYTES..))
+        }
+        _ => decompress(framed.clone(), SHORT_MAX_BYTES).boxed().await.ok(),
     }
 }
 

@@ -3,28 +3,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{ReplyShare, limits};
+use aspen_model::{ReplyShare, TxnResponse, limits};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use prost::Name;
 use serde_json::json;
 use tonic::Status;
 
 use super::framing::Messages;
-use super::method::{Answered, Handler, Method, begin, run_unary};
+use super::method::{Answered, Handler, Method, begin};
 use super::outgoing::Outgoing;
-use super::{Credentials, Etcd, json, long_reply};
-use crate::middleware::body::RawBody;
+use super::{Credentials, Etcd, admission, json, long_reply};
+use crate::middleware::body::{RawBody, parse_json};
 use crate::middleware::reply_budget;
 use crate::refusal::{Refusal, error_form, http_code, refused_as_json};
 
 /// Time that a stream waits for its first message before it sends its status. A stream that fails for want of a leader
 /// does so within it, and one that is only silent must not run into the time limit of a request.
 const FIRST_MESSAGE_WAIT_MS: u64 = limits::REQUEST_TIMEOUT_MS + 1_000;
+
+/// How many times longer the JSON of a transaction's empty responses is than their protobuf, and so the work to write it.
+const TXN_JSON_FACTOR: usize = 8;
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
 
@@ -47,14 +50,17 @@ async fn answer(
     body: RawBody,
 ) -> Result<Response, Refusal> {
     let RawBody { bytes, held } = body;
-    let messages = json::decode(&method.request, &bytes).map_err(Status::invalid_argument)?;
-    drop(bytes);
+    let parsed = method.clone();
+    let mut messages = parse_json(&etcd, bytes, move |json| json::decode(&parsed.request, json)).await??;
     match &method.handler {
-        Handler::Unary(call) => {
-            let [message] = <[Bytes; 1]>::try_from(messages).map_err(|_| {
-                Status::invalid_argument("the body has several JSON messages; send one per request")
-            })?;
-            let (answer, share) = match run_unary(&etcd, sender, message, call).await? {
+        Handler::Unary(_) => {
+            let (Some(message), None) = (messages.next(), messages.next()) else {
+                return Err(Status::invalid_argument(
+                    "the body has several JSON messages; send one per request",
+                )
+                .into());
+            };
+            let (answer, share) = match admission::call(&etcd, &method, sender, message).await? {
                 Answered::Whole(answer, share) => (answer, share),
                 Answered::Long(answer) | Answered::Chunked(answer) => {
                     let chunks = long_reply::as_json(*answer)
@@ -66,15 +72,19 @@ async fn answer(
                 }
             };
             drop(held);
-            let reply_bytes = answer.message().len();
-            let write = move || json::encode(&method.response, answer.message()).to_string().into_bytes();
+            let factor = if method.response.ends_with(TxnResponse::NAME) { TXN_JSON_FACTOR } else { 1 };
+            let reply_bytes = answer.message().len() * factor;
+            let write = move || json::to_text(&method.response, answer.message());
             Ok(reply_budget::json(reply_budget::write_out(reply_bytes, write).await?, share))
         }
         Handler::Streaming(call) => {
             // The body holds all requests. Their memory is given back after the last one.
-            let requests = stream::unfold((messages.into_iter(), held), |(mut messages, held)| async move {
-                Some((Ok(messages.next()?), (messages, held)))
-            });
+            let requests =
+                stream::unfold((messages, method.clone(), held), |(mut messages, method, held)| async move {
+                    // A body can have millions of messages that need no response.
+                    tokio::task::coop::consume_budget().await;
+                    Some((admission::of_stream(&method, messages.next()?), (messages, method, held)))
+                });
             let begun = begin(etcd, sender, requests.boxed(), call).await;
             Ok(as_lines(begun.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed()), method).await)
         }

@@ -4,6 +4,7 @@
 //! lets a long reply be sent in chunks.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use aspen_model::ReplyShare;
 use axum::body::Body;
@@ -18,9 +19,9 @@ use tonic::Status;
 
 use super::framing::{framed_bytes, framed_max_bytes, unframe};
 use super::long_reply::{self, Chunks};
-use super::method::{Answered, Method, Streaming, Unary, begin, run_unary};
+use super::method::{Answered, Method, Streaming, begin};
 use super::outgoing::grpc_body;
-use super::{Credentials, Etcd, messages_in};
+use super::{Credentials, Etcd, admission, messages_in};
 use crate::middleware::body::RawBody;
 use crate::middleware::reply_budget;
 use crate::refusal;
@@ -28,8 +29,7 @@ use crate::refusal::refused;
 
 pub(super) async fn unary(
     etcd: Etcd,
-    method: &Method,
-    call: &Unary,
+    method: &Arc<Method>,
     sender: &Credentials,
     mut request: Request,
 ) -> Response {
@@ -40,9 +40,9 @@ pub(super) async fn unary(
             |begun: &[u8]| framed_bytes(begun).map(|bytes| if begun[0] == 0 { bytes } else { max_bytes });
         let RawBody { bytes, mut held } =
             RawBody::take_framed(&mut request, &etcd, max_bytes, length).await?;
-        let message = unframe(bytes, max_bytes).await?;
+        let message = unframe(&etcd, bytes, max_bytes).await?;
         held.keep(message.len());
-        run_unary(&etcd, sender, message, call).await
+        admission::call(&etcd, method, sender, message).await
     };
     let (body, share) = match answered.await {
         Ok(Answered::Whole(answer, share)) => {
@@ -95,11 +95,13 @@ fn with_trailers(chunks: Chunks) -> Body {
 
 pub(super) async fn streaming(
     etcd: Etcd,
+    method: Arc<Method>,
     call: &Streaming,
     sender: &Credentials,
     request: Request,
 ) -> Response {
     let requests = messages_in::messages(etcd.clone(), request.into_body());
+    let requests = requests.map(move |message| admission::of_stream(&method, message?)).boxed();
     match begin(etcd, sender, requests, call).await {
         Ok(responses) => ([(header::CONTENT_TYPE, "application/grpc")], grpc_body(responses)).into_response(),
         Err(refusal) => refused(refusal),

@@ -1,54 +1,15 @@
 //! Messages as JSON: with the names of the protobuf files, 64-bit numbers as strings, and bytes in base64.
 
+mod from_json;
+mod to_json;
+
 use std::io::Write;
-use std::sync::LazyLock;
 
-use aspen_client::text;
 use aspen_model::KeyValue;
-use aspen_model::messages::DESCRIPTORS;
-use bytes::Bytes;
 use data_encoding::BASE64;
-use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
-};
-use serde_json::de::{Deserializer, SliceRead};
 
-static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
-});
-
-fn describe(name: &str) -> MessageDescriptor {
-    POOL.get_message_by_name(name).expect("all messages are described")
-}
-
-/// Reads messages that stand one behind the other, as they do in the body of a stream. No bytes are one empty message.
-pub(super) fn decode(name: &str, json: &[u8]) -> Result<Vec<Bytes>, String> {
-    let json = &*text::to_utf8(json).map_err(|error| format!("invalid JSON: {error}"))?;
-    if json.trim_ascii().is_empty() {
-        return Ok(vec![Bytes::new()]);
-    }
-    let (mut rest, mut messages) = (json, Vec::new());
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    while !rest.trim_ascii().is_empty() {
-        let mut values = Deserializer::new(SliceRead::new(rest)).into_iter::<serde_json::Value>();
-        let value = values.next().expect("there is more than blanks");
-        let value = value.map_err(|error| text::explain_json(rest, error).to_string())?;
-        rest = &rest[values.byte_offset()..];
-        let message = DynamicMessage::deserialize_with_options(describe(name), value, &options);
-        let message = message.map_err(|error| error.to_string())?;
-        messages.push(message.encode_to_vec().into());
-    }
-    Ok(messages)
-}
-
-/// Writes a message.
-pub(super) fn encode(name: &str, message: &[u8]) -> serde_json::Value {
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    let described = DynamicMessage::decode(describe(name), message);
-    let described = described.expect("it was encoded by the same description");
-    described.serialize_with_options(serde_json::value::Serializer, &options).expect("a message is JSON")
-}
+pub(super) use self::from_json::decode;
+pub(super) use self::to_json::{encode, to_text};
 
 /// Appends the JSON of a key with its value. It says what [`encode`] says, and is many times faster on long lists.
 pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
@@ -83,10 +44,15 @@ pub(super) fn write_key_value(kv: &KeyValue, text: &mut Vec<u8>) {
 mod tests {
     use aspen_model::messages::etcdserverpb::{LeaseGrantResponse, PutResponse, RangeRequest};
     use aspen_model::{KeyValue, RangeResponse};
+    use prost::Message;
+    use prost_reflect::{DeserializeOptions, DynamicMessage};
     use serde_json::json;
 
-    fn decode<M: prost::Name + Default>(json: &[u8]) -> Result<Vec<M>, String> {
-        Ok(super::decode(&M::full_name(), json)?.into_iter().map(|bytes| M::decode(bytes).unwrap()).collect())
+    use crate::elements::describe;
+    use crate::refusal::Refusal;
+
+    fn decode<M: prost::Name + Default>(json: &[u8]) -> Result<Vec<M>, Refusal> {
+        Ok(super::decode(&M::full_name(), json)?.map(|bytes| M::decode(bytes).unwrap()).collect())
     }
 
     fn encode<M: prost::Name>(message: &M) -> serde_json::Value {
@@ -108,6 +74,44 @@ mod tests {
         assert_eq!(decode::<RangeRequest>(b"{}\n{\"limit\": 1}").unwrap().len(), 2);
         assert!(decode::<RangeRequest>(b"{\"limit\": \"many\"}").is_err());
         assert!(decode::<RangeRequest>(b"[").is_err());
+    }
+
+    #[test]
+    fn lists_and_nested_messages_are_read_as_the_library_reads_them() {
+        for (name, json) in [
+            ("Txn", r#"{"compare":[{},{"version":0}],"failure":null,"other":[[{}]]}"#),
+            ("Txn", r#"{"success":[{"requestTxn":{"failure":[{"request_put":{"key":"YQ"}}]}}]}"#),
+            ("Txn", r#"{"success":[{},{}],"success":[{"request_put":null,"request_range":{}}]}"#),
+            ("Txn", r#"{"success":[{"request_put":{},"request_range":{}}]}"#),
+            ("Txn", r#"{"success":[null]}"#),
+            ("Txn", r#"{"success":{}}"#),
+            ("Watch", r#"{"create_request":{"filters":["NODELETE",0,"other",-1],"key":"YQ"}}"#),
+            ("Watch", r#"{"create_request":{"filters":[4294967296]}}"#),
+            ("Watch", r#"{"progress_request":[]}"#),
+            ("MemberAdd", r#"{"peerURLs":["","a"],"isLearner":true}"#),
+            ("MemberAdd", r#"{"peerURLs":[1]}"#),
+        ] {
+            let name = format!("etcdserverpb.{name}Request");
+            let value: serde_json::Value = serde_json::from_str(json).unwrap();
+            let options = DeserializeOptions::new().deny_unknown_fields(false);
+            let expected = DynamicMessage::deserialize_with_options(describe(&name), value, &options).ok();
+            let read = super::decode(&name, json.as_bytes()).ok().and_then(|mut messages| messages.next());
+            let as_json = |message: &[u8]| super::encode(&name, message);
+            assert_eq!(
+                read.as_deref().map(as_json),
+                expected.map(|message| as_json(&message.encode_to_vec())),
+                "{json}"
+            );
+        }
+    }
+
+    #[test]
+    fn long_reply_has_the_same_json_as_its_tree() {
+        let kv = |bytes| KeyValue { value: vec![7; bytes].into(), lease: -1, ..KeyValue::default() };
+        let (header, kvs) = (Some(Default::default()), vec![kv(0), kv(5_000), KeyValue::default()]);
+        let reply = RangeResponse { header, kvs, more: true, count: 9 };
+        let text = super::to_text("etcdserverpb.RangeResponse", &reply.encode_to_vec());
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), encode(&reply));
     }
 
     #[test]

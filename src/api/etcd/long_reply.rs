@@ -13,6 +13,7 @@ use aspen_model::messages::etcdserverpb::RangeStreamResponse;
 use aspen_model::response_op::Response;
 use aspen_model::{KeyValue, KvError, RangeResponse, ReplyShare, TxnResponse};
 use aspen_raft::service::answer::{Answer, Keys};
+use aspen_store::runtime;
 use aspen_store::state::query;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -31,6 +32,9 @@ const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
 /// keys fits, and is read once. Large values cost less to measure than to keep.
 const KEPT_MAX_BYTES: usize = 8 * 1024 * 1024;
 
+/// Longest chunk that the memory of its operation covers, so that it can be joined with its neighbours.
+const JOINED_MAX_BYTES: usize = 256;
+
 /// The bytes of a reply.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, KvError>>;
 
@@ -43,6 +47,8 @@ enum Field {
 }
 
 enum Part {
+    /// Bytes between keys. Neighbours are joined, because a part takes more memory than the response of an operation.
+    Known(Vec<u8>),
     Bytes(Bytes),
     Protobuf(Keys, Field),
     /// The flag says whether a key was written.
@@ -79,7 +85,8 @@ pub(super) fn as_grpc(answer: Answer) -> Chunks {
         for (operation, keys) in missing {
             by_operation.insert(operation, measure(keys, operations[operation], &mut kept_bytes_left).await?);
         }
-        let mut message = protobuf(response, &mut Missing { by_operation, next: 0 });
+        let mut message =
+            lay_out(response, |response| protobuf(response, &mut Missing { by_operation, next: 0 })).await?;
         if message.bytes > MESSAGE_MAX_BYTES {
             return Err(KvError::RangeTooLarge { max_bytes: MESSAGE_MAX_BYTES });
         }
@@ -114,14 +121,43 @@ pub(super) fn as_grpc_stream(Answer { response, share, mut missing, .. }: Answer
 
 /// One JSON object.
 pub(super) fn as_json(Answer { response, share, missing, .. }: Answer) -> Chunks {
-    let mut parts = VecDeque::new();
-    push_json(response, &mut Missing { by_operation: missing.into_iter().collect(), next: 0 }, &mut parts);
-    send(parts, share)
+    let parts = lay_out(response, |response| {
+        let mut parts = VecDeque::new();
+        push_json(
+            response,
+            &mut Missing { by_operation: missing.into_iter().collect(), next: 0 },
+            &mut parts,
+        );
+        send(parts, share)
+    });
+    stream::once(parts).try_flatten().boxed()
+}
+
+/// Turns a response into parts. A transaction can have too many operations for a task.
+async fn lay_out<T: Send + 'static>(
+    response: Response,
+    work: impl FnOnce(Response) -> T + Send + 'static,
+) -> Result<T, KvError> {
+    if !matches!(response, Response::ResponseTxn(_)) {
+        return Ok(work(response));
+    }
+    runtime::blocking(|| work(response))
+        .await
+        .map_err(|ended| KvError::Stopping { reason: ended.to_string() })
+}
+
+fn push(parts: &mut VecDeque<Part>, part: Part) {
+    match (parts.back_mut(), part) {
+        (Some(Part::Known(last)), Part::Known(bytes)) => last.extend(bytes),
+        (_, part) => parts.push_back(part),
+    }
 }
 
 fn send(parts: VecDeque<Part>, share: ReplyShare) -> Chunks {
     let chunks = stream::try_unfold((parts, share), |(mut parts, share)| async move {
         while let Some(part) = parts.pop_front() {
+            // Thousands of parts can be ready, and a fast client never makes this task wait.
+            tokio::task::coop::consume_budget().await;
             let (chunk, rest) = part.next().await?;
             if let Some(rest) = rest {
                 parts.push_front(rest);
@@ -139,6 +175,7 @@ impl Part {
     /// The next bytes, and what is left of the part.
     async fn next(self) -> Result<(Bytes, Option<Self>), KvError> {
         Ok(match self {
+            Self::Known(bytes) => (bytes.into(), None),
             Self::Bytes(bytes) => (bytes, None),
             Self::Protobuf(mut keys, field) => {
                 let (chunk, share) = keys.next(move |kvs| field.protobuf(&kvs)).await?;
@@ -163,14 +200,15 @@ async fn measure(
     response: &mut Response,
     kept_bytes_left: &mut usize,
 ) -> Result<Encoded, KvError> {
-    let (field, mut encoded) = (Field::of(response), Encoded::default());
+    let (field, mut encoded) = (Field::of(response), Encoded { parts: VecDeque::with_capacity(1), bytes: 0 });
     while !keys.listing().is_done()
         && *kept_bytes_left > 0
         && let Some((chunk, share)) = keys.next_to_keep(move |kvs| field.protobuf(&kvs)).await?
     {
         *kept_bytes_left = kept_bytes_left.saturating_sub(chunk.len());
         encoded.bytes += chunk.len();
-        encoded.parts.push_back(Part::Bytes(held(chunk, share)));
+        let is_joined = chunk.len() <= JOINED_MAX_BYTES && keys.listing().is_done();
+        encoded.parts.push_back(if is_joined { Part::Known(chunk) } else { Part::Bytes(held(chunk, share)) });
     }
     if !keys.listing().is_done() {
         encoded.parts.push_back(Part::Protobuf(keys.clone(), field));
@@ -191,9 +229,9 @@ fn protobuf(response: Response, missing: &mut Missing<Encoded>) -> Encoded {
             let mut all = Encoded::default();
             for response in std::mem::take(&mut txn.responses).into_iter().filter_map(|op| op.response) {
                 let (number, _) = in_response_op(&response);
-                let mut op = protobuf(response, missing).into_field(number).into_field(TXN_RESPONSES_FIELD);
+                let op = protobuf(response, missing).into_field(number).into_field(TXN_RESPONSES_FIELD);
                 all.bytes += op.bytes;
-                all.parts.append(&mut op.parts);
+                op.parts.into_iter().for_each(|part| push(&mut all.parts, part));
             }
             all.prepend(txn.encode_to_vec());
             return all;
@@ -220,7 +258,7 @@ fn in_response_op(response: &Response) -> (u32, &'static str) {
 impl Encoded {
     fn prepend(&mut self, bytes: Vec<u8>) {
         self.bytes += bytes.len();
-        self.parts.push_front(Part::Bytes(bytes.into()));
+        self.parts.push_front(Part::Known(bytes));
     }
 
     /// This message as a field of another.
@@ -235,34 +273,37 @@ impl Encoded {
 
 /// Adds the parts of a response's JSON.
 fn push_json(response: Response, missing: &mut Missing<Keys>, parts: &mut VecDeque<Part>) {
-    let text = |text: &str| Part::Bytes(Bytes::copy_from_slice(text.as_bytes()));
+    let text = |text: &str| Part::Known(text.into());
     if let Response::ResponseTxn(TxnResponse { header, succeeded, responses }) = response {
-        parts.push_back(open_json(&TxnResponse { header, succeeded, responses: Vec::new() }));
+        push(parts, open_json(&TxnResponse { header, succeeded, responses: Vec::new() }));
         let responses: Vec<_> = responses.into_iter().filter_map(|op| op.response).collect();
         let end = if responses.is_empty() { "}" } else { "}]}" };
         for (index, response) in responses.into_iter().enumerate() {
             let (before, (_, name)) =
                 (if index == 0 { ",\"responses\":[" } else { "}," }, in_response_op(&response));
-            parts.push_back(text(&format!("{before}{{\"{name}\":")));
+            push(parts, text(&format!("{before}{{\"{name}\":")));
             push_json(response, missing, parts);
         }
-        return parts.push_back(text(end));
+        return push(parts, text(end));
     }
-    parts.push_back(match &response {
-        Response::ResponseRange(range) => open_json(range),
-        Response::ResponsePut(put) => open_json(put),
-        Response::ResponseDeleteRange(delete) => open_json(delete),
-        Response::ResponseTxn(_) => unreachable!("a transaction was handled above"),
-    });
+    push(
+        parts,
+        match &response {
+            Response::ResponseRange(range) => open_json(range),
+            Response::ResponsePut(put) => open_json(put),
+            Response::ResponseDeleteRange(delete) => open_json(delete),
+            Response::ResponseTxn(_) => unreachable!("a transaction was handled above"),
+        },
+    );
     parts.extend(missing.of_next_operation().map(|keys| Part::Json(keys, Field::of(&response), false)));
-    parts.push_back(text("}"));
+    push(parts, text("}"));
 }
 
 /// The JSON of a message without its closing brace. Each response has a header, so a comma can follow.
 fn open_json<M: Message + Name>(message: &M) -> Part {
     let mut text = json::encode(&M::full_name(), &message.encode_to_vec()).to_string();
     text.pop();
-    Part::Bytes(text.into())
+    Part::Known(text.into())
 }
 
 impl Field {

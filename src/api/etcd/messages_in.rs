@@ -1,8 +1,9 @@
 //! Splits the request body of a gRPC stream into its messages.
 //!
 //! A part of a message can wait on each of thousands of streams. A long message, such as a watch of a long key, therefore
-//! takes its memory from that for bodies, and must arrive in time.
+//! takes its memory from that for bodies, and must arrive in time. It holds that memory until its handler has dropped it.
 
+use aspen_model::ReplyShare;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream};
@@ -10,12 +11,10 @@ use http_body_util::BodyExt;
 use tonic::Status;
 
 use super::Etcd;
-use super::framing::{Messages, PREFIX_BYTES};
+use super::framing::{Messages, PREFIX_BYTES, SHORT_MAX_BYTES, unframe, unframe_cheaply};
 use crate::middleware::body::BodyBudget;
+use crate::middleware::reply_budget;
 use crate::refusal::Refusal;
-
-/// Longest message that takes no memory that is counted.
-const SHORT_MAX_BYTES: usize = 16 * 1024;
 
 struct Reader {
     etcd: Etcd,
@@ -43,19 +42,33 @@ impl Reader {
         if bytes > max_bytes {
             return Err(super::framing::too_long(bytes, max_bytes).into());
         }
-        if bytes > SHORT_MAX_BYTES {
-            self.fill_long(bytes).boxed().await?;
-        } else if !self.fill(bytes).await? {
-            return Err(cut_off());
+        if bytes <= SHORT_MAX_BYTES {
+            if !self.fill(bytes).await? {
+                return Err(cut_off());
+            }
+            // A copy, because a watch keeps its keys, and a slice would keep a buffer of the connection.
+            if let Some(message) = unframe_cheaply(&Bytes::copy_from_slice(&self.rest[..bytes])).await {
+                self.rest = self.rest.slice(bytes..);
+                return Ok(Some(message));
+            }
         }
-        // A copy, because a watch keeps its keys, and a slice would keep a buffer of the connection.
-        let framed = Bytes::copy_from_slice(&self.rest[..bytes]);
-        self.rest = self.rest.slice(bytes..);
-        Ok(Some(super::framing::unframe(framed, max_bytes).await?))
+        self.next_long(bytes, max_bytes).boxed().await.map(Some)
     }
 
-    async fn fill_long(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let _held = BodyBudget::reserve(&self.etcd, bytes).await?;
+    async fn next_long(&mut self, bytes: usize, max_bytes: usize) -> Result<Bytes, Refusal> {
+        // A compressed message may grow to any length that is allowed.
+        let needed = if self.rest[0] == 0 { bytes } else { max_bytes };
+        let mut held = BodyBudget::reserve(&self.etcd, needed).await?;
+        self.fill_in_time(bytes).await?;
+        let framed = self.rest.slice(..bytes);
+        // A slice would keep all of the message.
+        self.rest = Bytes::copy_from_slice(&self.rest[bytes..]);
+        let message = unframe(&self.etcd, framed, max_bytes).await?;
+        held.keep(message.len());
+        Ok(reply_budget::held(message.into(), ReplyShare::new(held)))
+    }
+
+    async fn fill_in_time(&mut self, bytes: usize) -> Result<(), Refusal> {
         match tokio::time::timeout(self.etcd.bounds.request_timeout, self.fill(bytes)).await {
             Ok(is_filled) => is_filled?.then_some(()).ok_or_else(cut_off),
             Err(_) => {

@@ -14,6 +14,7 @@ use futures::{FutureExt, StreamExt};
 use super::framing::{Framed, Messages};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, LEADER_POLL_INTERVAL_MS, LEADER_WAIT_MS};
+use crate::elements::Shape;
 use crate::middleware::Kind;
 use crate::middleware::stream_limit::until;
 use crate::refusal::Refusal;
@@ -25,7 +26,8 @@ const LOGIN_MAX_BYTES: usize = 16 * 1024;
 /// Attempts at a request while users or roles keep changing.
 const OUTDATED_MAX_COUNT: usize = 3;
 
-type Call<Q, A> = Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
+pub(super) type Call<Q, A> =
+    Box<dyn Fn(Etcd, Caller, Q) -> BoxFuture<'static, Result<A, Refusal>> + Send + Sync>;
 
 pub(super) type Unary = Call<Bytes, Answered>;
 pub(super) type Streaming = Call<Messages<Bytes>, Messages<Outgoing>>;
@@ -43,6 +45,8 @@ pub(super) struct Method {
     pub(crate) kind: Kind,
     /// The full name of the request's message.
     pub(super) request: String,
+    /// Where the request has lists.
+    pub(super) shape: Shape,
     /// The full name of the response's message.
     pub(super) response: String,
     pub(super) handler: Handler,

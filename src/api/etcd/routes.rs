@@ -15,9 +15,11 @@ use prost::Name;
 use tonic::Status;
 
 use super::framing::{Framed, Messages};
+use super::guard::guarded;
 use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, gateway, grpc};
+use crate::elements::Shape;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
@@ -47,9 +49,9 @@ impl Route {
         let method = &self.method;
         // All calls but unary gRPC are boxed, so that the future of a put or a get stays small.
         match (self.encoding, &method.handler) {
-            (Encoding::Grpc, Handler::Unary(call)) => grpc::unary(etcd, method, call, sender, request).await,
+            (Encoding::Grpc, Handler::Unary(_)) => grpc::unary(etcd, method, sender, request).await,
             (Encoding::Grpc, Handler::Streaming(call)) => {
-                grpc::streaming(etcd, call, sender, request).boxed().await
+                grpc::streaming(etcd, method.clone(), call, sender, request).boxed().await
             }
             (Encoding::Json, _) => gateway::serve(etcd, method, sender, request).boxed().await,
         }
@@ -63,6 +65,10 @@ pub(crate) struct Methods(HashMap<String, Route>);
 impl Methods {
     pub(crate) fn find(&self, path: &str) -> Option<(&str, &Route)> {
         self.0.get_key_value(path).map(|(path, route)| (path.as_str(), route))
+    }
+
+    pub(crate) fn into_paths(self) -> Vec<String> {
+        self.0.into_keys().collect()
     }
 
     /// Adds a method with one request and one short response.
@@ -186,7 +192,7 @@ impl Methods {
     }
 
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
-        let method = Arc::new(method);
+        let method = Arc::new(guarded(name, method));
         for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
             self.0.insert(path, Route { method: method.clone(), encoding: Encoding::Json });
         }
@@ -196,7 +202,13 @@ impl Methods {
 }
 
 fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
-    Method { kind, request: Q::full_name(), response: A::full_name(), handler }
+    Method {
+        kind,
+        request: Q::full_name(),
+        shape: Shape::of(&Q::full_name()),
+        response: A::full_name(),
+        handler,
+    }
 }
 
 fn decode<M: Carried>(message: Bytes) -> Result<M, Refusal> {

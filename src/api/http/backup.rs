@@ -5,19 +5,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use aspen_model::json::{RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
-use aspen_model::{AuthError, BackupOrigin, Request, WriteReply, key_count};
+use aspen_model::{
+    AuthError, BackupCatalog, BackupOrigin, KvError, Request, RestoreMirror, WriteReply, key_count, limits,
+};
 use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
+use data_encoding::BASE64;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use prost::Name;
 
 use super::extract::Asked;
 use crate::Shared;
 use crate::auth::audit::Audit;
 use crate::auth::authenticate::Credentials;
+use crate::elements::Shape;
 use crate::error::ApiError;
 use crate::middleware::body::JsonBody;
 use crate::middleware::stream_limit::until;
@@ -73,7 +78,28 @@ pub(crate) async fn restore(
     audit: Audit,
     body: JsonBody<RestoreForm>,
 ) -> Result<Json<RestoreReplyForm>, ApiError> {
-    let JsonBody { value: form, held } = body;
+    shared.large_calls.run(run_step(shared.clone(), audit, body)).await?
+}
+
+/// Counts the list elements of the protobuf message that a step carries in base64.
+fn count_elements(form: &RestoreForm) -> Result<usize, KvError> {
+    let catalog = form.catalog.iter().map(|catalog| (BackupCatalog::full_name(), &catalog.part));
+    let mirror = form.mirror.iter().map(|mirror| (RestoreMirror::full_name(), &mirror.changes));
+    let counts = catalog
+        .chain(mirror)
+        .map(|(name, text)| Shape::of(&name).count(&BASE64.decode(text.as_bytes()).unwrap_or_default()));
+    // A mirrored revision can be the largest delete.
+    let (ops, max_ops) = (counts.sum(), limits::DELETE_CEILING_KEYS);
+    if ops > max_ops { Err(KvError::TooManyOps { ops, max_ops }) } else { Ok(ops) }
+}
+
+async fn run_step(
+    shared: Arc<Shared>,
+    audit: Audit,
+    body: JsonBody<RestoreForm>,
+) -> Result<Json<RestoreReplyForm>, ApiError> {
+    let JsonBody { value: form, mut held } = body;
+    held.elements = shared.replies.reserve_operations(count_elements(&form)?).await?;
     let mut step = form.into_step()?;
     if let Some(Step::Catalog(catalog)) = &mut step.step
         && catalog.part.as_ref().is_some_and(|part| part.auth_enabled)

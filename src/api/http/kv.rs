@@ -27,7 +27,18 @@ pub(crate) async fn write(
     Extension(sender): Extension<Credentials>,
     body: JsonBody<WriteForm>,
 ) -> Result<Response, ApiError> {
-    let JsonBody { value: form, held } = body;
+    if body.held.is_large {
+        return shared.large_calls.run(run_write(shared.clone(), sender, body)).await?;
+    }
+    run_write(shared, sender, body).await
+}
+
+async fn run_write(
+    shared: Arc<Shared>,
+    sender: Credentials,
+    body: JsonBody<WriteForm>,
+) -> Result<Response, ApiError> {
+    let JsonBody { value: form, mut held } = body;
     let encoding = form.encoding;
     let write = |etcd: Etcd, caller: Caller, mut request: Request| async move {
         etcd.ensure_allowed(&caller, &request).await?;
@@ -45,9 +56,16 @@ pub(crate) async fn write(
         if is_read {
             etcd.ensure_current(&caller)?;
         }
+        if written.reply.replayed {
+            etcd.ensure_may_replay(&caller, &written.reply)?;
+        }
         Ok(written)
     };
     let WriteReply { reply, share } = run(&Etcd(shared), &sender, form.into_request()?, write).await?;
+    let share = match held.elements.take() {
+        Some(elements) => ReplyShare::new((share, elements)),
+        None => share,
+    };
     drop(held);
     let reply_bytes = reply.encoded_len();
     reply_budget::write_out(reply_bytes, move || Ok(page(&WriteReplyForm::new(&reply, encoding)?, share)))

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use aspen_model::json::{AddPeersForm, KnownPeer, PeersForm};
 use aspen_model::{Peer, SecretHash};
 use async_trait::async_trait;
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 
 use crate::Shared;
 use crate::auth::audit::Audit;
+use crate::auth::authenticate::Credentials;
+use crate::auth::policy::Policy;
 use crate::error::{ApiError, PeerError};
 use crate::middleware::body::JsonBody;
 
@@ -58,12 +60,21 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>) -> Json<PeersForm> {
 /// Adds peers; all of them, or none if one ticket is bad.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
     audit: Audit,
     body: JsonBody<AddPeersForm>,
 ) -> Result<Json<PeersForm>, ApiError> {
-    let tickets = &body.value.peers;
-    let peers: Vec<Peer> =
-        tickets.iter().map(|ticket| shared.api.peers.parse_ticket(ticket)).collect::<Result<_, _>>()?;
+    let (tickets, exchange) = (body.value.peers, shared.api.peers.clone());
+    let parsed = async move {
+        tickets.iter().map(|ticket| exchange.parse_ticket(ticket)).collect::<Result<Vec<Peer>, _>>()
+    };
+    let peers = shared.parsing.run(parsed).await??;
+    // New addresses can bring a quorum back. But a new key gets lasting access, which a revoked administrator must not be
+    // able to grant on a member that is cut off.
+    let keys: Vec<_> = shared.api.peers.known_peers().iter().map(|known| known.public_key).collect();
+    if peers.iter().any(|peer| !keys.contains(&peer.info.public_key)) {
+        shared.authorize(Policy::OPERATION, &sender).await?;
+    }
     let detail = peers.iter().map(name).collect::<Vec<_>>().join(", ");
     audit.run("peer add", &detail, shared.api.peers.add_peers(peers)).await?;
     Ok(Json(known(&shared)))

@@ -10,7 +10,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_client::text;
+use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
+use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, header};
@@ -19,7 +22,9 @@ use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::elements::{count_in_json, ensure_within_ceiling};
 use crate::error::ApiError;
+use crate::refusal::shortened;
 use crate::{LARGE_WAITING_MAX_COUNT, Shared, middleware};
 
 /// Bytes of a refused body that are read and discarded, so that the client sees the refusal and not a broken
@@ -28,6 +33,9 @@ const HTTP_DRAIN_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Longest body that counts as small. Small ones do not wait behind large ones.
 const SMALL_MAX_BYTES: usize = 64 * 1024;
+
+/// Objects and commas in JSON that a task parses itself, in about a millisecond.
+const PARSE_IN_TASK_MAX_COUNT: usize = 2_048;
 
 /// The memory for bodies.
 pub(crate) struct BodyMemory {
@@ -52,8 +60,13 @@ pub(crate) struct JsonBody<T> {
     pub(crate) held: BodyBudget,
 }
 
-/// A share in the memory for bodies.
-pub(crate) struct BodyBudget(OwnedSemaphorePermit);
+/// A share in the memory for bodies, and for the elements of a parsed body's lists.
+pub(crate) struct BodyBudget {
+    bytes: OwnedSemaphorePermit,
+    pub(crate) elements: Option<Reserved>,
+    /// Whether the body is too much work for a task.
+    pub(crate) is_large: bool,
+}
 
 /// A body as it came.
 pub(crate) struct RawBody {
@@ -61,7 +74,7 @@ pub(crate) struct RawBody {
     pub(crate) held: BodyBudget,
 }
 
-impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
+impl<T: DeserializeOwned + Send + 'static> FromRequest<Arc<Shared>> for JsonBody<T> {
     type Rejection = ApiError;
 
     async fn from_request(mut request: Request, shared: &Arc<Shared>) -> Result<Self, ApiError> {
@@ -69,10 +82,32 @@ impl<T: DeserializeOwned> FromRequest<Arc<Shared>> for JsonBody<T> {
         // A backup must be restorable whatever the settings of the cluster that made it were.
         let limits =
             if request.uri().path() == "/restore" { RequestLimits::CEILING } else { shared.request_limits() };
-        let RawBody { bytes, held } = RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
+        let RawBody { bytes, mut held } =
+            RawBody::take(&mut request, shared, limits.json_max_bytes()).await?;
+        let count = |json: &[u8]| count_in_json(text::to_utf8(json).as_deref().unwrap_or(json));
+        let elements = parse_json(shared, bytes.clone(), count).await?;
+        ensure_within_ceiling(elements)?;
+        held.elements = shared.replies.reserve_operations(elements).await?;
+        held.is_large |= elements > FEW_OPERATIONS_MAX_COUNT;
+        let value = parse_json(shared, bytes, |json| text::from_json(json).map_err(shortened)).await?;
         middleware::authorize_again(shared, &request.into_parts().0).await?;
-        Ok(Self { value: aspen_client::text::from_json(&bytes)?, held })
+        Ok(Self { value: value?, held })
     }
+}
+
+/// Runs a parser over JSON, on another thread if the JSON is long or has many values.
+pub(crate) async fn parse_json<T: Send + 'static>(
+    shared: &Shared,
+    json: Bytes,
+    parse: impl FnOnce(&[u8]) -> T + Send + 'static,
+) -> Result<T, KvError> {
+    let values = || json.iter().filter(|byte| matches!(**byte, b'{' | b',')).count();
+    if json.len() <= PARSE_IN_TASK_MAX_COUNT
+        || (json.len() <= SMALL_MAX_BYTES && values() <= PARSE_IN_TASK_MAX_COUNT)
+    {
+        return Ok(parse(&json));
+    }
+    shared.parsing.run(async move { parse(&json) }).await
 }
 
 impl RawBody {
@@ -121,19 +156,20 @@ impl BodyBudget {
         let max_bytes = shared.bounds.bodies_max_bytes;
         let pool = if bytes <= SMALL_MAX_BYTES { &shared.bodies.small } else { &shared.bodies.large };
         let permits = u32::try_from(bytes.min(max_bytes)).expect("the memory for bodies fits 32 bits");
+        let budget = |permit| Self { bytes: permit, elements: None, is_large: bytes > SMALL_MAX_BYTES };
         if let Ok(permit) = pool.clone().try_acquire_many_owned(permits) {
-            return Ok(Self(permit));
+            return Ok(budget(permit));
         }
         let waiting = (bytes > SMALL_MAX_BYTES).then(|| shared.bodies.large_waiting.try_acquire());
         let _waiting = waiting.transpose().map_err(|_| ApiError::BodiesFull { max_bytes })?;
         let acquired = tokio::time::timeout(shared.bounds.wait(), pool.clone().acquire_many_owned(permits));
         let acquired = Box::pin(acquired).await.map_err(|_| ApiError::BodiesFull { max_bytes })?;
-        Ok(Self(acquired.expect("the semaphore is never closed")))
+        Ok(budget(acquired.expect("the semaphore is never closed")))
     }
 
     /// Gives back all but so many bytes.
     pub(crate) fn keep(&mut self, bytes: usize) {
-        drop(self.0.split(self.0.num_permits().saturating_sub(bytes)));
+        drop(self.bytes.split(self.bytes.num_permits().saturating_sub(bytes)));
     }
 }
 

@@ -5,19 +5,22 @@ use std::time::Duration;
 
 use aspen_model::{ClusterError, JoinCall, KvError, LeaderHint, NodeId, TicketId, limits};
 use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::runtime::DECODE_IN_TASK_MAX_BYTES;
 use aspen_store::types::Proposal;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::audit::AuditLog;
+use super::offload::Offload;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
+use super::reply_memory::FEW_OPERATIONS_MAX_COUNT;
 use super::retry::Attempt;
 use super::served_reads::ServedReads;
 use super::{deadline_of, left, millis};
 use crate::consensus::observe::{self, Route};
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
-use crate::leader_read::LeaderRead;
+use crate::leader_read::{LeaderRead, LeaderReadReply};
 
 /// Checks a forwarded request, and serves it if this node leads.
 pub struct ForwardedRequests {
@@ -25,20 +28,42 @@ pub struct ForwardedRequests {
     pub(super) state: Arc<ReplicatedState>,
     pub(super) audit: AuditLog,
     pub(super) reads: Arc<ServedReads>,
+    /// Checks long writes, and begins large reads.
+    pub(super) offload: Offload,
 }
 
 impl ForwardedRequests {
+    async fn serve_read(&self, read: LeaderRead) -> Result<LeaderReadReply, KvError> {
+        let is_large =
+            matches!(&read, LeaderRead::Begin { query, .. } if query.operations() > FEW_OPERATIONS_MAX_COUNT);
+        let reads = self.reads.clone();
+        let served = async move { reads.serve(read).await };
+        if is_large { self.offload.run(served).await? } else { served.await }
+    }
+
+    async fn check_proposal(&self, proposal: &Proposal, until: Instant) -> Result<(Instant, bool), KvError> {
+        if proposal.0.len() <= DECODE_IN_TASK_MAX_BYTES {
+            return Self::check_request(&self.state, proposal, until).await;
+        }
+        let (state, proposal) = (self.state.clone(), proposal.clone());
+        self.offload.run(async move { Self::check_request(&state, &proposal, until).await }).await?
+    }
+
     /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
     /// applied would stop every member, again after each start. Returns the write's deadline, and whether it has a nonce.
-    async fn check_request(&self, proposal: &Proposal, until: Instant) -> Result<(Instant, bool), KvError> {
-        let refusal = |reason: String| KvError::LeaderVersion { node_id: self.replica.node_id(), reason };
+    async fn check_request(
+        state: &ReplicatedState,
+        proposal: &Proposal,
+        until: Instant,
+    ) -> Result<(Instant, bool), KvError> {
+        let refusal = |reason: String| KvError::LeaderVersion { node_id: state.replica.node_id(), reason };
         let (bytes, max_bytes) = (proposal.0.len(), limits::ENTRY_MAX_BYTES);
         if bytes > max_bytes {
             return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
         }
         let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         request.validate().map_err(|error| refusal(error.to_string()))?;
-        self.state.ensure_supported(&request, until).await?;
+        state.ensure_supported(&request, until).await?;
         Ok((if request.may_delete_many() { deadline_of(&request) } else { until }, request.nonce != 0))
     }
 }
@@ -53,7 +78,7 @@ impl ForwardHandler for ForwardedRequests {
                 if route == Route::Local
                     || !matches!(read, LeaderRead::Head { .. } | LeaderRead::Begin { .. }) =>
             {
-                return Ok(ForwardReply::Read(Box::new(Box::pin(self.reads.serve(read)).await?)));
+                return Ok(ForwardReply::Read(Box::new(Box::pin(self.serve_read(read)).await?)));
             }
             request => request,
         };
@@ -85,7 +110,7 @@ impl ForwardHandler for ForwardedRequests {
             Route::Local => {
                 let mut is_distant = false;
                 if let ForwardRequest::Propose(proposal) = &request {
-                    (until, is_distant) = self.check_request(proposal, until).await?;
+                    (until, is_distant) = self.check_proposal(proposal, until).await?;
                     // The follower answers its client once it has applied the write itself.
                     self.replica.freshness.commit_news.expect_reader();
                 }

@@ -1,5 +1,6 @@
 //! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
     BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Staleness,
-    WriteReply, limits,
+    TxnRequest, WriteReply, limits,
 };
 use aspen_store::etcd_snapshot::Export;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
@@ -25,7 +26,7 @@ use super::membership::status;
 use super::millis;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
-use super::reply_memory::{ReplyMemory, Reserved};
+use super::reply_memory::ReplyMemory;
 use super::{compactor, deadline, deadline_of, left};
 use crate::backend::{BackupStream, KeyValueStore};
 use crate::consensus::observe;
@@ -34,14 +35,12 @@ use crate::leader_read::SentQuery;
 /// Replies up to this length hold no memory that is counted: an HTTP/2 stream takes about as much by itself.
 const UNCOUNTED_MAX_BYTES: usize = 4 * 1024;
 
-/// Memory that an operation of a transaction takes while it is answered: its request, its listing and its response.
-const OPERATION_BYTES: usize = 1_024;
-
 /// Time that a stale read waits for the leader's commit index after a restart. Liveness probes read so, and often allow
 /// only a second.
 const RESTART_LEADER_WAIT_MS: u64 = 500;
 
-/// Serves the reads and writes of this node's clients.
+/// Serves the reads and writes of this node's clients. The caller holds the memory for the operations of a transaction
+/// ([`ReplyMemory::reserve_operations`]).
 pub struct KvService {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
@@ -75,6 +74,11 @@ impl KvService {
         self.replica.limits
     }
 
+    /// This node's memory for operations and replies.
+    pub fn reply_memory(&self) -> &Arc<ReplyMemory> {
+        &self.replies
+    }
+
     /// Whether a request is waiting for the memory that other replies hold.
     pub fn is_short_of_reply_memory(&self) -> bool {
         self.replies.is_short()
@@ -103,8 +107,8 @@ impl KvService {
     pub async fn change_keys(&self, mut request: Request) -> Result<Answer, KvError> {
         self.check(&request)?;
         request.ensure_distinct_keys()?;
-        if let Some(answer) = self.answer_if_read(&request).await? {
-            return Ok(answer);
+        if let Some(txn) = as_read(&mut request) {
+            return Box::pin(self.read_txn(std::mem::take(txn))).await;
         }
         let is_plain_put = matches!(request.op(), Op::Put(put) if !put.prev_kv && !put.ignore_value);
         request.may_defer_keys = !is_plain_put && self.replica.cluster_version()? >= ClusterVersion::SECOND;
@@ -162,17 +166,12 @@ impl KvService {
         request.validate()
     }
 
-    /// Answers a transaction that only reads. One with a session is logged, so that a retry gets the same reply.
-    async fn answer_if_read(&self, request: &Request) -> Result<Option<Answer>, KvError> {
-        match request.op() {
-            Op::Txn(txn) if request.session.is_none() && txn.only_reads() => {
-                let query = Query::Txn(txn.clone());
-                match self.await_readable(txn.is_serializable(), &query, deadline()).await? {
-                    Some(of_leader) => Ok(Some(of_leader)),
-                    None => Box::pin(self.answer_txn(query)).await.map(Some),
-                }
-            }
-            _ => Ok(None),
+    /// Answers a transaction that only reads.
+    async fn read_txn(&self, txn: TxnRequest) -> Result<Answer, KvError> {
+        let (is_serializable, query) = (txn.is_serializable(), Query::Txn(txn));
+        match self.await_readable(is_serializable, &query, deadline()).await? {
+            Some(of_leader) => Ok(of_leader),
+            None => self.answer_txn(query).await,
         }
     }
 
@@ -225,7 +224,6 @@ impl KvService {
 
     /// Has the leader do the first step of a query. There is no result if it cannot.
     async fn ask_leader(&self, query: &Query, until: Instant) -> Option<Asked<Answer>> {
-        let operations = self.reserve_for_operations(query).await.ok()?;
         // It is held until the response has its memory, and so limits the responses that have none.
         let _turn = self.leader_reads.begins.acquire().await.ok()?;
         let found = match self.leader_reads.begin(SentQuery::of(query.clone())?, until).await? {
@@ -237,7 +235,7 @@ impl KvService {
             true => None,
             false => Some(self.replies.small.reserve(bytes).await.ok()?),
         };
-        let answer = Answer::of_leader(&self.steps, found, ReplyShare::new((operations, keys)))?;
+        let answer = Answer::of_leader(&self.steps, found, ReplyShare::new(keys))?;
         query.is_answered_by(&answer.response).then_some(Ok(answer))
     }
 
@@ -274,25 +272,17 @@ impl KvService {
         }
     }
 
-    /// [`Self::answer`] for a query that may have very many operations, each of which takes memory beside its keys.
+    /// [`Self::answer`] for a query that may have very many operations, and so must not be copied.
     pub(super) async fn answer_txn(&self, query: Query) -> Result<Answer, KvError> {
-        let Some(reserved) = self.reserve_for_operations(&query).await? else {
-            return self.answer(query, deadline()).await;
-        };
-        let answer = self.answer(query, deadline()).await?;
-        Ok(Answer { share: ReplyShare::new((answer.share, reserved)), ..answer })
-    }
-
-    async fn reserve_for_operations(&self, query: &Query) -> Result<Option<Reserved>, KvError> {
-        let bytes = query.operations() * OPERATION_BYTES;
-        if bytes <= FIRST_STEP_MAX_BYTES {
-            return Ok(None);
-        }
-        self.replies.operations.reserve(bytes).await.map(Some)
+        self.answer(Arc::new(query), deadline()).await
     }
 
     /// Does the first step of a query. If its result finds no memory, the step is repeated once there is some.
-    async fn answer(&self, query: Query, mut until: Instant) -> Result<Answer, KvError> {
+    async fn answer(
+        &self,
+        query: impl Borrow<Query> + Clone + Send + Sync + 'static,
+        mut until: Instant,
+    ) -> Result<Answer, KvError> {
         let (pool, mut reserved) = (&self.replies.small, None);
         loop {
             let found = self.replica.read_in_time(until, self.replica.reader().find(query.clone())).await??;
@@ -310,6 +300,14 @@ impl KvService {
     }
 }
 
+/// The transaction of a request that need not enter the log. One with a session is logged, so that a retry gets the same reply.
+fn as_read(request: &mut Request) -> Option<&mut TxnRequest> {
+    match &mut request.op {
+        Some(Op::Txn(txn)) if request.session.is_none() && txn.only_reads() => Some(txn),
+        _ => None,
+    }
+}
+
 fn reply_of_txn(Answer { revision, response, share, .. }: Answer) -> WriteReply {
     let Response::ResponseTxn(txn) = response else { panic!("a transaction was answered with {response:?}") };
     let reply = Reply { revision: revision.into(), replayed: false, outcome: Some(Outcome::Txn(txn)) };
@@ -323,7 +321,8 @@ impl KeyValueStore for KvService {
         request.cuts_ranges = matches!(request.op(), Op::Txn(_))
             && request.reads()
             && self.replica.cluster_version()? >= ClusterVersion::SECOND;
-        if let Some(answer) = self.answer_if_read(&request).await? {
+        if let Some(txn) = as_read(&mut request) {
+            let answer = Box::pin(self.read_txn(txn.clone())).await?;
             match Box::pin(answer.into_whole()).await {
                 // Through the log its ranges are cut.
                 Err(KvError::RangeTooLarge { .. }) if request.cuts_ranges => {}

@@ -28,8 +28,21 @@ const KEPT_CHUNKS_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// applied. They come from Aspen's own API, or from a cluster of version 1.
 const WHOLE_WRITES_MAX_BYTES: usize = 256 * 1024 * 1024;
 
-/// Memory for the operations of large transactions, beside their keys.
-const OPERATIONS_MAX_BYTES: usize = 128 * 1024 * 1024;
+/// Memory that an operation of a transaction takes from its decoding until its reply is sent: its request, its listing and
+/// its response. An element of any other list in a request counts the same.
+const OPERATION_BYTES: usize = 1_024;
+
+/// Operations of a request that hold no memory that is counted. A write of Kubernetes has three.
+const UNCOUNTED_OPERATIONS_MAX_COUNT: usize = 8;
+
+/// Operations of a request that does not wait behind larger ones. A flat transaction within etcd's default limits has fewer.
+pub const FEW_OPERATIONS_MAX_COUNT: usize = 512;
+
+/// Memory for the operations of those requests.
+const FEW_OPERATIONS_MAX_BYTES: usize = 32 * 1024 * 1024;
+
+/// Memory for the operations of larger requests. One that needs more runs alone.
+const MANY_OPERATIONS_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Memory for sorting a large range, or for listing a lease with many keys.
 pub const WORKSPACE_BYTES: usize = 64 * 1024 * 1024;
@@ -48,7 +61,8 @@ pub struct ReplyMemory {
     pub(crate) kept_chunks: Pool,
     whole_writes: Pool,
     pub(crate) workspaces: Pool,
-    pub(crate) operations: Pool,
+    few_operations: Pool,
+    many_operations: Pool,
 }
 
 #[derive(Debug)]
@@ -72,7 +86,8 @@ impl Default for ReplyMemory {
             large: Pool::new(REPLIES_MAX_BYTES),
             kept_chunks: Pool::new(KEPT_CHUNKS_MAX_BYTES),
             whole_writes: Pool::new(WHOLE_WRITES_MAX_BYTES),
-            operations: Pool::new(OPERATIONS_MAX_BYTES),
+            few_operations: Pool::new(FEW_OPERATIONS_MAX_BYTES),
+            many_operations: Pool::new(MANY_OPERATIONS_MAX_BYTES),
             workspaces: Pool::new(2 * WORKSPACE_BYTES),
         }
     }
@@ -91,6 +106,19 @@ impl ReplyMemory {
         }
     }
 
+    /// Reserves memory for the operations of a request and for their responses. It must be called before they are decoded.
+    ///
+    /// # Errors
+    /// [`KvError::RepliesFull`] if memory stays short.
+    pub async fn reserve_operations(&self, count: usize) -> Result<Option<Reserved>, KvError> {
+        if count <= UNCOUNTED_OPERATIONS_MAX_COUNT {
+            return Ok(None);
+        }
+        let pool =
+            if count <= FEW_OPERATIONS_MAX_COUNT { &self.few_operations } else { &self.many_operations };
+        pool.reserve(count.saturating_mul(OPERATION_BYTES)).await.map(Some)
+    }
+
     /// Holds memory for a page that was read already.
     ///
     /// # Errors
@@ -103,7 +131,14 @@ impl ReplyMemory {
 
     /// Whether a request is waiting for memory.
     pub(crate) fn is_short(&self) -> bool {
-        let pools = [&self.small, &self.large, &self.whole_writes, &self.workspaces, &self.operations];
+        let pools = [
+            &self.small,
+            &self.large,
+            &self.whole_writes,
+            &self.workspaces,
+            &self.few_operations,
+            &self.many_operations,
+        ];
         pools.iter().any(|pool| pool.waiting.load(Ordering::Relaxed) > 0)
     }
 }

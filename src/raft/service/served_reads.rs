@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::answer::{Answer, Keys};
 use super::keys::KvService;
 use super::replicated_state::ReplicatedState;
-use super::{deadline, unreadable};
+use super::{deadline, left, unreadable};
 use crate::leader_read::{
     Begun, CursorId, Head, LeaderRead, LeaderReadReply, MESSAGE_MAX_BYTES, Position, SentQuery, Step,
 };
@@ -98,7 +98,13 @@ impl ServedReads {
         self.state.await_linearizable(deadline()).await?;
         let query =
             query.checked(self.state.replica.reader.revision()).map_err(|reason| self.refusal(reason))?;
+        // The query is decoded already, so it waits no longer than its member does.
+        let reserved = self.kv.reply_memory().reserve_operations(query.operations());
+        let reserved = tokio::time::timeout(left(deadline()), reserved).await;
+        let reserved = reserved
+            .map_err(|_| self.refusal("it has too many large transactions in flight".to_owned()))??;
         let Answer { revision, response, share, missing, .. } = self.kv.answer_txn(query).await?;
+        let share = ReplyShare::new((share, reserved));
         // After the read, so that the permissions are at least as new as the keys.
         let head = self.head(revision, auth_revision)?;
         let number = |index: usize| u32::try_from(index).expect("a transaction has fewer operations");

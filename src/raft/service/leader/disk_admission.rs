@@ -16,6 +16,7 @@ use aspen_store::disk_space::{
     ReservedRoom,
 };
 use aspen_store::mvcc::encoding::decode_request;
+use aspen_store::runtime::{self, DECODE_IN_TASK_MAX_BYTES};
 use aspen_store::types::Proposal;
 
 use crate::consensus::disk_reports::{self, Unwell};
@@ -26,6 +27,16 @@ use crate::service::unreadable;
 
 /// Keys, by what they count for, above which a delete that finds no disk space is refused as too large.
 const SMALL_DELETE_MAX_BYTES: usize = limits::DELETE_MAX_KEYS * limits::KV_OVERHEAD_BYTES;
+
+async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
+    let decoded = if proposal.0.len() <= DECODE_IN_TASK_MAX_BYTES {
+        decode_request(proposal)
+    } else {
+        let proposal = proposal.clone();
+        runtime::blocking(move || decode_request(&proposal)).await.map_err(unreadable)?
+    };
+    decoded.map_err(|error| KvError::Storage { reason: error.to_string() })
+}
 
 /// Reserves disk space for the leader's proposals.
 pub(crate) struct DiskAdmission {
@@ -49,8 +60,7 @@ impl DiskAdmission {
         {
             return Ok(room);
         }
-        let request = decode_request(proposal)
-            .map_err(|error| Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())))?;
+        let request = decode(proposal).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let (growth, deleted) =
             Box::pin(self.growth(&request)).await.map_err(|error| Attempt::Done(Err(error.into())))?;
         let needed_bytes = encoded + deleted * DISK_BYTES_PER_DELETED_BYTE;

@@ -1,0 +1,155 @@
+//! Counts the list elements of an encoded request, such as the operations of a transaction, without decoding it.
+//!
+//! An element has as few as two bytes on the wire, and hundreds once it is decoded. The count says how much memory a
+//! request must reserve before that.
+//!
+//! # Invariants
+//! Counting allocates nothing. Also for malformed input, a count is never lower than what the decoder builds.
+
+use std::sync::LazyLock;
+
+use aspen_model::messages::DESCRIPTORS;
+use aspen_model::{KvError, limits};
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
+
+#[cfg(test)]
+mod tests;
+
+/// Fields of a request that a task handles itself, in about a millisecond. A flat transaction within etcd's default
+/// limits has fewer.
+pub(crate) const IN_TASK_MAX_FIELDS: usize = 4_096;
+
+/// Nested messages that are counted. prost 0.14 refuses more than 100.
+const DEPTH_MAX_COUNT: usize = 128;
+
+static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were generated with the messages")
+});
+
+/// The description of a message, by its full name.
+pub(crate) fn describe(name: &str) -> MessageDescriptor {
+    POOL.get_message_by_name(name).expect("all messages are described")
+}
+
+/// Refuses more elements than any transaction may have.
+pub(crate) fn ensure_within_ceiling(count: usize) -> Result<(), KvError> {
+    let max_ops = limits::TXN_NESTED_OPS_CEILING_COUNT;
+    if count > max_ops { Err(KvError::TooManyOps { ops: count, max_ops }) } else { Ok(()) }
+}
+
+/// Where a protobuf message has lists: a row for its type, and one for each type that it can contain.
+pub(crate) struct Shape(Vec<Vec<Field>>);
+
+/// A field that is a list or a message.
+struct Field {
+    number: u32,
+    is_list: bool,
+    is_packed: bool,
+    /// The row of its type, if that is a message.
+    row: Option<usize>,
+}
+
+impl Shape {
+    pub(crate) fn of(name: &str) -> Self {
+        let (mut types, mut rows) = (vec![describe(name)], Vec::new());
+        while let Some(message) = types.get(rows.len()).cloned() {
+            let fields = message.fields().map(|field| {
+                let row = field.kind().as_message().map(|inner| {
+                    types.iter().position(|known| known == inner).unwrap_or_else(|| {
+                        types.push(inner.clone());
+                        types.len() - 1
+                    })
+                });
+                Field { number: field.number(), is_list: field.is_list(), is_packed: field.is_packed(), row }
+            });
+            rows.push(fields.filter(|field| field.is_list || field.row.is_some()).collect());
+        }
+        Self(rows)
+    }
+
+    /// The elements of a message. Counting them can take milliseconds.
+    pub(crate) fn count(&self, message: &[u8]) -> usize {
+        self.count_within(message, usize::MAX).expect("each field has at least one byte")
+    }
+
+    /// The same, unless the message has more than `max_fields` fields at all depths.
+    pub(crate) fn count_within(&self, message: &[u8], max_fields: usize) -> Option<usize> {
+        let mut scan = Scan { shape: self, rest: message, elements: 0, fields: 0, max_fields };
+        scan.message(0, 0, 0);
+        (scan.fields <= max_fields).then_some(scan.elements)
+    }
+}
+
+struct Scan<'s> {
+    shape: &'s Shape,
+    rest: &'s [u8],
+    elements: usize,
+    fields: usize,
+    max_fields: usize,
+}
+
+impl Scan<'_> {
+    /// Reads fields until `end` bytes are left. As in prost, a field that is longer than its message is still read. Returns
+    /// nothing if the scan ends early.
+    fn message(&mut self, row: usize, end: usize, depth: usize) -> Option<()> {
+        let (known, mut open_groups) = (&self.shape.0[row], 0_usize);
+        while self.rest.len() > end {
+            self.fields += 1;
+            if self.fields > self.max_fields || depth > DEPTH_MAX_COUNT {
+                return None;
+            }
+            let (number, wire_type) = decode_key(&mut self.rest).ok()?;
+            let field = known.iter().find(|field| field.number == number && open_groups == 0);
+            match wire_type {
+                WireType::StartGroup => open_groups += 1,
+                WireType::EndGroup => open_groups = open_groups.checked_sub(1)?,
+                _ => {}
+            }
+            let length = content_length(wire_type, &mut self.rest)?;
+            let after = self.rest.get(length..)?;
+            let packed = if field.is_some_and(|field| field.is_packed) { length } else { 0 };
+            self.fields += packed;
+            self.elements += packed.max(field.is_some_and(|field| field.is_list).into());
+            match field.and_then(|field| field.row) {
+                Some(inner) => self.message(inner, after.len(), depth + 1)?,
+                None => self.rest = after,
+            }
+        }
+        Some(())
+    }
+}
+
+/// Reads the varint after a field's key, if it has one, and returns how many bytes of the field are left.
+pub(crate) fn content_length(wire_type: WireType, rest: &mut &[u8]) -> Option<usize> {
+    match wire_type {
+        WireType::Varint => decode_varint(rest).ok().map(|_| 0),
+        WireType::LengthDelimited => decode_varint(rest).ok()?.try_into().ok(),
+        WireType::ThirtyTwoBit => Some(4),
+        WireType::SixtyFourBit => Some(8),
+        WireType::StartGroup | WireType::EndGroup => Some(0),
+    }
+}
+
+/// The elements of all arrays in JSON that is UTF-8. An empty array counts as one.
+pub(crate) fn count_in_json(json: &[u8]) -> usize {
+    if !json.contains(&b'[') {
+        return 0;
+    }
+    // Each open array is a set bit, and each open object a clear one. The parser refuses more than 128 levels.
+    let (mut count, mut open, mut is_in_string) = (0, 0_u128, false);
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            _ if is_in_string => {}
+            b'[' => (count, open) = (count + 1, (open << 1) | 1),
+            b'{' => open <<= 1,
+            b']' | b'}' => open >>= 1,
+            b',' if open & 1 == 1 => count += 1,
+            _ => {}
+        }
+    }
+    count
+}

@@ -1,0 +1,73 @@
+//! Admits a message by what it takes once it is decoded, for gRPC and for the JSON gateway.
+//!
+//! # Invariants
+//! - A call reserves memory for its list elements before they are decoded, and holds it until its reply is sent.
+//! - No task thread handles a message with more than [`IN_TASK_MAX_FIELDS`] fields.
+
+use std::sync::Arc;
+
+use aspen_model::{KvError, ReplyShare};
+use bytes::Bytes;
+use futures::FutureExt;
+
+use super::method::{Answered, Handler, Method, run_unary};
+use super::{Credentials, Etcd};
+use crate::elements::{IN_TASK_MAX_FIELDS, ensure_within_ceiling};
+use crate::refusal::Refusal;
+
+/// Runs a method that has one request.
+pub(super) async fn call(
+    etcd: &Etcd,
+    method: &Arc<Method>,
+    sender: &Credentials,
+    message: Bytes,
+) -> Result<Answered, Refusal> {
+    match method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
+        Some(elements) => call_counted(etcd, method, sender, message, elements).await,
+        None => call_large(etcd.clone(), method.clone(), sender.clone(), message).boxed().await,
+    }
+}
+
+async fn call_large(
+    etcd: Etcd,
+    method: Arc<Method>,
+    sender: Credentials,
+    message: Bytes,
+) -> Result<Answered, Refusal> {
+    let (shared, counted, bytes) = (etcd.clone(), method.clone(), message.clone());
+    let elements = shared.parsing.run(async move { counted.shape.count(&bytes) }).await?;
+    ensure_within_ceiling(elements)?;
+    shared
+        .large_calls
+        .run(async move { call_counted(&etcd, &method, &sender, message, elements).await })
+        .await?
+}
+
+async fn call_counted(
+    etcd: &Etcd,
+    method: &Method,
+    sender: &Credentials,
+    message: Bytes,
+    elements: usize,
+) -> Result<Answered, Refusal> {
+    let Handler::Unary(call) = &method.handler else { panic!("a stream was called with one request") };
+    let reserved = etcd.replies.reserve_operations(elements).await?;
+    let mut answered = run_unary(etcd, sender, message, call).await?;
+    if let Some(reserved) = reserved {
+        let share = match &mut answered {
+            Answered::Whole(_, share) => share,
+            Answered::Long(answer) | Answered::Chunked(answer) => &mut answer.share,
+        };
+        *share = ReplyShare::new((std::mem::take(share), reserved));
+    }
+    Ok(answered)
+}
+
+/// Checks a message of a stream, which its task decodes. Clients send ten fields at most.
+pub(super) fn of_stream(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
+    if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {
+        let reason = format!("a stream message has more than {IN_TASK_MAX_FIELDS} fields and filters");
+        return Err(KvError::BadRequest { reason }.into());
+    }
+    Ok(message)
+}
