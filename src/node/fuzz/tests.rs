@@ -37,7 +37,7 @@ fn every_input_of_the_corpus_keeps_the_properties() {
         assert!(!files.is_empty(), "{} has no corpus", target.name);
         for file in files {
             let input = fs::read(&file).unwrap();
-            match catch_unwind(|| (target.feed)(&input)) {
+            match catch_unwind(|| target.check(&input)) {
                 Ok(false) if name(&file).starts_with(SEED) => failures.push(format!(
                     "{} refuses {}, which was a real encoding: is what it stands for still readable?",
                     target.name,
@@ -49,6 +49,13 @@ fn every_input_of_the_corpus_keeps_the_properties() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[should_panic = "greedy held 1000000 bytes for an input of 100"]
+fn target_that_allocates_out_of_proportion_fails() {
+    let feed = |input: &[u8]| std::hint::black_box(input.repeat(10_000)).is_empty();
+    target("greedy", feed, Vec::new).check(&[0; 100]);
 }
 
 #[test]
