@@ -30,6 +30,7 @@ mod newer_auth;
 pub mod query;
 mod reader;
 mod snapshot_builder;
+mod staged_restore;
 pub mod store;
 pub mod watch;
 
@@ -43,6 +44,7 @@ pub use self::reader::StateReader;
 use self::snapshot_builder::Form;
 pub use self::snapshot_builder::SnapshotBuilder;
 pub(super) use self::snapshot_builder::make_anew;
+pub use self::staged_restore::StagedRestore;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 

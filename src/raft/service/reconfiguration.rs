@@ -9,6 +9,8 @@ pub(super) mod version;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::Peer;
+
 use self::changes::Changes;
 use self::join::Admissions;
 use super::leader::Leader;
@@ -48,7 +50,19 @@ impl Reconfiguration {
             ForwardRequest::IssueTicket { hash, ttl_ms, uses } => {
                 admissions.issue_ticket(hash, ttl_ms, uses).await
             }
-            ForwardRequest::Join(call) => admissions.let_node_in(call, bound).await,
+            ForwardRequest::Join(call) => {
+                let redeemed = admissions.redeem(&call).await;
+                let joined = match (redeemed, call.info) {
+                    // The node runs by now, so it can be added.
+                    (Attempt::Done(Ok(node_id)), Some(info)) => {
+                        departures::add(admissions, Peer { node_id, info }, None, bound)
+                            .await
+                            .map(|_| node_id)
+                    }
+                    (redeemed, _) => redeemed,
+                };
+                joined.map(|node_id| ForwardReply::Joined { node_id })
+            }
             ForwardRequest::RevokeTicket { id } => admissions.revoke_ticket(id).await,
             ForwardRequest::TransferLeader(to) => {
                 Attempt::Done(transfer.hand_over(to).await.map(|node_id| ForwardReply::Leads { node_id }))

@@ -18,7 +18,6 @@ mod read_pool;
 mod rebuild;
 mod scrub;
 mod snapshots;
-mod staged_restore;
 mod views;
 
 use std::io;
@@ -44,7 +43,6 @@ use self::file::{Handle, content, create_empty, open_existing, remove_leftover};
 use self::read_pool::Reads;
 pub(crate) use self::read_pool::Turn;
 pub use self::snapshots::keeps_snapshot_for_repair;
-pub use self::staged_restore::StagedRestore;
 use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};

@@ -96,7 +96,9 @@ impl ForwardHandler for Service {
             ForwardRequest::RevokeTicket { .. } => Ok(ForwardReply::TicketRevoked),
             ForwardRequest::TransferLeader(_) => Ok(ForwardReply::Leads { node_id: NodeId(9) }),
             ForwardRequest::Join(_) => Ok(ForwardReply::Joined { node_id: NodeId(9) }),
-            ForwardRequest::AddLearner(peer) => Err(ClusterError::NodeIdTaken { node_id: peer.node_id }),
+            ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
+                Err(ClusterError::NodeIdTaken { node_id: peer.node_id })
+            }
             ForwardRequest::ReportDisk { .. } => Ok(ForwardReply::Noted),
             ForwardRequest::RenewLeases(ids) | ForwardRequest::RenewLeasesWithVote(ids, _) => {
                 Ok(ForwardReply::LeasesRenewed(vec![0; ids.len()]))

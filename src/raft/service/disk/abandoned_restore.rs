@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aspen_model::{KvError, Request, RestoreStep, key_count};
-use aspen_store::state::store::StagedRestore;
+use aspen_store::state::StagedRestore;
 
 use crate::service::{Services, deadline, unreadable};
 

@@ -43,7 +43,7 @@ pub async fn reconcile(services: Services) {
         ticks.tick().await;
         if replica.route() != Route::Local {
             steady = Steady::default();
-            starts.observe(&replica);
+            starts.observe(replica);
             continue;
         }
         reconfiguration.admissions.note_members().await;

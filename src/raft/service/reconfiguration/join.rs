@@ -4,12 +4,11 @@
 //! A secret that the state does not know costs no entry in the log.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aspen_model::clock::now_ms;
 use aspen_model::reply::Outcome;
 use aspen_model::{
-    Admission, ClusterError, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo, Peer, PublicKey,
+    Admission, ClusterError, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo, PublicKey,
     Reply, Request, SecretHash, TicketId, limits,
 };
 use aspen_store::metadata::rollback::Process;
@@ -17,7 +16,6 @@ use aspen_store::mvcc::encoding::encode_request;
 use bytes::Bytes;
 
 use super::changes::Changes;
-use super::departures;
 use crate::consensus::observe::{self};
 use crate::forward::ForwardReply;
 use crate::service::replica::Replica;
@@ -51,10 +49,10 @@ impl Admissions {
         self.admit(Admission::revoke(id)).await.map(|_| ForwardReply::TicketRevoked)
     }
 
-    /// Gives a node that comes with a ticket its id, and makes it a member once it can be reached.
-    pub(crate) async fn let_node_in(&self, call: JoinCall, bound: Duration) -> Attempt<ForwardReply> {
-        let JoinCall { hash, joiner, info } = call;
-        match self.replica.reader.knows_ticket(&hash) {
+    /// Gives a node that comes with a ticket its id.
+    pub(crate) async fn redeem(&self, call: &JoinCall) -> Attempt<NodeId> {
+        let JoinCall { hash, joiner, .. } = call;
+        match self.replica.reader.knows_ticket(hash) {
             Ok(true) => {}
             Ok(false) if !self.has_applied_an_own_entry() => {
                 return Attempt::NotDelivered(JUST_ELECTED.to_owned());
@@ -62,17 +60,7 @@ impl Admissions {
             Ok(false) => return Attempt::Done(Err(JoinRefusal::UnknownTicket.into())),
             Err(error) => return Attempt::Done(Err(KvError::Storage { reason: error.to_string() }.into())),
         }
-        let node_id = match self.admit(Admission::redeem(&hash, &joiner)).await {
-            Attempt::Done(Ok(node_id)) => node_id,
-            Attempt::Done(Err(error)) => return Attempt::Done(Err(error)),
-            Attempt::NotDelivered(reason) => return Attempt::NotDelivered(reason),
-            Attempt::Unknown(reason) => return Attempt::Unknown(reason),
-        };
-        let joined = ForwardReply::Joined { node_id };
-        match info {
-            None => Attempt::Done(Ok(joined)),
-            Some(info) => departures::add(self, Peer { node_id, info }, None, bound).await.map(|_| joined),
-        }
+        self.admit(Admission::redeem(hash, joiner)).await
     }
 
     /// Whether this leader has applied all that was committed before it was elected.

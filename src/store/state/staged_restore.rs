@@ -2,10 +2,10 @@
 
 use aspen_model::RestoreId;
 
-use super::Turn;
+use super::reader::StateReader;
+use super::store::Turn;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
-use crate::state::StateReader;
 
 /// A restore or an import that has begun, and is neither committed nor aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
