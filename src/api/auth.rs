@@ -2,6 +2,8 @@
 
 pub(crate) mod audit;
 pub(crate) mod authenticate;
+mod authorize;
 pub(crate) mod password;
 mod permissions;
+pub(crate) mod policy;
 pub(crate) mod user_token;

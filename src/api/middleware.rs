@@ -21,7 +21,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -29,6 +29,7 @@ use self::request_id::RequestId;
 use super::error::{ApiError, OwnFault};
 use super::{QUEUED_MAX_COUNT, Shared};
 use crate::auth::authenticate::{Credentials, Who};
+use crate::auth::policy::Policy;
 use crate::server::connection::Channel;
 use aspen_access::looks_like_client_token;
 
@@ -49,7 +50,7 @@ const OPEN_PATHS: [&str; 8] = [
 const UNCOUNTED_PATHS: [&str; 7] =
     ["/health", "/livez", "/readyz", "/version", "/metrics", "/iroh-metrics", "/activity"];
 
-/// What the paths of etcd's methods begin with. Each method says by itself who may call it.
+/// What the paths of etcd's methods begin with.
 const ETCD_PATHS: [&str; 6] =
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/grpc.", "/v3/", "/v3beta/"];
 
@@ -66,10 +67,19 @@ pub(crate) async fn layer(
     // Never the path as sent: strangers would make up as many labels as they like.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map(MatchedPath::as_str);
-    enter(&shared, route, Kind::Usual, &sender, request, |request| next.run(request)).await
+    let guarded = route.filter(|_| !is_open(route));
+    let policy = guarded.map_or(Policy::ADMISSION, |route| Policy::of_route(request.method(), route));
+    let (shared, sender) = (&*shared, &sender);
+    let handler = |request| async move {
+        if policy == Policy::ADMISSION {
+            return next.run(request).await;
+        }
+        shared.run_authorized(policy, sender, |_| next.run(request)).boxed().await.into_response()
+    };
+    enter(shared, route, Kind::Usual, sender, request, handler).await
 }
 
-/// Authorizes a request, runs its handler, and logs and counts the answer.
+/// Admits a request, runs its handler, and logs and counts the answer.
 pub(crate) async fn enter<F: Future<Output = Response>>(
     shared: &Shared,
     route: Option<&str>,
@@ -82,8 +92,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
     let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
-    let authorized = tokio::time::timeout(bound, authorize(shared, route, kind, &head, sender)).await;
-    let mut response = match authorized.unwrap_or_else(|_| Err(timed_out(bound))) {
+    let admitted = tokio::time::timeout(bound, admit(shared, route, kind, &head, sender)).await;
+    let mut response = match admitted.unwrap_or_else(|_| Err(timed_out(bound))) {
         Ok(()) => {
             // A login that anyone may try proves nothing yet.
             if !is_open(route) && kind != Kind::LogsIn {
@@ -196,9 +206,8 @@ fn is_open(route: Option<&str>) -> bool {
     route.is_some_and(|route| OPEN_PATHS.contains(&route))
 }
 
-/// Refuses senders that this node does not admit, and administration by others than administrators. Handlers check the
-/// rights to keys.
-async fn authorize(
+/// Refuses senders that this node does not admit. The route's [`Policy`] decides what the others may do.
+async fn admit(
     shared: &Shared,
     route: Option<&str>,
     kind: Kind,
@@ -236,51 +245,21 @@ async fn authorize(
                 problem: "the token in the request is not valid for this node",
             });
         }
-        (Who::Nobody(AuthError::NotAdmitted), _) => return Err(AuthError::NotAdmitted.into()),
-        (Who::Nobody(reason), _) if matches!(channel, Channel::Tls(Some(_))) => {
-            return Err(reason.clone().into());
-        }
         _ => {}
     }
-    if route.is_none_or(|route| is_for_everybody(&head.method, route)) {
-        return Ok(());
-    }
-    authorize_operation(shared, head, credentials).boxed().await
+    Ok(shared.ensure_admitted(&caller)?)
 }
 
-/// Authorizes an administrative request once more after its body has arrived. Its sender could hold the last byte back
-/// until after a revocation.
+/// Authorizes a request once more after its body has arrived. Its sender could hold the last byte back until after a
+/// revocation.
 pub(crate) async fn authorize_again(shared: &Shared, head: &Parts) -> Result<(), ApiError> {
     let route = head.extensions.get::<MatchedPath>().expect("a handler has a route");
-    if is_for_everybody(&head.method, route.as_str()) {
-        return Ok(());
+    let policy = Policy::of_route(&head.method, route.as_str());
+    if policy != Policy::ADMISSION {
+        let sender = head.extensions.get().expect("each request has its credentials");
+        shared.authorize(policy, sender).boxed().await?;
     }
-    let credentials = head.extensions.get().expect("each request has its credentials");
-    authorize_operation(shared, head, credentials).boxed().await
-}
-
-async fn authorize_operation(
-    shared: &Shared,
-    head: &Parts,
-    credentials: &Credentials,
-) -> Result<(), ApiError> {
-    let mut caller = shared.caller(credentials)?;
-    let is_replicated = caller.user().is_some() || caller.clients().next().is_some();
-    // Operators need these calls to bring a quorum back.
-    let needs_no_quorum =
-        head.method == Method::GET || head.uri.path() == "/peers" || head.uri.path().starts_with("/nodes/");
-    if is_replicated && !needs_no_quorum && caller.ensure_root().is_ok() {
-        // A node that lags behind a revocation must not pass a change on to the leader.
-        shared.service()?.leader_reads.refresh().await?;
-        caller = shared.caller(credentials)?;
-    }
-    let is_client =
-        caller.clients().next().is_some() || matches!(caller.who, Who::Nobody(AuthError::NotAdmitted));
-    // The operators of a node without a token keep its own operations also while authentication is on.
-    if !shared.api.access.needs_token() && !is_client && caller.ensure_root().is_err() {
-        return shared.ensure_operator(credentials).await;
-    }
-    shared.ensure_administrator(&caller).await
+    Ok(())
 }
 
 /// Lets this node catch up if a token may be that of a client which it does not know yet. Strangers can send such
@@ -302,19 +281,6 @@ pub(crate) async fn learn_of_client(shared: &Shared, token: &[u8]) {
 
 fn is_of_etcd(route: &str) -> bool {
     ETCD_PATHS.iter().any(|etcd| route.starts_with(etcd))
-}
-
-/// Whether a call needs no operator. All others do, so that a new one is not open by mistake.
-fn is_for_everybody(method: &Method, route: &str) -> bool {
-    let is_look = *method == Method::GET || *method == Method::HEAD;
-    match route {
-        "/read" | "/write" | "/watch" | "/leases" | "/leases/{id}" | "/leases/{id}/renew" => true,
-        _ if is_of_etcd(route) => true,
-        "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" | "/readable-prefixes" => {
-            is_look
-        }
-        _ => is_look && UNCOUNTED_PATHS.contains(&route),
-    }
 }
 
 /// Waits in order until fewer requests are in flight than the node takes.

@@ -18,13 +18,13 @@ use crate::support::node::Node;
 use crate::support::wait_until;
 
 /// Three nodes, of which the first leads, and the disk of the last.
-async fn three(test: &str) -> Option<(Disk, Cluster)> {
+pub(crate) async fn three(test: &str) -> Option<(Disk, Cluster)> {
     let dir = TempDir::new().unwrap();
     let disk = Disk::mount(&dir.path().join("n3"), "size=64m", test)?;
     Some((disk, Cluster::start_in(dir, 3, &[]).await))
 }
 
-fn stop_entries(disk: &Disk, member: &Node) {
+pub(crate) fn stop_entries(disk: &Disk, member: &Node) {
     disk.fill_up_to(0);
     wait_until("the disk is exhausted", || member.get("/cluster").ok()["disk"]["state"] == "exhausted");
 }

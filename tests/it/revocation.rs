@@ -1,10 +1,13 @@
 //! Users whose rights change while their requests are under way.
 
+mod every_route;
+
 use serde_json::{Value, json};
 
 use crate::support::bearer::{begin, headers, post, read_until, text};
 use crate::support::cluster::Cluster;
 use crate::support::http::request;
+use crate::support::node::Node;
 use crate::support::wait_until;
 
 /// A cluster with authentication on, whose user ann has the role `reader` for all keys that begin with `a`.
@@ -16,7 +19,10 @@ struct Guarded {
 
 impl Guarded {
     async fn start(count: u64) -> Self {
-        let cluster = Cluster::start(count, &[]).await;
+        Self::on(Cluster::start(count, &[]).await)
+    }
+
+    fn on(cluster: Cluster) -> Self {
         let call = |method: &str, body: &Value| {
             post(cluster.nodes[0].http(), "", &format!("/v3/{method}"), body).ok()
         };
@@ -126,4 +132,35 @@ async fn a_lock_passes_on_although_users_were_changed_and_clients_have_gone_whil
     guarded.administer("lock/unlock", &json!({"key": text("a/1")}));
     read_until(&mut third, text("a/3").as_str().unwrap());
     assert_eq!(guarded.version("a/3"), 2, "the third client has its key still");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_a_user_can_diagnose_and_repair_but_not_declare_a_new_key() {
+    let mut guarded = Guarded::start(2).await;
+    let mut stranger = Node::new(9, guarded.cluster.dir(), &[]);
+    stranger.start();
+    let [known, new] = [&guarded.cluster.nodes[1], &stranger].map(|node| json!({"peers": [node.endpoint()]}));
+    guarded.cluster.nodes[1].kill();
+    let (addr, root) = (guarded.cluster.nodes[0].http(), &guarded.root);
+    // In parallel, because each call looks for a leader.
+    std::thread::scope(|scope| {
+        for path in ["/cluster", "/doctor", "/peers", "/audit", "/nodes/1", "/nodes/1/support-bundle"] {
+            scope.spawn(move || request(addr, "GET", path, &headers(root), b"").ok());
+        }
+        for (path, body) in [
+            ("/v3/auth/authenticate", json!({"name": "root", "password": "r"})),
+            ("/v3/maintenance/status", json!({})),
+            ("/v3/maintenance/alarm", json!({})),
+            ("/v3/maintenance/hashkv", json!({})),
+            ("/v3/cluster/member/list", json!({})),
+            ("/v3/kv/range", json!({"key": text("a"), "serializable": true})),
+            ("/nodes/1/log-filter", json!({"filter": "info"})),
+            ("/peers", known),
+        ] {
+            scope.spawn(move || post(addr, root, path, &body).ok());
+        }
+        assert_eq!(post(addr, root, "/peers", &new).status, 503);
+    });
+    // The cluster cannot revoke the machine's operator.
+    post(addr, "", "/peers", &new).ok();
 }

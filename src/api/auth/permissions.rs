@@ -1,4 +1,4 @@
-//! Decides which keys the sender of a request may read and write, and whether it may administer the cluster.
+//! Decides which keys the sender of a request may read and write.
 //!
 //! # Invariants
 //! - Rights are those of one state. A write that meets another state is refused when it is applied, and a read is checked
@@ -8,19 +8,25 @@
 use std::collections::BTreeSet;
 
 use aspen_model::json::RightsForm;
+use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
-use aspen_model::{AuthError, Client, KeyRange, PutRequest, Request, TxnRequest};
+use aspen_model::response_op::Response;
+use aspen_model::{
+    AuthError, Client, KeyRange, KeyValue, PutRequest, Reply, Request, TxnRequest, TxnResponse,
+};
 use aspen_store::mvcc::auth::{Access, AuthView, covers};
+use futures::future::try_join_all;
 
-use super::authenticate::{Caller, Credentials, Who};
+use super::authenticate::{Caller, Who};
 use crate::Shared;
-use crate::error::ApiError;
 use crate::refusal::Refusal;
-use crate::server::peer_uid::is_operator;
 
 /// Attempts to check a lease while the caller's rights keep changing.
 const LEASE_CHECKS_MAX_COUNT: usize = 3;
+
+/// Leases whose keys are read at a time for a list. They share the switch to a thread, and delay other reads little.
+const LISTED_LEASES_BATCH_COUNT: usize = 32;
 
 impl Caller {
     /// Marks a write with the rights that allowed it, so that it is refused if they change before it is applied.
@@ -32,7 +38,7 @@ impl Caller {
     }
 
     /// Refuses a sender without rights.
-    pub(crate) fn ensure_user(&self) -> Result<(), Refusal> {
+    pub(super) fn ensure_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::Nobody(reason) => Err(reason.clone().into()),
             _ => Ok(()),
@@ -40,7 +46,7 @@ impl Caller {
     }
 
     /// Refuses users without the role root. The rights of clients are not checked.
-    pub(crate) fn ensure_root_if_user(&self) -> Result<(), Refusal> {
+    fn ensure_root_if_user(&self) -> Result<(), Refusal> {
         match &self.who {
             Who::User(user) if !AuthView::is_root(user) => Err(AuthError::Denied.into()),
             _ => self.ensure_user(),
@@ -93,7 +99,7 @@ impl Shared {
     }
 
     /// Refuses a request that concerns all keys, such as a compaction. A user needs the role root for it, as with etcd.
-    pub(crate) fn ensure_all_keys(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
+    pub(super) fn ensure_all_keys(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
         caller.ensure_root_if_user()?;
         self.ensure_may(caller, &KeyRange::all(), access)
     }
@@ -116,11 +122,34 @@ impl Shared {
         })
     }
 
-    fn ensure_may(&self, caller: &Caller, range: &KeyRange, access: Access) -> Result<(), Refusal> {
+    pub(crate) fn ensure_may(
+        &self,
+        caller: &Caller,
+        range: &KeyRange,
+        access: Access,
+    ) -> Result<(), Refusal> {
         self.ensure_clients(caller, access, |granted| covers(granted, range))?;
         let Who::User(user) = &caller.who else { return Ok(()) };
         let allowed = self.service()?.replica.reader().auth().allows(user, range, access);
         if allowed? { Ok(()) } else { Err(AuthError::Denied.into()) }
+    }
+
+    /// Refuses the stored reply of a session if it has a key that the caller may not read. A session has no owner, so the
+    /// reply may be that of another client's request.
+    pub(crate) fn ensure_may_replay(&self, caller: &Caller, reply: &Reply) -> Result<(), Refusal> {
+        let mut keys: Vec<&KeyValue> = Vec::new();
+        match &reply.outcome {
+            Some(Outcome::Put(put)) => keys.extend(&put.prev_kv),
+            Some(Outcome::DeleteRange(delete)) => keys.extend(&delete.prev_kvs),
+            Some(Outcome::Txn(txn)) => add_keys_of(txn, &mut keys),
+            _ => {}
+        }
+        let suffice =
+            |granted: &[KeyRange]| keys.iter().all(|kv| covers(granted, &KeyRange::key(kv.key.clone())));
+        self.ensure_clients(caller, Access::Read, suffice)?;
+        let Some(user) = caller.user() else { return Ok(()) };
+        let granted = self.service()?.replica.reader().auth().granted(&user.roles, Access::Read)?;
+        if suffice(&granted) { Ok(()) } else { Err(AuthError::Denied.into()) }
     }
 
     /// Refuses a write that the caller may not do.
@@ -153,31 +182,48 @@ impl Shared {
 
     /// Refuses a caller who may not write all keys of a lease, as far as this node knows them.
     pub(crate) async fn ensure_may_use_lease(&self, caller: &Caller, lease: i64) -> Result<(), Refusal> {
-        let ensure = |range| self.ensure_may(caller, &range, Access::Write);
+        self.ensure_lease(caller, lease, Access::Write).await
+    }
+
+    /// Refuses a caller who may not read all keys of these leases.
+    pub(crate) async fn ensure_may_list(&self, caller: &Caller, leases: &[i64]) -> Result<(), Refusal> {
+        if self.ensure_may_read(caller, &KeyRange::all()).is_ok() {
+            return Ok(());
+        }
+        for batch in leases.chunks(LISTED_LEASES_BATCH_COUNT) {
+            let checks: Vec<_> =
+                batch.iter().map(|id| self.ensure_lease(caller, *id, Access::Read)).collect();
+            try_join_all(checks).await?;
+        }
+        Ok(())
+    }
+
+    async fn ensure_lease(&self, caller: &Caller, lease: i64, access: Access) -> Result<(), Refusal> {
+        let ensure = |range| self.ensure_may(caller, &range, access);
         if ensure(KeyRange::all()).is_ok() {
             return Ok(());
         }
-        let mut granted = self.writable_ranges(caller)?;
+        let mut granted = self.granted_ranges(caller, access)?;
         for _ in 0..LEASE_CHECKS_MAX_COUNT {
             let keys = Box::pin(self.service()?.leases.sample_keys(lease, granted.clone())).await?;
             keys.into_iter().map(KeyRange::key).try_for_each(ensure)?;
             // The sample stands for all keys only under the rights for which it was taken.
-            if std::mem::replace(&mut granted, self.writable_ranges(caller)?) == granted {
+            if std::mem::replace(&mut granted, self.granted_ranges(caller, access)?) == granted {
                 return Ok(());
             }
         }
         Err(AuthError::Outdated.into())
     }
 
-    /// The ranges that a caller's user or one of its clients may write.
-    fn writable_ranges(&self, caller: &Caller) -> Result<Vec<KeyRange>, Refusal> {
+    /// The ranges to which a caller's user or one of its clients has this access.
+    fn granted_ranges(&self, caller: &Caller, access: Access) -> Result<Vec<KeyRange>, Refusal> {
         let auth = self.service()?.replica.reader().auth();
         let mut granted = match &caller.who {
-            Who::User(user) => auth.granted(&user.roles, Access::Write)?,
+            Who::User(user) => auth.granted(&user.roles, access)?,
             _ => Vec::new(),
         };
         for client in caller.clients() {
-            granted.extend(auth.granted_to(client, Access::Write)?);
+            granted.extend(auth.granted_to(client, access)?);
         }
         Ok(granted)
     }
@@ -215,28 +261,16 @@ impl Shared {
             None => Ok(()),
         })
     }
+}
 
-    /// Refuses all but administrators: the bearer of the node's token, and users and clients with the role root. While
-    /// authentication is off, a node without a token also accepts its machine's operators.
-    pub(crate) async fn ensure_administrator(&self, caller: &Caller) -> Result<(), ApiError> {
-        match caller.who {
-            Who::Anyone if self.api.access.needs_token() => Err(ApiError::Unauthorized {
-                problem: "a client certificate alone does not authorize administrative requests",
-            }),
-            Who::Anyone => self.ensure_operator(caller.credentials()).await,
-            _ => Ok(caller.ensure_root()?),
+/// Adds the keys that the response of a transaction reveals.
+fn add_keys_of<'a>(txn: &'a TxnResponse, keys: &mut Vec<&'a KeyValue>) {
+    for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
+        match response {
+            Response::ResponseRange(range) => keys.extend(&range.kvs),
+            Response::ResponsePut(put) => keys.extend(&put.prev_kv),
+            Response::ResponseDeleteRange(delete) => keys.extend(&delete.prev_kvs),
+            Response::ResponseTxn(txn) => add_keys_of(txn, keys),
         }
-    }
-
-    /// Refuses a request whose sender is neither the user who runs the node nor root.
-    pub(crate) async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
-        if let Some(header) = credentials.proxy {
-            let reason = format!("the header '{header}' shows that a proxy forwarded the request");
-            return Err(ApiError::OperatorUnknown { reason });
-        }
-        let _turn = self.caller_lookups.lock().await;
-        let user = credentials.connection.caller.user().await;
-        let user = user.map_err(|error| ApiError::OperatorUnknown { reason: error.to_string() })?;
-        if is_operator(user) { Ok(()) } else { Err(ApiError::NotOperator { user }) }
     }
 }

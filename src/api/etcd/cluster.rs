@@ -71,7 +71,6 @@ pub(super) async fn list(
     caller: Caller,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Refusal> {
-    caller.ensure_user()?;
     if request.linearizable {
         etcd.catch_up().await?;
     }
@@ -80,23 +79,17 @@ pub(super) async fn list(
     Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
 }
 
-pub(super) async fn add(
-    etcd: Etcd,
-    caller: Caller,
-    _: MemberAddRequest,
-) -> Result<MemberAddResponse, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
+pub(super) async fn add(_: Etcd, _: Caller, _: MemberAddRequest) -> Result<MemberAddResponse, Refusal> {
     Err(Status::unimplemented(
         "Aspen adds members by join ticket, not by peer URL: run `aspen ticket new` on a member, then `aspen-node --join TICKET` on the new node",
     ).into())
 }
 
 pub(super) async fn update(
-    etcd: Etcd,
-    caller: Caller,
+    _: Etcd,
+    _: Caller,
     _: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
     Err(Status::unimplemented(
         "Aspen has no peer URLs to update: members exchange their addresses automatically",
     )
@@ -108,7 +101,6 @@ pub(super) async fn remove(
     caller: Caller,
     MemberRemoveRequest { id }: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
     etcd.member(&caller, id)?;
     let change = MembershipChange { remove: [NodeId(id)].into(), ..MembershipChange::default() };
     let members = etcd.change_members(&caller, change).await?;
@@ -120,7 +112,6 @@ pub(super) async fn promote(
     caller: Caller,
     MemberPromoteRequest { id }: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
     if !etcd.member(&caller, id)?.is_learner {
         return Err(Status::failed_precondition("etcdserver: can only promote a learner member").into());
     }

@@ -9,13 +9,12 @@ use aspen_model::messages::etcdserverpb::{
 };
 use aspen_model::reply::Outcome;
 use aspen_model::{KeyRange, KvError, LeaseRevocation, Reply, ReplyShare};
-use aspen_store::mvcc::auth::Access;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
 use super::framing::Messages;
 use super::kv::outcome;
-use super::{Caller, Etcd};
+use super::{Caller, Credentials, Etcd};
 use crate::refusal::Refusal;
 
 /// Highest id that the cluster chooses. Programs that read JSON take whole numbers for exact up to here.
@@ -51,6 +50,13 @@ impl Etcd {
         }
     }
 
+    /// The IDs of all leases. As in etcd, the sender must be allowed to read all keys that are attached to them.
+    pub(crate) async fn list_leases(&self, sender: &Credentials) -> Result<Vec<i64>, Refusal> {
+        let leases = self.service()?.leases.list().await?;
+        self.ensure_may_list(&self.caller(sender)?, &leases).await?;
+        Ok(leases)
+    }
+
     /// Revokes a lease, with all of its keys.
     pub(crate) async fn revoke(
         &self,
@@ -71,7 +77,6 @@ pub(super) async fn grant(
     caller: Caller,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Refusal> {
-    caller.ensure_user()?;
     etcd.grant(&caller, request).await
 }
 
@@ -121,7 +126,6 @@ pub(super) async fn time_to_live(
     caller: Caller,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<(LeaseTimeToLiveResponse, ReplyShare), Refusal> {
-    caller.ensure_user()?;
     let lease = etcd.service()?.leases.get(id, keys).await?;
     let header = etcd.header_now()?;
     let Some(lease) = lease else {
@@ -142,8 +146,7 @@ pub(super) async fn leases(
     caller: Caller,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Refusal> {
-    etcd.ensure_all_keys(&caller, Access::Read)?;
-    let leases = etcd.service()?.leases.list().await?;
+    let leases = etcd.list_leases(caller.credentials()).await?;
     let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: etcd.header_now()?, leases })
 }

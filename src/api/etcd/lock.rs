@@ -3,9 +3,11 @@
 use aspen_model::messages::etcdserverpb::LeaseGrantRequest;
 use aspen_model::messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use aspen_model::{DeleteRangeRequest, KeyRange};
+use aspen_store::mvcc::auth::Access;
 use bytes::Bytes;
 use tonic::{Code, Status};
 
+use super::waiters::keys_of;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
 
@@ -13,11 +15,21 @@ use crate::refusal::Refusal;
 const LOCK_TTL_S: i64 = 60;
 
 impl Etcd {
-    /// The lease that a client brings, or a new one.
-    pub(super) async fn lease_or_new(&self, caller: &Caller, lease: i64) -> Result<i64, Refusal> {
+    /// The lease that a client brings to the queue of this name, or a new one. The permissions are checked first, so that
+    /// a denied request leaves neither a lease nor a key.
+    pub(super) async fn lease_or_new(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        lease: i64,
+    ) -> Result<i64, Refusal> {
+        self.ensure_may_read(caller, &keys_of(name))?;
         if lease != 0 {
             return Ok(lease);
         }
+        // The key will end with the hexadecimal ID of the new lease.
+        let [key, range_end] = [b"/1", b"/g"].map(|end| Bytes::from([name, &end[..]].concat()));
+        self.ensure_may(caller, &KeyRange { key, range_end }, Access::Write)?;
         Ok(self.grant(caller, LeaseGrantRequest { ttl: LOCK_TTL_S, id: 0 }).await?.id)
     }
 }
@@ -36,7 +48,7 @@ pub(super) async fn lock(
     caller: Caller,
     LockRequest { name, lease }: LockRequest,
 ) -> Result<LockResponse, Refusal> {
-    let lease = etcd.lease_or_new(&caller, lease).await?;
+    let lease = etcd.lease_or_new(&caller, &name, lease).await?;
     let place = etcd.queue(&caller, &name, lease, Bytes::new()).await.map_err(as_of_client)?;
     Ok(LockResponse { header: etcd.header_now()?, key: place.key })
 }

@@ -13,7 +13,6 @@ use aspen_model::{
 };
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::service::disk::defragment::DefragmentError;
-use aspen_store::mvcc::auth::Access;
 use aspen_store::state::store::ShrinkError;
 use prost::Message;
 use tonic::{Code, Status};
@@ -21,8 +20,7 @@ use tonic::{Code, Status};
 use super::{Caller, ETCD_VERSION, Etcd};
 use crate::refusal::Refusal;
 
-pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
-    caller.ensure_root_if_user()?;
+pub(super) async fn status(etcd: Etcd, _: Caller, _: StatusRequest) -> Result<StatusResponse, Refusal> {
     let status = etcd.api.cluster.status();
     let bytes = i64::try_from(etcd.service()?.replica.reader().last_file_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {
@@ -40,12 +38,7 @@ pub(super) async fn status(etcd: Etcd, caller: Caller, _: StatusRequest) -> Resu
 }
 
 /// The members whose disks are full. Nobody sets or ends these alarms: they end when there is room.
-pub(super) async fn alarm(
-    etcd: Etcd,
-    caller: Caller,
-    request: AlarmRequest,
-) -> Result<AlarmResponse, Refusal> {
-    caller.ensure_user()?;
+pub(super) async fn alarm(etcd: Etcd, _: Caller, request: AlarmRequest) -> Result<AlarmResponse, Refusal> {
     let header = etcd.header_applied()?;
     if request.action() != AlarmAction::Get || request.alarm() == AlarmType::Corrupt {
         return Ok(AlarmResponse { header, alarms: Vec::new() });
@@ -66,10 +59,9 @@ pub(super) async fn alarm(
 /// Returns this member's unused disk space, and answers when that is done.
 pub(super) async fn defragment(
     etcd: Etcd,
-    caller: Caller,
+    _: Caller,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Refusal> {
-    etcd.ensure_all_keys(&caller, Access::Write)?;
     let (service, stopping) = (etcd.service()?.clone(), etcd.api.stopping.clone());
     let turn = etcd.defragmenting.clone().lock_owned().await;
     // It goes on if the client gives up, as etcdctl does after 5 s by default.
@@ -105,10 +97,9 @@ pub(super) async fn hash(etcd: Etcd, caller: Caller, _: HashRequest) -> Result<H
 /// The checksum of all keys at a revision: members that agree have the same.
 pub(super) async fn hash_kv(
     etcd: Etcd,
-    caller: Caller,
+    _: Caller,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Refusal> {
-    etcd.ensure_all_keys(&caller, Access::Read)?;
     let service = etcd.service()?;
     let compacted: Revision = service.replica.reader().compacted_revision();
     // `etcdctl` prints the hash under the header's revision, so that must not advance while the keys are read.
@@ -133,7 +124,6 @@ pub(super) async fn move_leader(
     caller: Caller,
     MoveLeaderRequest { target_id }: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Refusal> {
-    etcd.ensure_administrator(&caller).await?;
     let status = etcd.api.cluster.status();
     let target = NodeId(target_id);
     if status.leader == Some(target) {

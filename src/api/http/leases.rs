@@ -5,24 +5,16 @@ use std::sync::Arc;
 use aspen_model::json::{Encoding, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WriteReplyForm};
 use aspen_model::messages::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use aspen_model::{KeyRange, KvError, signed};
-use aspen_store::mvcc::auth::Access;
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 
 use super::extract::{Asked, Named};
 use crate::Shared;
-use crate::auth::authenticate::{Caller, Credentials};
+use crate::auth::authenticate::Credentials;
 use crate::error::ApiError;
 use crate::etcd::{Etcd, run};
 use crate::middleware::body::JsonBody;
-
-fn begin(shared: Arc<Shared>, sender: &Credentials) -> Result<(Etcd, Caller), ApiError> {
-    let etcd = Etcd(shared);
-    let caller = etcd.caller(sender)?;
-    caller.ensure_user()?;
-    Ok((etcd, caller))
-}
 
 fn lease_id(Named(id): Named) -> Result<i64, ApiError> {
     let unknown = |_| ApiError::Kv(KvError::LeaseNotFound);
@@ -45,9 +37,7 @@ pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
     Extension(sender): Extension<Credentials>,
 ) -> Result<Json<LeasesForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &sender)?;
-    etcd.ensure_all_keys(&caller, Access::Read)?;
-    let mut leases = etcd.service()?.leases.list().await?;
+    let mut leases = Etcd(shared).list_leases(&sender).await?;
     // This order does not change with renewals, so the console can show it in pages.
     leases.sort_unstable();
     Ok(Json(LeasesForm { leases: leases.into_iter().map(i64::cast_unsigned).collect() }))
@@ -66,13 +56,12 @@ pub(crate) async fn show(
     Asked(Encoded { encoding }): Asked<Encoded>,
     id: Named,
 ) -> Result<Json<LeaseLeftForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &sender)?;
     let id = lease_id(id)?;
-    let lease = etcd.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
+    let lease = shared.service()?.leases.get(id, true).await?.ok_or(KvError::LeaseNotFound)?;
     // This node may have lagged behind a change of rights when the request came.
-    let caller = etcd.caller(caller.credentials())?;
+    let caller = shared.caller(&sender)?;
     for key in &lease.keys {
-        etcd.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
+        shared.ensure_may_read(&caller, &KeyRange::key(key.clone()))?;
     }
     let keys = lease.keys.iter().map(|key| encoding.encode(key, &"keys"));
     Ok(Json(LeaseLeftForm {
@@ -88,11 +77,11 @@ pub(crate) async fn renew(
     Extension(sender): Extension<Credentials>,
     id: Named,
 ) -> Result<Json<LeaseForm>, ApiError> {
-    let (etcd, caller) = begin(shared, &sender)?;
-    etcd.ensure_writer(&caller)?;
+    let caller = shared.caller(&sender)?;
+    shared.ensure_writer(&caller)?;
     let id = lease_id(id)?;
-    etcd.ensure_may_use_lease(&caller, id).await?;
-    match etcd.service()?.leases.keep_alive(id).await? {
+    shared.ensure_may_use_lease(&caller, id).await?;
+    match shared.service()?.leases.keep_alive(id).await? {
         0 => Err(KvError::LeaseNotFound.into()),
         ttl_s => Ok(Json(LeaseForm { lease: id.cast_unsigned(), ttl_s })),
     }

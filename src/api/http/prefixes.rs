@@ -21,7 +21,6 @@ pub(crate) async fn readable(
     Extension(sender): Extension<Credentials>,
 ) -> Result<Json<Value>, ApiError> {
     let caller = shared.caller(&sender)?;
-    caller.ensure_user()?;
     let mut prefixes: Vec<Bytes> = Vec::new();
     // In this order a prefix comes right before those that it includes.
     for prefix in candidates(&shared, &caller)? {

@@ -183,3 +183,54 @@ async fn a_lease_is_of_use_only_to_those_who_may_write_all_its_keys() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_are_listed_for_those_who_may_read_their_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let token = node.aspen("client add app --token --prefix a --read-only");
+    for (lease, key, status) in [(1, "a", 200), (2, "b", 403)] {
+        node.post("/v3/lease/grant", &json!({"ID": lease, "TTL": 600})).ok();
+        node.post("/v3/kv/put", &json!({"key": text(key), "lease": lease})).ok();
+        assert_eq!(request(node.http(), "GET", "/leases", &headers(&token), b"").status, status);
+        assert_eq!(post(node.http(), &token, "/v3/lease/leases", &json!({})).status, status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_lock_or_campaign_leaves_no_lease() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    node.post("/v3/auth/role/add", &json!({"name": "half"})).ok();
+    for (access, key, end) in [("READ", "r", "s"), ("WRITE", "w", "x")] {
+        let permission = json!({"permType": access, "key": text(key), "range_end": text(end)});
+        node.post("/v3/auth/role/grant", &json!({"name": "half", "perm": permission})).ok();
+    }
+    let token = node.aspen("client add app --token --prefix a/ --role half");
+    let enter = |path, name| post(node.http(), &token, path, &json!({"name": text(name)})).status;
+    for path in ["/v3/lock/lock", "/v3/election/campaign"] {
+        assert_eq!(["r", "w", "z"].map(|name| enter(path, name)), [403; 3], "{path}");
+    }
+    assert_eq!(node.get("/leases").ok()["leases"], json!([]));
+    assert_eq!(enter("/v3/lock/lock", "a"), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_reply_of_a_session_goes_only_to_clients_that_may_read_it() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let [owner, successor, other] = ["owner --prefix a", "successor --prefix a", "other --prefix b"]
+        .map(|client| node.aspen(&format!("client add {client} --token")));
+    let write = |token: &str, key: &str| {
+        let session = json!({"id": "8c8c7cf4-6ac2-4c3e-9a8b-0d7a0f1f6f11", "sequence": 1});
+        let txn = json!({"success": [{"put": {"key": key, "value": "private"}}, {"get": {"key": key}}]});
+        post(node.http(), token, "/write", &json!({"txn": txn, "session": session}))
+    };
+    let mut first = write(&owner, "a").ok();
+    let refused = write(&other, "b");
+    assert!(refused.status == 403 && !refused.body.contains("private"), "{refused:?}");
+    // A retry takes effect once, also if the program has changed its token since.
+    first["replayed"] = true.into();
+    assert_eq!(write(&owner, "a").ok(), first);
+    assert_eq!(write(&successor, "a").ok(), first);
+}

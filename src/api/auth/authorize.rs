@@ -1,0 +1,131 @@
+//! Enforces a route's [`Policy`] around its handler, for Aspen's own API and for etcd's.
+//!
+//! A member may not have applied a revocation that the leader has acknowledged. So it asks the leader for the current
+//! permissions before it serves a user or a client. The cluster cannot revoke the node's token or the machine's operators,
+//! and their requests never wait here.
+
+use std::time::Duration;
+
+use aspen_model::{AuthError, KvError};
+use aspen_raft::service::Services;
+use futures::FutureExt;
+
+use super::authenticate::{Caller, Credentials, Who};
+use super::policy::{Audience, Class, Policy};
+use crate::Shared;
+use crate::error::ApiError;
+use crate::server::connection::Channel;
+use crate::server::peer_uid::is_operator;
+
+/// Time that a diagnosis waits for a leader that may have just failed. `aspen status` gives a node two seconds, in which the
+/// node also waits for the reports of other members.
+const DIAGNOSIS_LEADER_WAIT_MS: u64 = 750;
+
+/// Time that a repair looks for a leader. A member that was paused or restarted finds it sooner. A request with a body waits
+/// twice, which must fit in one attempt of a client.
+const REPAIR_LEADER_WAIT_MS: u64 = 2_000;
+
+const _: () = assert!(2 * REPAIR_LEADER_WAIT_MS < aspen_model::limits::CLIENT_ATTEMPT_TIMEOUT_MS);
+
+impl Shared {
+    /// Runs a handler if the policy allows the sender to, and returns its result if the sender may still have it.
+    pub(crate) async fn run_authorized<F: Future>(
+        &self,
+        policy: Policy,
+        sender: &Credentials,
+        handler: impl FnOnce(Caller) -> F,
+    ) -> Result<F::Output, ApiError> {
+        let caller = self.authorize(policy, sender).await?;
+        let result = handler(caller).await;
+        if let Policy(audience, Class::Diagnosis | Class::Read) = policy {
+            self.caller_among(audience, sender).await?;
+        }
+        Ok(result)
+    }
+
+    /// Identifies a sender by permissions that are as recent as the policy requires, and refuses one that it excludes.
+    pub(crate) async fn authorize(
+        &self,
+        Policy(audience, class): Policy,
+        sender: &Credentials,
+    ) -> Result<Caller, ApiError> {
+        let caller = self.caller_among(audience, sender).await?;
+        let is_revocable =
+            audience == Audience::Login || caller.user().is_some() || caller.clients().next().is_some();
+        let Some(service) = self.api.service.as_ref().filter(|_| is_revocable) else { return Ok(caller) };
+        refresh_permissions(service, class).boxed().await?;
+        self.caller_among(audience, sender).await
+    }
+
+    /// Refuses a sender whose token, key or certificate gives it no access to this node.
+    pub(crate) fn ensure_admitted(&self, caller: &Caller) -> Result<(), AuthError> {
+        let Who::Nobody(reason) = &caller.who else { return Ok(()) };
+        let needs_identity = match caller.credentials().connection.channel {
+            Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
+            Channel::Tls(Some(_)) => true,
+            Channel::Tunnel { .. } => false,
+        };
+        if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
+    }
+
+    /// Identifies a sender by the permissions that this node has now, and refuses one outside the audience.
+    async fn caller_among(&self, audience: Audience, sender: &Credentials) -> Result<Caller, ApiError> {
+        let caller = self.caller(sender)?;
+        if audience != Audience::Login {
+            self.ensure_admitted(&caller)?;
+        }
+        let may_be_operator = !self.api.access.needs_token() && caller.clients().next().is_none();
+        match audience {
+            Audience::Login | Audience::Admitted => {}
+            Audience::Users => caller.ensure_user()?,
+            Audience::AllKeys(access) => self.ensure_all_keys(&caller, access)?,
+            Audience::Root => caller.ensure_root()?,
+            Audience::Operators if may_be_operator && caller.ensure_root().is_err() => {
+                self.ensure_operator(sender).await?;
+            }
+            Audience::Administrators | Audience::Operators => self.ensure_administrator(&caller).await?,
+        }
+        Ok(caller)
+    }
+
+    async fn ensure_administrator(&self, caller: &Caller) -> Result<(), ApiError> {
+        match caller.who {
+            Who::Anyone if self.api.access.needs_token() => Err(ApiError::Unauthorized {
+                problem: "a client certificate alone does not authorize administrative requests",
+            }),
+            Who::Anyone => self.ensure_operator(caller.credentials()).await,
+            _ => Ok(caller.ensure_root()?),
+        }
+    }
+
+    /// Refuses a request whose sender is neither the user who runs the node nor root.
+    async fn ensure_operator(&self, credentials: &Credentials) -> Result<(), ApiError> {
+        if let Some(header) = credentials.proxy {
+            let reason = format!("the header '{header}' shows that a proxy forwarded the request");
+            return Err(ApiError::OperatorUnknown { reason });
+        }
+        let _turn = self.caller_lookups.lock().await;
+        let user = credentials.connection.caller.user().await;
+        let user = user.map_err(|error| ApiError::OperatorUnknown { reason: error.to_string() })?;
+        if is_operator(user) { Ok(()) } else { Err(ApiError::NotOperator { user }) }
+    }
+}
+
+/// Fetches the current users, roles and clients. It fails only for a class of requests that needs a quorum.
+async fn refresh_permissions(service: &Services, class: Class) -> Result<(), KvError> {
+    let refresh = service.leader_reads.refresh();
+    let wait_ms = match class {
+        Class::Diagnosis if service.replica.has_leader() => DIAGNOSIS_LEADER_WAIT_MS,
+        Class::Local | Class::Diagnosis => return Ok(()),
+        Class::Repair => REPAIR_LEADER_WAIT_MS,
+        Class::Read | Class::Change => {
+            return match refresh.await {
+                // A node without a cluster knows only the clients of its own settings.
+                Ok(_) | Err(KvError::NotInitialized) => Ok(()),
+                Err(error) => Err(error),
+            };
+        }
+    };
+    tokio::time::timeout(Duration::from_millis(wait_ms), refresh).await.ok();
+    Ok(())
+}

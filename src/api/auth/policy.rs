@@ -1,0 +1,115 @@
+//! The policy of every route of both APIs: who may call it, and how recent the member's permissions must be.
+//!
+//! # Invariants
+//! A route that is not listed is for administrators whom the leader has confirmed, so a new one is never open by mistake.
+
+use aspen_store::mvcc::auth::Access;
+use axum::http::Method;
+
+/// What [`super::authorize`] enforces for one route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Policy(pub(super) Audience, pub(super) Class);
+
+/// Who may call a route. Handlers check what depends on the request, such as its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Anyone, because the request itself has the credentials.
+    Login,
+    /// Every sender that the node admits. On a node without a token, that includes senders who have not logged in.
+    Admitted,
+    /// Every user and client, and every admitted sender while authentication is off.
+    Users,
+    /// Of those, users only with the role root, and clients only with this access to all keys.
+    AllKeys(Access),
+    /// Of those, users and clients only with the role root.
+    Root,
+    /// The bearer of the node's token, and users and clients with the role root. While authentication is off, a node
+    /// without a token also accepts its machine's operators.
+    Administrators,
+    /// The same, but the machine's operators are also accepted while authentication is on.
+    Operators,
+}
+
+/// How a member that may lag behind a revocation treats a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// The member does not ask the leader for permissions.
+    Local,
+    /// The member asks the leader briefly if it has one, and checks again before it replies. It needs no quorum.
+    Diagnosis,
+    /// The member looks for a leader for a while, even if it has lost contact. It needs no quorum.
+    Repair,
+    /// The leader must confirm the permissions. They are checked again before the reply, whose data may be newer.
+    Read,
+    /// The leader must confirm the permissions.
+    Change,
+}
+
+impl Policy {
+    /// Adds nothing to the admission check that precedes every handler.
+    pub(crate) const ADMISSION: Self = Self(Audience::Admitted, Class::Local);
+
+    /// An administrative change through Aspen's own API.
+    pub(crate) const OPERATION: Self = Self(Audience::Operators, Class::Change);
+
+    /// Requests for keys need no round trip of their own: a write is refused when it is applied under other permissions, and
+    /// a read is checked again once it is done (see [`super::permissions`]).
+    const KEYS: Self = Self::ADMISSION;
+
+    /// The policy of one of Aspen's own routes, such as `/leases/{id}`.
+    pub(crate) fn of_route(method: &Method, route: &str) -> Self {
+        use Audience::{Admitted, Operators, Users};
+        use Class::{Change, Diagnosis, Read, Repair};
+        let is_get = *method == Method::GET || *method == Method::HEAD;
+        match route {
+            // Probes and metrics must answer at once.
+            "/health" | "/metrics" | "/iroh-metrics" | "/activity" if is_get => Self::ADMISSION,
+            "/leases" | "/leases/{id}" if is_get => Self(Users, Read),
+            "/read" | "/write" | "/leases" => Self::KEYS,
+            "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
+            "/watch" => Self(Users, Diagnosis),
+            "/readable-prefixes" if is_get => Self(Users, Diagnosis),
+            "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {
+                Self(Admitted, Diagnosis)
+            }
+            // Its handler looks for a leader by itself.
+            "/audit" => Self(Operators, Diagnosis),
+            "/peers"
+            | "/nodes/{id}/snapshot"
+            | "/nodes/{id}/compact-files"
+            | "/nodes/{id}/elect"
+            | "/nodes/{id}/transfer-leader"
+            | "/nodes/{id}/log-filter"
+            | "/nodes/{id}/support-bundle" => Self(Operators, Repair),
+            _ if is_get => Self(Operators, Read),
+            _ => Self::OPERATION,
+        }
+    }
+
+    /// The policy of one of etcd's methods, such as `etcdserverpb.KV/Range`, as gRPC and as JSON.
+    pub(crate) fn of_method(name: &str) -> Self {
+        use Audience::{Administrators, Admitted, AllKeys, Login, Root, Users};
+        use Class::{Change, Diagnosis, Read, Repair};
+        let (_package, name) = name.rsplit_once('.').expect("the name of a method has a package");
+        match name.split_once('/').expect("the name of a method has a service") {
+            ("Health", "Check") => Self::ADMISSION,
+            ("KV", "Range" | "RangeStream" | "Put" | "DeleteRange" | "Txn" | "Compact")
+            | ("Lease", "LeaseGrant")
+            | ("Lock", "Lock" | "Unlock")
+            | ("Election", "Campaign" | "Proclaim" | "Leader" | "Resign") => Self::KEYS,
+            // etcd's clients expect the refusal of a watch as a message of the stream.
+            ("Watch", "Watch") => Self(Admitted, Diagnosis),
+            ("Lease", "LeaseKeepAlive" | "LeaseRevoke") => Self(Users, Change),
+            ("Lease", "LeaseTimeToLive" | "LeaseLeases")
+            | ("Election", "Observe")
+            | ("Auth", "UserGet" | "RoleGet") => Self(Users, Read),
+            ("Cluster", "MemberList") | ("Maintenance", "Status" | "Alarm") => Self(Users, Diagnosis),
+            ("Maintenance", "Hash" | "HashKV") => Self(AllKeys(Access::Read), Diagnosis),
+            ("Maintenance", "Defragment") => Self(AllKeys(Access::Write), Repair),
+            ("Maintenance", "Snapshot") => Self(Administrators, Read),
+            ("Auth", "Authenticate") => Self(Login, Diagnosis),
+            ("Auth", "AuthStatus" | "UserList" | "RoleList") => Self(Root, Read),
+            _ => Self(Administrators, Change),
+        }
+    }
+}
