@@ -137,9 +137,9 @@ async fn a_lock_passes_on_although_users_were_changed_and_clients_have_gone_whil
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_user_can_diagnose_and_repair_but_not_declare_a_new_key() {
     let mut guarded = Guarded::start(2).await;
-    let mut stranger = Node::new(9, guarded.cluster.dir(), &[]);
-    stranger.start();
-    let [known, new] = [&guarded.cluster.nodes[1], &stranger].map(|node| json!({"peers": [node.endpoint()]}));
+    let mut outsider = Node::new(9, guarded.cluster.dir(), &[]);
+    outsider.start();
+    let [known, new] = [&guarded.cluster.nodes[1], &outsider].map(|node| json!({"peers": [node.endpoint()]}));
     guarded.cluster.nodes[1].kill();
     let (addr, root) = (guarded.cluster.nodes[0].http(), &guarded.root);
     // In parallel, because each call looks for a leader.
@@ -159,6 +159,9 @@ async fn without_a_quorum_a_user_can_diagnose_and_repair_but_not_declare_a_new_k
         ] {
             scope.spawn(move || post(addr, root, path, &body).ok());
         }
+        scope.spawn(move || {
+            assert_eq!(post(addr, root, "/nodes/2/elect", &json!({})).json()["error"]["code"], "no_quorum")
+        });
         assert_eq!(post(addr, root, "/peers", &new).status, 503);
     });
     // The cluster cannot revoke the machine's operator.

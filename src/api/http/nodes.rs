@@ -8,14 +8,34 @@ use aspen_model::{
     NodeReport, SnapshotMade,
 };
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
 use serde_json::Value;
 
 use super::extract::Named;
 use crate::Shared;
 use crate::auth::audit::Audit;
+use crate::auth::policy::Policy;
 use crate::error::ApiError;
 use crate::middleware::body::JsonBody;
+
+/// The node in the path, which the sender may operate.
+///
+/// A member without a leader may not know of a revocation, so it lets users and clients operate only itself.
+pub(crate) struct Operated(String);
+
+impl FromRequestParts<Arc<Shared>> for Operated {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, shared: &Arc<Shared>) -> Result<Self, ApiError> {
+        let Named(id) = Named::from_request_parts(head, shared).await?;
+        if id.parse::<NodeId>().is_ok_and(|id| id != shared.api.cluster.status().node_id) {
+            let sender = head.extensions.get().expect("each request has its credentials");
+            Box::pin(shared.authorize(Policy::OPERATION, sender)).await?;
+        }
+        Ok(Self(id))
+    }
+}
 
 /// How a node is.
 pub(crate) async fn report(
@@ -38,7 +58,7 @@ pub(crate) async fn activity(
 /// Makes a snapshot. The body, if any, is not looked at; so for the next two.
 pub(crate) async fn snapshot(
     State(shared): State<Arc<Shared>>,
-    Named(id): Named,
+    Operated(id): Operated,
 ) -> Result<Json<SnapshotMade>, ApiError> {
     let take = |reply| if let AgentReply::Snapshot(made) = reply { Ok(made) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::Snapshot, take).await
@@ -47,7 +67,7 @@ pub(crate) async fn snapshot(
 /// Copies the state into a smaller file.
 pub(crate) async fn compact_files(
     State(shared): State<Arc<Shared>>,
-    Named(id): Named,
+    Operated(id): Operated,
 ) -> Result<Json<FilesCompacted>, ApiError> {
     let take = |reply| if let AgentReply::CompactFiles(done) = reply { Ok(done) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::CompactFiles, take).await
@@ -57,7 +77,7 @@ pub(crate) async fn compact_files(
 pub(crate) async fn elect(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(id): Named,
+    Operated(id): Operated,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::Elect(election) = reply { Ok(election) } else { Err(reply) };
     audit.run("node elect", &format!("node {id}"), ask(&shared, &id, AgentRequest::Elect, take)).await
@@ -67,7 +87,7 @@ pub(crate) async fn elect(
 pub(crate) async fn transfer_leader(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(id): Named,
+    Operated(id): Operated,
     body: JsonBody<TransferLeaderForm>,
 ) -> Result<Json<Election>, ApiError> {
     let take = |reply| if let AgentReply::TransferLeader(moved) = reply { Ok(moved) } else { Err(reply) };
@@ -84,7 +104,7 @@ pub(crate) async fn transfer_leader(
 pub(crate) async fn set_log_filter(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
-    Named(id): Named,
+    Operated(id): Operated,
     body: JsonBody<LogFilterForm>,
 ) -> Result<Json<LogFilterSet>, ApiError> {
     let take = |reply| if let AgentReply::SetLogFilter(set) = reply { Ok(set) } else { Err(reply) };
@@ -101,7 +121,7 @@ pub(crate) async fn set_log_filter(
 /// All that somebody needs who is to find out what is wrong.
 pub(crate) async fn support_bundle(
     State(shared): State<Arc<Shared>>,
-    Named(id): Named,
+    Operated(id): Operated,
 ) -> Result<Json<Value>, ApiError> {
     let take = |reply| if let AgentReply::SupportBundle(bundle) = reply { Ok(bundle) } else { Err(reply) };
     ask(&shared, &id, AgentRequest::SupportBundle, take).await
