@@ -253,6 +253,11 @@ impl AddressBook {
         state.members.nodes.keys().chain(state.vouched.nodes.keys()).copied().collect()
     }
 
+    /// The membership in the own log, without this node.
+    pub(crate) fn logged_members(&self) -> Members {
+        self.lock().members.clone()
+    }
+
     /// Whether the key is a member's, rather than one that was only declared.
     pub(crate) fn is_members(&self, key: &PublicKey) -> bool {
         let state = self.lock();

@@ -134,6 +134,17 @@ impl Gossip {
         matches!(told.await, Ok(Some(())))
     }
 
+    /// Sends the membership to a node that is about to be added. It may know only this leader, and must admit the next one
+    /// if this one dies before the log has arrived.
+    pub(crate) async fn send_members(&self, connection: Connection) {
+        let (mut members, own) =
+            (self.dialer.endpoint.book.logged_members(), self.dialer.endpoint.own_peer());
+        members.nodes.insert(own.node_id, own.info);
+        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
+        // If this fails, the node still learns the members from the log.
+        tokio::time::timeout(self.dialer.endpoint.timeouts.rpc, client.rpc(TellMembers(members))).await.ok();
+    }
+
     /// Another node tells unasked who belongs to the cluster.
     pub(crate) fn hear_of_members(&self, connection: &Connection, members: Members) {
         if let Some(by) = self.dialer.endpoint.book.admitted(&public_key(&connection.remote_id())) {

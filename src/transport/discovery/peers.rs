@@ -28,8 +28,12 @@ impl KnownPeers {
 
     /// Connects to a node that was given the ticket of a member, whichever member that is.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
-        let Err(error) = self.dialer.connection(peer.node_id, ConnectionClass::Control).await else {
-            return Ok(());
+        let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
+            Ok(connection) => {
+                Gossip::new(self.dialer.clone()).send_members(connection).await;
+                return Ok(());
+            }
+            Err(error) => error,
         };
         match error {
             LinkError::Refused(reason) if self.dialer.links.shut_out_by().contains(&peer.node_id) => {
