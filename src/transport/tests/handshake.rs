@@ -322,7 +322,9 @@ async fn a_member_that_is_removed_during_its_hello_is_cut_off_after_it() {
 async fn a_node_that_is_introduced_admits_all_members_before_it_has_a_log() {
     let (leader, follower, new) =
         (TestNode::start(1).await, TestNode::start(2).await, TestNode::start(3).await);
-    leader.transport.book().set_members(members(&[leader.peer(), follower.peer()]));
+    let mut logged = members(&[leader.peer(), follower.peer()]);
+    logged.log_id = Some(openraft::testing::log_id::<aspen_store::types::TypeConfig>(1, leader.id(), 1));
+    leader.transport.book().set_members(logged);
     new.knows(&leader.peer());
     KnownPeers::new(leader.transport.clone()).introduce(&new.peer(), 5_000).await.unwrap();
     assert_eq!(new.transport.book().admitted(&follower.peer().info.public_key), Some(follower.id()));
