@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use aspen_model::{NodeId, Request};
+use aspen_model::{NodeId, RangeRequest, Request};
+use aspen_raft::backend::KeyValueStore;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -62,6 +63,7 @@ fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
         run.form_newest().await?;
         if run.cluster.settings().sync_ms.1 <= 10 {
             write_takes_one_round_trip(&run).await?;
+            leader_reads_what_a_follower_acknowledged(&run).await?;
         }
         let clients = run.start_clients();
         run.torment().await?;
@@ -93,4 +95,34 @@ async fn write_takes_one_round_trip(run: &Run) -> Result<(), Violation> {
     }
     let what = format!("a write at node {follower} takes more than one round trip to the leader");
     Err(Violation::new("one round trip", what, format!("{bound:?}"), format!("{fastest:?}")))
+}
+
+/// One follower commits a write while the leader cannot hear it. The other confirms a read before it has flushed that
+/// write. Random faults rarely bring this about.
+async fn leader_reads_what_a_follower_acknowledged(run: &Run) -> Result<(), Violation> {
+    const KEY: &str = "live/acknowledged";
+    let (cluster, mut machines) = (&run.cluster, run.cluster.machines());
+    machines.sort_by_key(|machine| Some(machine.id()) != cluster.leader());
+    let [leader, writer, slow] = &machines[..] else { panic!("this scenario begins with three machines") };
+    *cluster.network().weather() = Weather::fair((ONE_WAY_MS, ONE_WAY_MS));
+    slow.set_sync_ms((10 * ONE_WAY_MS, 10 * ONE_WAY_MS));
+    let write = writer.in_process(|node| async move {
+        node.services.kv.write(Request::put(KEY, vec![u8::MAX; 8])).await.is_ok()
+    });
+    let cut = async {
+        madsim::time::sleep(Duration::from_millis(ONE_WAY_MS * 3 / 2)).await;
+        cluster.network().weather().cut(writer.id(), leader.id());
+    };
+    let (is_written, ()) = futures::join!(write, cut);
+    let read = leader.in_process(|node| async move {
+        node.services.kv.read(RangeRequest::get(KEY)).await.is_ok_and(|reply| reply.range.kvs.is_empty())
+    });
+    let is_missing = read.await;
+    slow.set_sync_ms(cluster.settings().sync_ms);
+    *cluster.network().weather() = Weather::fair(cluster.settings().delay_ms);
+    if (is_written, is_missing) == (Some(true), Some(true)) {
+        let what = "a read at the leader misses a write that a follower has acknowledged";
+        return Err(Violation::new("client oracle", what, KEY, "no key"));
+    }
+    Ok(())
 }
