@@ -49,7 +49,9 @@ pub(super) async fn proclaim(
         success: vec![PutRequest { lease, ..PutRequest::new(place.key, value) }.into()],
         failure: Vec::new(),
     };
-    let reply = etcd.write(&caller, proclaim).await.map_err(as_of_client)?;
+    // An outdated request must stay recognizable, so that it is repeated under the current permissions.
+    let refused = |refusal: Refusal| if refusal.is_outdated() { refusal } else { as_of_client(refusal) };
+    let reply = etcd.write(&caller, proclaim).await.map_err(refused)?;
     let header = etcd.header(reply.revision)?;
     if !outcome!(reply, Txn).succeeded {
         return Err(Status::unknown("election: not leader").into());

@@ -150,6 +150,19 @@ async fn lagging_member_refuses_a_revoked_administrator_on_every_route() {
         allowed.extend(served(member, token, route).await);
     }
     assert!(allowed.is_empty(), "a revoked client was not refused: {allowed:#?}");
+    assert_eq!(member.status().await.applied_index, applied, "it has applied none of this");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_member_refuses_a_user_who_lost_the_role_root() {
+    let Some((disk, cluster)) = three("lagging_member_refuses_a_user_who_lost").await else { return };
+    stop_entries(&disk, &cluster.nodes[2]);
+    let guarded = Guarded::on(cluster);
+    let (leader, member) = (&guarded.cluster.nodes[0], &guarded.cluster.nodes[2]);
+    let (routes, applied) = (routes(leader), member.status().await.applied_index);
+    // A linearizable read brings the member the leader's permissions.
+    let inform = || post(member.http(), &guarded.root, "/read", &json!({"get": {"key": "a"}})).ok();
+    let mut allowed = Vec::new();
 
     println!("phase: a user loses the role root right before each call");
     guarded.revoke();
