@@ -160,7 +160,7 @@ async fn without_a_quorum_a_user_can_diagnose_and_repair_but_not_declare_a_new_k
             scope.spawn(move || post(addr, root, path, &body).ok());
         }
         scope.spawn(move || {
-            assert_eq!(post(addr, root, "/nodes/2/elect", &json!({})).json()["error"]["code"], "no_quorum")
+            assert_eq!(post(addr, root, "/nodes/2/elect", &json!({})).json()["error"]["code"], "no_quorum");
         });
         assert_eq!(post(addr, root, "/peers", &new).status, 503);
     });

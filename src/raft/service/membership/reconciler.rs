@@ -1,6 +1,6 @@
 //! Completes membership changes, and raises the cluster's version, while this node leads.
 //!
-//! [`next_step`] decides from the replicated state alone, so a new leader continues where the last one stopped. The
+//! `next_step` decides from the replicated state alone, so a new leader continues where the last one stopped. The
 //! Raft actor runs each change, in turn with those that operators request.
 //!
 //! # Invariants
