@@ -4,8 +4,8 @@
 //! # Invariants
 //! The leadership is handed to a voter that answers, and to nobody if there is none. A word gets through to it
 //! within `HANDOVER_GREETING_TIMEOUT_MS`, unless that holds for none. Whoever waits for it
-//! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings), and for
-//! `ELECTION_WAIT` more unless the node is stopping.
+//! waits no longer than [`RaftTimings::quorum_lost_after_ms`](crate::consensus::timings::RaftTimings), or than
+//! `ELECTION_WAIT` if that is longer and the node is not stopping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -173,7 +173,7 @@ impl LeaderTransfer {
         let asked = raft.trigger().transfer_leader(to).await;
         asked.map_err(|fatal| KvError::Stopping { reason: fatal.to_string() })?;
         // A transfer that fails ends with an election, which this node may win.
-        let timeout = Duration::from_millis(self.replica.timings.quorum_lost_after_ms()) + election;
+        let timeout = Duration::from_millis(self.replica.timings.quorum_lost_after_ms()).max(election);
         let has_ended = |metrics: &Metrics| {
             metrics.current_leader.is_some_and(|leader| leader != own || metrics.current_term > term)
         };
