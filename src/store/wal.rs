@@ -129,6 +129,7 @@ impl DiskLog {
     /// The same.
     pub fn open_on(disk: Arc<dyn Disk>, path: &Path, progress: Arc<Progress>) -> Result<Self, OpenLogError> {
         let (files, catalog) = Files::open(&disk, path)?;
+        let files = files.watched_by(Arc::clone(&progress));
         let view = open::view_of(&catalog)?;
         progress.set_flushed(view.flushed());
         let (queue, changes) = queue::channel();

@@ -131,6 +131,14 @@ impl Syncs {
         synced
     }
 
+    /// Restarts the clock of a write that takes several syncs, after one of them has returned.
+    pub(crate) fn note_progress(&self, file: SyncedFile, now: Instant) {
+        if let Some(took) = self.under_way_to(file, now) {
+            self.finish(file, took, now);
+            self.since_us[file as usize].store(self.number(now), Ordering::Release);
+        }
+    }
+
     /// The moving average of the log's syncs in microseconds, in which the last one weighs an eighth.
     pub fn log_average_us(&self) -> Option<u64> {
         Some(self.log_average_us.load(Ordering::Relaxed)).filter(|average| *average > 0)
@@ -296,6 +304,17 @@ mod tests {
             assert_eq!(syncs.since_us[LOG as usize].load(Ordering::Acquire), began, "more may follow");
         });
         assert_eq!(syncs.under_way(Instant::now()), None);
+    }
+
+    #[test]
+    fn several_slow_syncs_in_one_write_are_no_stall() {
+        let syncs = Syncs::default();
+        let _write = UnderWay::begin(&syncs, LOG);
+        let began = Instant::now();
+        let after = |count| began + Duration::from_secs(2) * count;
+        (1..=3).for_each(|count| syncs.note_progress(LOG, after(count)));
+        assert!(!syncs.is_stalled(after(4)));
+        assert!(syncs.hangs(after(5)));
     }
 
     #[test]

@@ -7,12 +7,13 @@
 //! - A write that does not fit goes to the next segment. Before it, that segment's header is synced, then a `Close`
 //!   record in the current one.
 //! - The next segment is made while no change waits, [`FILL_STEP_BYTES`] at a time, or between two writes if changes
-//!   come without a pause.
+//!   come without a pause. If a write waits for it, the rest is filled with one sync.
 //! - Segments are small while the log is short, and on a small disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use tracing::{info, warn};
 
@@ -23,6 +24,8 @@ use super::replay::{LastWrite, Replayed, replay};
 use super::segment::Segment;
 use crate::corruption::Corruption;
 use crate::disk::{self, DirLock, Disk, DiskFile};
+use crate::durability::fsync_monitor::SyncedFile;
+use crate::durability::watermarks::Progress;
 use crate::types::LogId;
 
 /// Segments are small in tests and simulations, which go through many of them.
@@ -74,7 +77,20 @@ pub(super) struct Files {
     /// The highest number in a file's name.
     last_name: u64,
     mark: Mark,
+    watcher: Watcher,
     _lock: DirLock,
+}
+
+/// Hears of each sync on the way to a new segment, so that their sum is not taken for one stalled sync.
+#[derive(Default)]
+struct Watcher(Option<Arc<Progress>>);
+
+impl Watcher {
+    fn note_progress(&self) {
+        if let Some(progress) = &self.0 {
+            progress.syncs().note_progress(SyncedFile::Log, Instant::now());
+        }
+    }
 }
 
 /// The mark behind the last write, which says that this write is on disk.
@@ -155,6 +171,7 @@ impl Files {
             longest_bytes: SEGMENT_MAX_BYTES,
             last_name,
             mark: Mark::Missing,
+            watcher: Watcher::default(),
             _lock: lock,
         };
         files.settle(&catalog, &last).map_err(failed)?;
@@ -162,6 +179,11 @@ impl Files {
         catalog.end = files.at;
         files.give_up(left_over.into_iter().chain(catalog.release()).collect());
         Ok((files, catalog))
+    }
+
+    /// Reports the steps of long writes to the monitor of syncs.
+    pub(super) fn watched_by(self, progress: Arc<Progress>) -> Self {
+        Self { watcher: Watcher(Some(progress)), ..self }
     }
 
     /// Writes the last write again, as it was read and checked, and marks it. The last process may have died before its
@@ -198,11 +220,13 @@ impl Files {
             let needed = end - self.at + 3 * SECTOR_BYTES;
             while self.next.is_none() {
                 self.prepare(needed, Need::Now)?;
+                self.watcher.note_progress();
             }
             let end = self.encode(start, committed, &mut |buffer| {
                 buffer.put(RecordKind::Close, &());
             });
             self.put(end, Durability::Synced)?;
+            self.watcher.note_progress();
             self.current = self.next.take().expect("it was made above");
             self.at = SECTOR_BYTES;
             // There may be space for the next one by now.
@@ -312,10 +336,10 @@ impl Files {
         self.unfinished = self.unfinished.take().or_else(|| self.spares.pop());
         if let Some(file) = &mut self.unfinished {
             if file.filled < file.length {
-                return file.fill();
+                return file.fill(need);
             }
             let header = file.header(self.current.number + 1);
-            self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header)?));
+            self.next = Some(Arc::new(file.finish(&*self.disk, &self.dir, header, &self.watcher)?));
             self.unfinished = None;
             self.longest_bytes = SEGMENT_MAX_BYTES;
             return Ok(());
@@ -376,7 +400,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join(format!("1.{UNFINISHED}"));
     let mut file = Unfinished::create(disk, path, SEGMENT_MIN_BYTES)?;
     while file.filled < file.length {
-        file.fill()?;
+        file.fill(Need::Now)?;
     }
     let header = file.header(1);
     let mut buffer = WriteBuffer::default();
@@ -384,7 +408,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     buffer.put(RecordKind::Start, &Start::default());
     buffer.finish();
     file.file.write_all_at(SECTOR_BYTES, buffer.padded(file.length))?;
-    file.finish(disk, dir, header).map(drop)
+    file.finish(disk, dir, header, &Watcher::default()).map(drop)
 }
 
 impl Unfinished {
@@ -412,20 +436,29 @@ impl Unfinished {
     }
 
     /// Fills a part with zeros.
-    fn fill(&mut self) -> io::Result<()> {
+    fn fill(&mut self, need: Need) -> io::Result<()> {
         let step = FILL_STEP_BYTES.min(self.length - self.filled);
         self.file.write_all_at(self.filled, &vec![0; as_len(step)])?;
-        self.file.sync()?;
+        if need == Need::Later || self.filled + step == self.length {
+            self.file.sync()?;
+        }
         self.filled += step;
         Ok(())
     }
 
     /// Makes the file a segment, durably. It gets the name of one only when it is complete.
-    fn finish(&mut self, disk: &dyn Disk, dir: &Path, header: Header) -> io::Result<Segment> {
+    fn finish(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &Path,
+        header: Header,
+        watcher: &Watcher,
+    ) -> io::Result<Segment> {
         let path = self.path.with_extension(SEGMENT);
         let segment = Segment::begin(path, Arc::clone(&self.file), header)?;
         segment.file.sync_data()?;
         if self.path != segment.path {
+            watcher.note_progress();
             disk.rename(&self.path, &segment.path)?;
             self.path.clone_from(&segment.path);
             disk.sync_dir(dir)?;

@@ -389,6 +389,18 @@ async fn a_removal_that_hangs_is_seen_as_a_disk_that_hangs() {
     disk.release_syncs();
 }
 
+#[tokio::test]
+async fn a_segment_that_a_write_waits_for_is_not_synced_in_steps() {
+    let disk = simulated_disk();
+    let mut log = open_simulated(&disk, Arc::default());
+    log.settle().await;
+    let (before, steps) = (disk.operations(), 128);
+    log.blocking_append([entry(1, 0, steps * (16 << 10))]).await.unwrap();
+    let operations = disk.operations() - before;
+    assert!(operations < steps as u64 * 3 / 2, "{operations} writes and syncs for {steps} steps");
+    assert_eq!(indexes(&open_simulated(&disk.after_power_cut(), Arc::default())).await, [0]);
+}
+
 /// Lengths of the log's files.
 fn segments(dir: &Path) -> Vec<u64> {
     let files = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
