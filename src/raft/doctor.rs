@@ -21,7 +21,7 @@ pub fn diagnose(
     answers: &[(NodeView, Option<ClockOffset>)],
 ) -> Diagnosis {
     let topology = Topology::new(own, members, joint_voters, answers);
-    let is_available = topology.has_quorum(Outage::default()) && topology.has_leader();
+    let is_available = topology.has_working_quorum() && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
     let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });
     let losses: Vec<Loss> = of_members

@@ -119,6 +119,22 @@ fn an_unhealthy_voter_does_not_count_towards_a_majority() {
 }
 
 #[test]
+fn a_majority_that_lags_or_was_stalled_still_serves_and_a_running_one_needs_no_recovery() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.views.truncate(2);
+    vitals(cluster.view(1)).lag_ms = 5_001;
+    report(cluster.view(2)).disk.as_mut().unwrap().state = DiskState::Stalled;
+    cluster.expect(&["1", "2", "3"], &["member_lags", "disk_unhealthy", "member_down"]);
+    assert!(cluster.diagnose().is_available);
+
+    report(cluster.view(2)).disk.as_mut().unwrap().sync_ms = 3_000;
+    let hanging = cluster.diagnose();
+    assert!(!hanging.is_available && !hanging.findings[0].action.contains("recover"), "{hanging:#?}");
+    cluster.views.truncate(1);
+    assert!(cluster.diagnose().findings[0].action.contains("aspen-node recover"));
+}
+
+#[test]
 fn voters_that_only_the_leader_reaches_are_not_down() {
     let mut cluster = Cluster::new(5, 0).reroute(1, 3, None).reroute(1, 4, None).reroute(1, 5, None);
     cluster.members[1].role = Role::Leader;

@@ -47,7 +47,7 @@ fn finding(severity: Severity, code: &str, message: String, action: impl Into<St
 }
 
 fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
-    if !topology.has_quorum(Outage::default()) {
+    if !topology.has_working_quorum() {
         let (needed, voters) = (topology.majority(), topology.voters().count());
         let quorum = match topology.joint_voters {
             [] => format!("{needed} of {voters} voters"),
@@ -55,7 +55,11 @@ fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
         };
         let message =
             format!("a quorum is {quorum}, and node {own} finds fewer that are healthy and reach each other");
-        let action = "ask another member with --addr, in case only this one is cut off. If a majority is permanently lost, see `aspen-node recover --help`";
+        let action = if topology.has_running_quorum() {
+            "resolve the other findings. Enough voters are running, so the cluster will then serve again"
+        } else {
+            "ask another member with --addr, in case only this one is cut off. If a majority is permanently lost, see `aspen-node recover --help`"
+        };
         return Some(finding(Severity::Critical, "no_quorum", message, action));
     }
     (!topology.has_leader()).then(|| {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use aspen_model::{DiskState, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType, Role};
+use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 
 /// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
 /// cluster shows a lag of some thousands.
@@ -72,6 +73,17 @@ impl<'a> Node<'a> {
 
     pub fn serve_relay(&self) -> Option<&'a str> {
         self.vitals()?.serve_relay.as_deref()
+    }
+
+    /// Whether it acknowledges entries at this moment, even if it lags or its disk has just recovered.
+    fn is_working(&self) -> bool {
+        match self.fault() {
+            None | Some(Fault::Lags(_) | Fault::IsLate(_)) => true,
+            Some(Fault::Disk(DiskState::Stalled)) => {
+                self.report.and_then(|report| report.disk).is_some_and(|disk| disk.sync_ms < SYNC_STALLED_MS)
+            }
+            Some(_) => false,
+        }
     }
 
     pub fn fault(&self) -> Option<Fault<'a>> {
@@ -159,6 +171,16 @@ impl<'a> Topology<'a> {
         self.nodes.iter().any(|node| node.report.is_some_and(|report| report.state == NodeState::Serving))
     }
 
+    /// Whether enough voters work at this moment, healthy or not.
+    pub fn has_working_quorum(&self) -> bool {
+        self.has_quorum_of(Node::is_working, |a, b| relays_between(a, b).is_some())
+    }
+
+    /// Whether enough voters run, in whatever state. Such a cluster needs no recovery.
+    pub fn has_running_quorum(&self) -> bool {
+        self.has_quorum_of(|node| !matches!(node.fault(), Some(Fault::Down)), |_, _| true)
+    }
+
     /// Whether a quorum is left after an outage.
     pub fn has_quorum(&self, outage: Outage<'_>) -> bool {
         self.has_quorum_without(outage.node, |one, other| self.stays_connected(one, other, outage))
@@ -175,7 +197,15 @@ impl<'a> Topology<'a> {
         lost: Option<NodeId>,
         reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
     ) -> bool {
-        let left = || self.healthy_voters().filter(move |node| Some(node.id()) != lost);
+        self.has_quorum_of(|node| node.fault().is_none() && Some(node.id()) != lost, reaches)
+    }
+
+    fn has_quorum_of(
+        &self,
+        counts: impl Fn(&Node<'a>) -> bool,
+        reaches: impl Fn(&Node<'a>, &Node<'a>) -> bool,
+    ) -> bool {
+        let left = || self.voters().filter(|node| counts(node));
         left().any(|leader| {
             let reached = left().filter(|node| node.id() == leader.id() || reaches(leader, node));
             let reached: BTreeSet<NodeId> = reached.map(Node::id).collect();
