@@ -34,6 +34,7 @@ pub(crate) struct Elections(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     saved: Option<Vote>,
+    is_saving: bool,
     in_progress_until: Option<Instant>,
     voted_at: Option<Instant>,
     last_duration: Duration,
@@ -43,8 +44,13 @@ struct State {
 }
 
 impl Elections {
+    pub(super) fn note_saving(&self) {
+        self.lock().is_saving = true;
+    }
+
     pub(super) fn note_saved(&self, vote: Vote, took: Duration) {
         let mut state = self.lock();
+        state.is_saving = false;
         let until = Instant::now() + took.min(SYNC_TOLERATED) * SYNCS_AFTER_VOTE_COUNT;
         state.in_progress_until = state.in_progress_until.max(Some(until));
         state.saved = Some(vote);
@@ -78,7 +84,7 @@ impl Elections {
 
     /// Logs why this node is not elected, if it has tried for a while. `last_heard` is the time since a leader spoke.
     pub(crate) fn log_failures(&self, timings: &RaftTimings, last_heard: Option<Duration>) {
-        if self.is_in_progress() {
+        if self.is_in_progress() || self.lock().is_saving {
             return;
         }
         let after = Duration::from_millis(timings.quorum_lost_after_ms());

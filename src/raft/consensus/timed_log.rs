@@ -20,6 +20,7 @@ impl<L: RaftLogStorage<TypeConfig>> RaftLogStorage<TypeConfig> for TimedLog<L> {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let began = Instant::now();
+        self.elections.note_saving();
         self.log.save_vote(vote).await?;
         self.elections.note_saved(*vote, began.elapsed());
         Ok(())
