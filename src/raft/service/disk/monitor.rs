@@ -23,6 +23,9 @@ use crate::consensus::observe::Route;
 use crate::forward::ForwardRequest;
 use crate::service::Services;
 
+/// Time without a slow sync after which the log calls a disk healthy again. A slow disk looks well between any two syncs.
+const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
+
 /// Looks at the disk again and again. Runs until it is dropped.
 pub async fn watch(services: Services) {
     let mut watch = Watch::new(Instant::now());
@@ -54,6 +57,7 @@ impl Drop for Heartbeats<'_> {
 struct Watch {
     started: Instant,
     last: DiskState,
+    last_seen: Instant,
     handed_over: Option<Instant>,
     reported: Option<Instant>,
     report: Option<JoinHandle<()>>,
@@ -69,7 +73,14 @@ impl Drop for Watch {
 
 impl Watch {
     fn new(started: Instant) -> Self {
-        Self { started, last: DiskState::Well, handed_over: None, reported: None, report: None }
+        Self {
+            started,
+            last: DiskState::Well,
+            last_seen: started,
+            handed_over: None,
+            reported: None,
+            report: None,
+        }
     }
 
     async fn look(&mut self, services: &Services, now: Instant) {
@@ -77,9 +88,8 @@ impl Watch {
         disk.space().look();
         let status = disk.status(now);
         publish(&status);
-        if status.state != self.last {
-            say(services.replica.node_id(), disk.medium(), self.last, &status);
-            self.last = status.state;
+        if let Some(before) = self.note(status.state, now) {
+            say(services.replica.node_id(), disk.medium(), before, &status);
             self.reported = None;
         }
         let may_campaign = self.may_campaign(services, &status, now) && !services.replica.is_removed();
@@ -91,6 +101,16 @@ impl Watch {
                 _ => self.hand_over(services, now).await,
             }
         }
+    }
+
+    /// Returns the previous state if the disk has left it.
+    fn note(&mut self, state: DiskState, now: Instant) -> Option<DiskState> {
+        if (self.last, state) == (DiskState::Slow, DiskState::Well) && now - self.last_seen < SLOW_REMEMBERED
+        {
+            return None;
+        }
+        self.last_seen = now;
+        Some(std::mem::replace(&mut self.last, state)).filter(|before| *before != state)
     }
 
     /// Whether this node may stand for election.
@@ -185,5 +205,21 @@ fn say(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
         DiskState::Exhausted => tracing::error!(
             "{medium} exhausted on node {own}: {free} free of a reserve of {reserve}. Free some space: the node accepts neither deletes nor log entries from the leader"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use DiskState::{Slow, Well};
+
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_is_not_called_healthy_between_two_syncs() {
+        let began = Instant::now();
+        let mut watch = Watch::new(began);
+        let left = [(1, Slow), (2, Well), (20, Slow), (49, Well), (50, Well), (51, Well)]
+            .map(|(second, state)| watch.note(state, began + Duration::from_secs(second)));
+        assert_eq!(left, [Some(Well), None, None, None, Some(Slow), None]);
     }
 }
