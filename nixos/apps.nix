@@ -8,7 +8,7 @@ let
   scripts = lib.fileset.toSource {
     root = ../scripts;
     fileset = lib.fileset.unions [
-      ../scripts/cluster.sh
+      ../scripts/lib/cluster.sh
       ../scripts/local-cluster.sh
     ];
   };

@@ -40,7 +40,7 @@ in
   # The steps `test` and `doctests` of scripts/test.sh. Tests that need root, etcd or libfaketime skip themselves.
   # With a progress bar, Nix's log would show nothing of nextest's output.
   tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
-    source scripts/tested-build.sh
+    source scripts/lib/tested-build.sh
     build_next_version
     ${withRoot} cargo nextest run --offline ${features} --show-progress=counter
     cargo test --offline ${features} --doc

@@ -11,7 +11,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-source scripts/cluster.sh
+source scripts/lib/cluster.sh
 mix_threads=yes
 
 nodes=

@@ -7,8 +7,8 @@
 # HTTP is on 127.0.0.1, ports 4600, 4610 and 4620; the nodes meet on UDP ports 4601, 4611 and 4621.
 set -euo pipefail
 
-# shellcheck source=scripts/cluster.sh
-source "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
+# shellcheck source=scripts/lib/cluster.sh
+source "$(dirname "${BASH_SOURCE[0]}")/lib/cluster.sh"
 bin=
 node_dir() { echo "$dir/node-$1"; }
 http_addr() { echo "127.0.0.1:46$(($1 - 1))0"; }

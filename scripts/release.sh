@@ -44,7 +44,7 @@ binaries="${ASPEN_BINARIES:+$(realpath -e "$ASPEN_BINARIES")}"
 manuals="${ASPEN_MANUALS:+$(realpath -e "$ASPEN_MANUALS")}"
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source scripts/debian.sh
+source scripts/lib/debian.sh
 source scripts/packages/programs.sh
 source scripts/packages/archive.sh
 source scripts/packages/deb.sh

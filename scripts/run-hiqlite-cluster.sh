@@ -12,7 +12,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-source scripts/cluster.sh
+source scripts/lib/cluster.sh
 target=${CARGO_TARGET_DIR:-$PWD/target}
 dir=${HIQLITE_DIR:-$target/hiqlite-cluster}
 base=${HIQLITE_PORT:-4700}

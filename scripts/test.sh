@@ -18,8 +18,8 @@ CARGO_DENY_VERSION=0.19.0
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX=16
 
-source scripts/rust-tool.sh
-source scripts/tested-build.sh
+source scripts/lib/rust-tool.sh
+source scripts/lib/tested-build.sh
 QUICK=(format clippy units aspen-cluster-smoke)
 
 # What the steps do.
@@ -164,10 +164,10 @@ skip() {
 # step_if_possible NAME: runs scripts/test-NAME.sh, or skips it with the reason that its --check gives.
 step_if_possible() {
   local reason
-  if is_selected "$1" && ! reason="$("scripts/test-$1.sh" --check 2>&1)"; then
+  if is_selected "$1" && ! reason="$("tests/e2e/$1/run.sh" --check 2>&1)"; then
     skip "$1" "${reason##*$'\n'}"
   else
-    step "$1" "scripts/test-$1.sh"
+    step "$1" "tests/e2e/$1/run.sh"
   fi
 }
 
@@ -322,17 +322,17 @@ simulation_steps() {
 
 # All steps that install packages before the tests start are here, because apt allows one installation at a time.
 installing_steps() {
-  step lint-scripts scripts/lint-scripts.sh
-  step imports scripts/check-imports.py
-  step messages scripts/check-messages.py
+  step lint-scripts scripts/check/lint.sh
+  step imports scripts/check/imports.py
+  step messages scripts/check/messages.py
   ((${#selected[@]} == 0)) || return 0
   # A step repeats a preparation that has failed here, and then reports why.
   {
     ! find_cargo_deny || cargo fetch --locked || true
-    scripts/test-console.sh --check || true
-    scripts/test-nat.sh --check || true
-    scripts/test-deploy.sh --check || true
-    scripts/test-hosts.sh --root || true
+    tests/e2e/console/run.sh --check || true
+    tests/e2e/nat/run.sh --check || true
+    tests/e2e/deploy/run.sh --check || true
+    tests/e2e/hosts/run.sh --root || true
     for script in check-monitoring test-openapi test-kubernetes test-s3 check-nix etcd-clients; do
       "scripts/$script.sh" --prepare || true
     done
@@ -341,15 +341,15 @@ installing_steps() {
 
 single_host_steps() {
   local name
-  step nix scripts/check-nix.sh
+  step nix scripts/check/nix.sh
   for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
     step "$name" in_tested_build "scripts/$name.sh"
   done
-  step documents scripts/check-docs.sh
-  step monitoring scripts/check-monitoring.sh
-  step openapi scripts/test-openapi.sh
+  step documents tests/e2e/documents/run.sh
+  step monitoring tests/e2e/monitoring/run.sh
+  step openapi tests/e2e/openapi/run.sh
   step_if_possible console
-  step etcd-clients scripts/etcd-clients.sh
+  step etcd-clients tests/e2e/etcd-clients/run.sh
 }
 
 network_steps() {
@@ -362,13 +362,13 @@ network_steps() {
 # The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
 host_steps() {
   local hosts_scenarios hosts_wanted no_hosts scenario
-  hosts_scenarios="$(scripts/test-hosts.sh --list)"
+  hosts_scenarios="$(tests/e2e/hosts/run.sh --list)"
   hosts_wanted=
   for scenario in $hosts_scenarios; do
     ! is_selected "hosts-$scenario" || hosts_wanted=yes
   done
   no_hosts=
-  if [[ -n $hosts_wanted ]] && ! no_hosts="$(scripts/test-hosts.sh --check 2>&1)"; then
+  if [[ -n $hosts_wanted ]] && ! no_hosts="$(tests/e2e/hosts/run.sh --check 2>&1)"; then
     no_hosts="${no_hosts:-hosts cannot be run here}"
   else
     no_hosts=
@@ -377,12 +377,12 @@ host_steps() {
     if [[ -n $no_hosts ]]; then
       skip "hosts-$scenario" "${no_hosts##*$'\n'}"
     else
-      step "hosts-$scenario" scripts/test-hosts.sh "$scenario"
+      step "hosts-$scenario" tests/e2e/hosts/run.sh "$scenario"
     fi
   done
 }
 
-source scripts/debian.sh
+source scripts/lib/debian.sh
 # protoc: for the client of etcd in benches/compare-etcd.
 install_missing cc:gcc git:git curl:curl protoc:protobuf-compiler python3:python3
 # ip: for tests with several hosts, which take root. Others leave them out.

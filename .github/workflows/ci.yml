@@ -80,7 +80,7 @@ jobs:
       - uses: ./.github/actions/setup
       - env:
           CUTS: ${{ github.event_name == 'schedule' && '100000' || '20000' }}
-        run: scripts/test-storage.sh "$CUTS"
+        run: scripts/check/power-cuts.sh "$CUTS"
 
   simulation:
     name: simulation
@@ -135,7 +135,7 @@ jobs:
       - run: |
           sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
           unshare --net --map-root-user ip link set lo up
-          scripts/check-docs.sh
+          tests/e2e/documents/run.sh
 
   hosts:
     name: systemd hosts
@@ -149,7 +149,7 @@ jobs:
       # Hosts take root: each is a Debian under systemd-nspawn. Their nodes are those of the tests.
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" scripts/test-hosts.sh
+          "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" tests/e2e/hosts/run.sh
       - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh console monitoring openapi
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
@@ -238,7 +238,7 @@ jobs:
       # Without root the tests on hosts of their own are left out, and with them what they run.
       - run: >-
           sudo --preserve-env=CARGO_HOME,RUSTUP_HOME,GITHUB_STEP_SUMMARY env "HOME=$HOME" "PATH=$PATH"
-          scripts/coverage.sh
+          scripts/check/coverage.sh
 
   benches:
     name: benches, as a report
@@ -251,7 +251,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       # The machine is shared and its disk is not known: nothing fails here but what does not run.
-      - run: scripts/bench.sh bench.txt
+      - run: scripts/bench/storage.sh bench.txt
       - if: always()
         uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
@@ -284,7 +284,7 @@ jobs:
       # Ubuntu keeps namespaces from users who are not root, and the image runs as such a user.
       - run: |
           sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-          sudo scripts/test-packages.sh "$RUNNER_TEMP/test.pub" dist
+          sudo tests/e2e/packages/run.sh "$RUNNER_TEMP/test.pub" dist
       - run: scripts/packages/glibc-source.sh dist
       - run: cargo package --locked -p aspen-model -p aspen-client
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1

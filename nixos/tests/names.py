@@ -1,4 +1,4 @@
-# The driver and common.py define the other names. scripts/check-nix.sh checks them.
+# The driver and common.py define the other names. scripts/check/nix.sh checks them.
 # ruff: noqa: F821
 #
 # All machines have the same settings: three host names and a secret. Each resolves its own name to loopback.

@@ -1,4 +1,4 @@
-# The driver and common.py define the other names. scripts/check-nix.sh checks them.
+# The driver and common.py define the other names. scripts/check/nix.sh checks them.
 # ruff: noqa: F821
 sites = {"paris": paris, "home": home, "berlin": berlin}
 

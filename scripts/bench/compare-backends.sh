@@ -2,13 +2,13 @@
 # Both control backends under the same load, on this machine, in turn: three nodes of each on loopback, both with
 # their durable defaults, under which an acknowledged write is on the disks of a majority.
 #
-#   scripts/compare-backends.sh               about eight minutes after the build
-#   scripts/compare-backends.sh --rounds 1    a third of that
+#   scripts/bench/compare-backends.sh               about eight minutes after the build
+#   scripts/bench/compare-backends.sh --rounds 1    a third of that
 #
 # It prints one table of medians. Data is kept in the build directory while it runs. All
 # nodes stop with it, however it ends. COMPARE_BUILD=no takes target/release as it is.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../.."
 
 rounds=3
 while [ $# -gt 0 ]; do
@@ -25,8 +25,8 @@ MEASURED_S=5
 CELL_LIMIT_S=120
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
-source scripts/cluster.sh
-source scripts/debian.sh
+source scripts/lib/cluster.sh
+source scripts/lib/debian.sh
 install_missing curl:curl python3:python3
 find_programs release "${COMPARE_BUILD:-yes}" --features hiqlite
 mkdir -p "$target"

@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
 # Aspen and etcd under the same load, on this machine, in turn: three nodes of each on loopback, fsync on.
 #
-#   scripts/compare-etcd.sh --quick             about three minutes
-#   scripts/compare-etcd.sh                     about twelve minutes, and several more for the leases
-#   scripts/compare-etcd.sh --only 'put, 64'    loads whose names contain this; --help has all options
-#   scripts/compare-etcd.sh --system aspen      one store, without ratios
-#   scripts/compare-etcd.sh --cores             reads of a single node of Aspen, on one core and on two
-#   scripts/compare-etcd.sh --sites             across three sites, in about ten minutes; add --help for its options
+#   scripts/bench/compare-etcd.sh --quick             about three minutes
+#   scripts/bench/compare-etcd.sh                     about twelve minutes, and several more for the leases
+#   scripts/bench/compare-etcd.sh --only 'put, 64'    loads whose names contain this; --help has all options
+#   scripts/bench/compare-etcd.sh --system aspen      one store, without ratios
+#   scripts/bench/compare-etcd.sh --cores             reads of a single node of Aspen, on one core and on two
+#   scripts/bench/compare-etcd.sh --sites             across three sites, in about ten minutes; add --help for its options
 #
 # It prints the ratios to etcd beside their goals. ETCD names the program etcd. The default is the etcd-server of
 # Debian unstable, unpacked into etcd-sid in the build directory; delete that to get a newer one. If it cannot be had,
 # the installed etcd runs, which is installed where it is missing, as root. Data is kept in the build directory while
 # it runs. All servers stop with it, however it ends; their data stays only where it was killed itself (kill -9).
-# With --sites it needs what scripts/across-sites.sh needs, and takes the same variables.
+# With --sites it needs what tests/e2e/across-sites/run.sh needs, and takes the same variables.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-source scripts/debian.sh
+source scripts/lib/debian.sh
 
 # unpack_newest_etcd DIR: unpacks etcd-server of Debian unstable, from the mirror that this system uses. apt gets package
 # lists of its own, so the system's stay as they are.
@@ -45,9 +45,9 @@ fi
 install_missing "${ETCD:-etcd}:etcd-server" protoc:protobuf-compiler
 
 if [[ ${1:-} == --sites ]]; then
-  source scripts/testbed.sh
+  source scripts/lib/testbed.sh
   prepare_testbed
-  TMPDIR="$(realpath "$target")" run_scenario tests/nat/compare.py --etcd "$(realpath "$(command -v "${ETCD:-etcd}")")" "${@:2}"
+  TMPDIR="$(realpath "$target")" run_scenario tests/e2e/across-sites/compare.py --etcd "$(realpath "$(command -v "${ETCD:-etcd}")")" "${@:2}"
   exit
 fi
 

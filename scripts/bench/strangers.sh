@@ -3,12 +3,12 @@
 # strangers at a steady rate. It prints throughput, latency and the nodes' processor time of each run, and the
 # median of the ratios of runs that stood side by side: the machine's own speed drifts from minute to minute.
 #
-#   scripts/strangers.sh [--rounds N] [--rate CONNECTIONS_A_SECOND] [--seconds N]
+#   scripts/bench/strangers.sh [--rounds N] [--rate CONNECTIONS_A_SECOND] [--seconds N]
 #
 # Nodes, load and strangers share the machine's processors. Elsewhere the strangers have machines of their own:
 # here they run on what time the others leave (SCHED_IDLE), and the number of their connections is printed.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../.."
 
 rounds=9 rate=200 seconds=5
 while [ $# -gt 0 ]; do
@@ -20,8 +20,8 @@ while [ $# -gt 0 ]; do
   esac
 done
 
-source scripts/cluster.sh
-source scripts/debian.sh
+source scripts/lib/cluster.sh
+source scripts/lib/debian.sh
 install_missing jq:jq chrt:util-linux
 find_programs "${STRANGERS_PROFILE:-release}" yes --example handshake-flood
 

@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
 # Checks that programs written against the crates aspen-client and aspen-model of a release still compile. It compares
-# rustdoc's JSON of that release with that of the working tree. scripts/api/accepted-COMMIT.txt lists the accepted
+# rustdoc's JSON of that release with that of the working tree. scripts/check/api/accepted-COMMIT.txt lists the accepted
 # breaks of a release that has any, each with its reason.
 #
-#   scripts/check-api.sh           against e7f28e7, which it takes from git's history
-#   scripts/check-api.sh COMMIT    against another commit or tag, such as 7a7473f
+#   scripts/check/api.sh           against e7f28e7, which it takes from git's history
+#   scripts/check/api.sh COMMIT    against another commit or tag, such as 7a7473f
 #
 # The first run checks the dependencies of both crates, which takes a few minutes. Needs git and python3.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 release="${1:-e7f28e7}"
 if (($# > 1)) || [[ $release == -* ]]; then
-  echo "usage: scripts/check-api.sh [COMMIT]" >&2
+  echo "usage: scripts/check/api.sh [COMMIT]" >&2
   exit 2
 fi
 if ! commit="$(git rev-parse --quiet --verify "$release^{commit}")"; then
@@ -39,4 +39,4 @@ trap 'rm -rf "$source"' EXIT
 git archive "$commit" | tar --extract --directory "$source"
 (cd "$source" && document "$work/release")
 document "$work/current"
-python3 scripts/api/compare.py "$work/release" "$work/current" "scripts/api/accepted-${commit:0:7}.txt"
+python3 scripts/check/api/compare.py "$work/release" "$work/current" "scripts/check/api/accepted-${commit:0:7}.txt"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Which lines the tests run, by crate, and whether there are fewer of them than there were.
 #
-#   scripts/coverage.sh                   measures, prints, and fails below the baseline
-#   scripts/coverage.sh --set-baseline    measures, prints, and writes the baseline
+#   scripts/check/coverage.sh                   measures, prints, and fails below the baseline
+#   scripts/check/coverage.sh --set-baseline    measures, prints, and writes the baseline
 #
 # The baseline is tests/coverage-baseline.txt: a percentage of lines for each crate, and for all.
 #
@@ -12,10 +12,10 @@
 # Needs root, because some tests are skipped without it, and the figures would not compare with the baseline.
 # CARGO_TARGET_DIR is honoured; ./target is the default. If GITHUB_STEP_SUMMARY is set, the table goes there, too.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
-source scripts/debian.sh
-source scripts/rust-tool.sh
-source scripts/tested-build.sh
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source scripts/lib/debian.sh
+source scripts/lib/rust-tool.sh
+source scripts/lib/tested-build.sh
 
 # conda-forge has this version.
 LLVM_COV_VERSION=0.8.5
@@ -56,7 +56,7 @@ llvm-tools; or set $variable to one of LLVM $llvm or newer"
   done
 fi
 if [[ -z $set_baseline && ! -f $BASELINE ]]; then
-  stop "$BASELINE is missing. Run: scripts/coverage.sh --set-baseline, and commit it"
+  stop "$BASELINE is missing. Run: scripts/check/coverage.sh --set-baseline, and commit it"
 fi
 
 llvm_cov="$(command -v cargo-llvm-cov || find_tool cargo-llvm-cov cargo-llvm-cov "$LLVM_COV_VERSION" cargo-llvm-cov)" ||
@@ -100,7 +100,7 @@ measured = {name: 100 * covered / count for name, (covered, count) in lines.item
 
 if set_baseline == "yes":
     text = "".join(f"{name} {percent:.1f}\n" for name, percent in sorted(measured.items()))
-    baseline_path.write_text("# Lines run by the tests, in percent, by crate. scripts/coverage.sh --set-baseline writes it.\n" + text)
+    baseline_path.write_text("# Lines run by the tests, in percent, by crate. scripts/check/coverage.sh --set-baseline writes it.\n" + text)
 
 baseline = {}
 for line in baseline_path.read_text().splitlines():
@@ -118,11 +118,11 @@ if summary := os.environ.get("GITHUB_STEP_SUMMARY"):
         file.write("## Coverage\n\n" + "\n".join(table) + "\n")
 
 if differ := ", ".join(sorted(baseline.keys() ^ measured.keys())):
-    sys.exit(f"FAIL  only one of the baseline and src/ has {differ}: set it anew: scripts/coverage.sh --set-baseline")
+    sys.exit(f"FAIL  only one of the baseline and src/ has {differ}: set it anew: scripts/check/coverage.sh --set-baseline")
 fallen = [name for name, was in baseline.items() if measured[name] < was - tolerance]
 if fallen:
     for name in fallen:
         print(f"FAIL  {name}: {measured[name]:.1f} %, and the baseline is {baseline[name]:.1f} %")
-    sys.exit("Test what is new; or, if less is right, set the baseline anew: scripts/coverage.sh --set-baseline")
+    sys.exit("Test what is new; or, if less is right, set the baseline anew: scripts/check/coverage.sh --set-baseline")
 print(f"wrote {baseline_path}" if set_baseline == "yes" else "PASS  nothing is below the baseline")
 PYTHON

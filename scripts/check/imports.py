@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fails if sibling modules of a crate import each other in a cycle.
 
-    scripts/check-imports.py [DIRECTORY]
+    scripts/check/imports.py [DIRECTORY]
 
 A file and its folder count as one module. A name that the parent imports or re-exports counts for the module that
 defines it. Tests and fuzz targets are left out. The compiler forbids cycles between crates.
@@ -101,4 +101,4 @@ def main(source: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parent.parent / "src"))
+    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[2] / "src"))

@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
 # Checks shell files with shellcheck, Python files with ruff, and Python files outside the directories named `tests`
 # with mypy --strict as well. A file is recognized by its extension or by its shebang. All files that git does not
-# ignore are checked, except those in scripts/lint/exempt.txt.
+# ignore are checked, except those in scripts/check/lint/exempt.txt.
 #
-#   scripts/lint-scripts.sh
+#   scripts/check/lint.sh
 #
-# ruff and mypy are installed in the target directory, in the versions of scripts/lint/requirements.txt. On Debian, as
+# ruff and mypy are installed in the target directory, in the versions of scripts/check/lint/requirements.txt. On Debian, as
 # root, the script installs Debian's shellcheck (0.9.0 in Debian 12) if it is missing.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-EXEMPT=scripts/lint/exempt.txt
+EXEMPT=scripts/check/lint/exempt.txt
 SHELL_SHEBANG='^#!.*[/ ](ba|da|k)?sh( |$)'
 PYTHON_SHEBANG='^#!.*[/ ]python[0-9.]*( |$)'
 
-source scripts/debian.sh
-source scripts/python-env.sh
+source scripts/lib/debian.sh
+source scripts/lib/python-env.sh
 install_missing git:git shellcheck:shellcheck
-use_python_env lint scripts/lint/requirements.txt
+use_python_env lint scripts/check/lint/requirements.txt
 
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
@@ -39,7 +39,7 @@ git --git-dir "$scratch/git" --work-tree . ls-files -z --others --exclude-standa
 
 shell=() python=() typed=()
 while IFS= read -r -d '' file; do
-  [[ -f $file && -z ${exempt[$file]:-} ]] || continue
+  [[ -f $file && ! -L $file && -z ${exempt[$file]:-} ]] || continue
   LC_ALL=C IFS= read -r -n 200 first_line <"$file" || true
   if [[ $file == *.sh || $file == *.bash || $first_line =~ $SHELL_SHEBANG ]]; then
     shell+=("$file")

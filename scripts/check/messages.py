@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Compares the text that users read with its snapshot, so that a change of wording is one diff to review.
 
-    scripts/check-messages.py            fails if tests/snapshots/messages/ differs from the source
-    scripts/check-messages.py --write    rewrites the snapshot
+    scripts/check/messages.py            fails if tests/snapshots/messages/ differs from the source
+    scripts/check/messages.py --write    rewrites the snapshot
 
 The text is every string literal of several words (errors, log lines, reports and the console), and the comments that
 clap turns into --help. Tests and the messages of assertions are left out.
@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "src"
 SNAPSHOTS = ROOT / "tests/snapshots/messages"
 
@@ -82,7 +82,7 @@ def main() -> int:
             sys.stdout.writelines(difflib.unified_diff(stored.splitlines(True), current.splitlines(True), name, "src"))
             status = 1
     if status:
-        print("The messages have changed. Read the diff, then run: scripts/check-messages.py --write")
+        print("The messages have changed. Read the diff, then run: scripts/check/messages.py --write")
     return status
 
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Checks what can be checked of the flake, the module, the units and the scenarios without building anything.
 #
-#   scripts/check-nix.sh
-#   scripts/check-nix.sh --prepare    only installs the tools
+#   scripts/check/nix.sh
+#   scripts/check/nix.sh --prepare    only installs the tools
 #
 # One line a check. A tool that is missing is installed where it can be, and its check is left out, by name,
 # where it cannot. Exits with 0 if nothing failed. CARGO_TARGET_DIR is honoured; ./target is the default.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../.."
 
 DEADNIX_VERSION=1.3.1
 NIXFMT_VERSION=0.5.3
@@ -18,7 +18,7 @@ NIXOS_ONLY='^(k3s|kubernetes)$'
 # Directives that systemd has known since 254. Older ones pass them over, with a warning.
 SINCE_254='^Restart(Steps|MaxDelaySec)='
 
-source scripts/rust-tool.sh
+source scripts/lib/rust-tool.sh
 WORK="$(mktemp -d)"
 trap 'rm -rf "$WORK"' EXIT
 failed=()
@@ -44,7 +44,7 @@ skip() { printf 'skip  %s: %s\n' "$1" "$2"; }
 # Installs a Debian package for a program, where that is possible.
 find_program() {
   command -v "$1" >/dev/null && return 0
-  (source scripts/debian.sh && install_missing "$1:$2") >/dev/null 2>&1
+  (source scripts/lib/debian.sh && install_missing "$1:$2") >/dev/null 2>&1
   command -v "$1" >/dev/null
 }
 
@@ -76,7 +76,7 @@ python_scenarios() {
     PYFLAKES_BUILTINS=start_all,subtest,node1,node2,node3,joiner,replacement,source,fresh,node,laptop,berlin,paris,home \
       "$@" "$WORK/$(basename "$scenario")" || code=1
   done
-  for scenario in tests/{hosts,kubernetes,nat,support/python}/*.py; do
+  for scenario in tests/e2e/{hosts,kubernetes*,nat,sites,across-sites,support}/*.py; do
     "$@" "$scenario" || code=1
   done
   return "$code"
@@ -87,7 +87,7 @@ compile_scenario() { python3 -c 'import sys; compile(open(sys.argv[1]).read(), s
 scenarios_are_tests() {
   local scenario
   diff <(printf '%s\n' "${scenarios[@]}" | sed 's#.*/##; s#\.py$##' | grep -vE "$NIXOS_ONLY" | sort) \
-    <(scripts/test-hosts.sh --list | sort) || { echo "tests/hosts/machines.py has other scenarios"; return 1; }
+    <(tests/e2e/hosts/run.sh --list | sort) || { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
     grep -qE "^  $(basename "$scenario" .py) =( |$)" nixos/tests/default.nix ||
       { echo "nixos/tests/default.nix has no test for $scenario"; return 1; }
@@ -149,7 +149,7 @@ END
 
 # What the module writes is a configuration that the daemon takes.
 settings() {
-  source scripts/tested-build.sh
+  source scripts/lib/tested-build.sh
   find_binaries
   # The daemon takes variables of that name for settings.
   env --unset=ASPEN_BINARIES "$ASPEN_BINARIES/aspen-node" --config tests/fixtures/nixos-settings.toml --print-config >/dev/null

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: nodes and clusters on loopback.
+# Sourced by scripts: nodes and clusters on loopback.
 #
 # The script sets `work`, the directory for data and logs, and `base`, the port after which those of the nodes begin.
 # `bin` is the directory of the programs; without it they are taken from the PATH. After sourcing this file, a script may

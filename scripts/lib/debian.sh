@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: programs that they need, installed where they are missing.
+# Sourced by scripts: programs that they need, installed where they are missing.
 
 # install_missing PROGRAM:PACKAGE...: installs the Debian packages of programs that are not on the PATH, or of files
 # that are not there, which are given with their whole path. Ends the script where it cannot.

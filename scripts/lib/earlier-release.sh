@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: finds or builds the node of an earlier release.
+# Sourced by scripts: finds or builds the node of an earlier release.
 
 # find_earlier_release COMMIT | DIRECTORY: prints the path of the aspen-node in a directory, or of the one of a commit,
 # which it builds in the target directory if it is missing. Exits with 2 if the argument is neither.

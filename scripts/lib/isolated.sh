@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: runs a scenario with real programs in namespaces of its own.
+# Sourced by scripts: runs a scenario with real programs in namespaces of its own.
 
-source scripts/debian.sh
-source scripts/python-env.sh
-source scripts/tested-build.sh
+source scripts/lib/debian.sh
+source scripts/lib/python-env.sh
+source scripts/lib/tested-build.sh
 PATH+=:/usr/sbin:/sbin
 
 KUBERNETES_VERSION=1.34
@@ -57,12 +57,12 @@ find_api_server() {
   fi
 }
 
-# prepare_grpc_scenario: installs what a scenario needs that uses tests/support/python/etcd_grpc.py.
+# prepare_grpc_scenario: installs what a scenario needs that uses tests/e2e/support/etcd_grpc.py.
 prepare_grpc_scenario() {
   local said
   said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
   said="$(isolated true 2>&1)" || cannot "$said"
-  use_python_env grpc tests/support/python/requirements.txt
+  use_python_env grpc tests/e2e/support/requirements.txt
 }
 
 # run_scenario FILE ARGUMENT...: runs a Python scenario in a temporary home directory, with Aspen's programs on the PATH.
@@ -71,6 +71,6 @@ run_scenario() (
   scratch="$(mktemp -d)"
   trap 'rm -rf "$scratch"' EXIT
   # An empty environment keeps the user's proxies and settings away from the programs.
-  isolated env -i "PATH=$(realpath "$ASPEN_BINARIES"):$PATH" "HOME=$scratch" "PYTHONPATH=$PWD/tests/support/python" \
+  isolated env -i "PATH=$(realpath "$ASPEN_BINARIES"):$PATH" "HOME=$scratch" "PYTHONPATH=$PWD/tests/e2e/support" \
     python3 -Bu "$PWD/$1" "${@:2}"
 )

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it, after debian.sh: Python packages in pinned versions.
+# Sourced by scripts, after debian.sh: Python packages in pinned versions.
 
 # use_python_env NAME REQUIREMENTS: puts a virtual environment with these packages first on the PATH. It is kept in the
 # target directory, and is made again when the requirements or Python change.

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: tools that are written in Rust, in pinned versions.
+# Sourced by scripts: tools that are written in Rust, in pinned versions.
 
 # A slow registry must not take the time of the tests.
 TOOL_DOWNLOAD_TIMEOUT_S=180

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: prepares a scenario that uses tests/nat/testbed.py.
+# Sourced by scripts: prepares a scenario that uses tests/e2e/support/testbed.py.
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 # prepare_testbed: puts site-links and site-load on the PATH, and sets ASPEN_BINARIES. It builds what no variable names.
 prepare_testbed() {

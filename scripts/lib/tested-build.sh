@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the scripts beside it: the build that is tested. All of them make the same one: for another set of features
+# Sourced by scripts: the build that is tested. All of them make the same one: for another set of features
 # the crates below are built once more, which takes minutes and gigabytes.
 
 # All crates, and the features that are for use. build_next_version makes one without them.

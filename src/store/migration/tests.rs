@@ -96,7 +96,7 @@ fn applying_the_old_log_gives_the_same_rows_as_converting_its_state() {
 }
 
 /// The checkpoints are what the release made of writes that later releases decide differently: see
-/// `tests/upgrade/write_checkpoints.py`.
+/// `tests/e2e/migration/write_checkpoints.py`.
 #[test]
 fn applying_old_entries_gives_the_same_rows_as_converting_later() {
     let dir = unpack("checkpoints.tar.gz");

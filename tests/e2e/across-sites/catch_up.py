@@ -76,7 +76,7 @@ def play() -> None:
 
 
 if __name__ == "__main__":
-    parser = members.parser("scripts/across-sites.sh catch-up", __doc__)
+    parser = members.parser("tests/e2e/across-sites/run.sh catch-up", __doc__)
     parser.add_argument("--mib", type=int, default=1024, help="the size of the data")
     parser.add_argument("--mbit", type=float, default=20, help="the rate of the new member's links, in Mbit/s")
     parser.add_argument("--round-trip", type=float, default=80, help="of those links, in ms")

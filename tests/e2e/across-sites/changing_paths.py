@@ -53,7 +53,7 @@ def play() -> None:
 
 
 if __name__ == "__main__":
-    parser = members.parser("scripts/across-sites.sh changing-paths", __doc__)
+    parser = members.parser("tests/e2e/across-sites/run.sh changing-paths", __doc__)
     parser.add_argument("--minutes", type=float, default=60, help="no link loses UDP after this time")
     parser.add_argument("--hold-s", type=float, default=20, help="the time from a path's change to the next one")
     parser.add_argument("--round-trip", type=float, default=80, help="in ms")

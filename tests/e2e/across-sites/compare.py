@@ -188,7 +188,7 @@ def play() -> None:
 
 
 def parse_options() -> argparse.Namespace:
-    parser = members.parser("scripts/compare-etcd.sh --sites", __doc__)
+    parser = members.parser("scripts/bench/compare-etcd.sh --sites", __doc__)
     tables, systems = ["latency", "throughput", "failover"], ["aspen", "etcd"]
     parser.add_argument("--measure", nargs="+", choices=tables, default=tables, help="the tables")
     parser.add_argument("--system", nargs="+", choices=systems, default=systems, help="the stores")

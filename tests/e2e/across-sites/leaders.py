@@ -124,7 +124,7 @@ def play() -> None:
 
 
 if __name__ == "__main__":
-    parser = members.parser("scripts/across-sites.sh leaders", __doc__)
+    parser = members.parser("tests/e2e/across-sites/run.sh leaders", __doc__)
     parser.add_argument("--site", type=int, choices=(1, 2, 3), default=2, help="where both programs run")
     parser.add_argument("--round-trip", type=float, default=80, help="in ms")
     parser.add_argument("--loss", type=float, default=0, help="in percent, in each direction")

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Self
 
 from host import PATIENCE_S, Program, wait_for
-from sites import GATEWAY
+from routers import GATEWAY
 from stores import founder_command, write_settings
 from testbed import CLIENT_URL, Site
 

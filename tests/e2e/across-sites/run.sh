@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs a long scenario on sites whose links have delay and loss. Add --help after a scenario for its options.
 #
-#   scripts/across-sites.sh changing-paths   an hour with 2 % loss and jitter, in which single links change between
+#   tests/e2e/across-sites/run.sh changing-paths   an hour with 2 % loss and jitter, in which single links change between
 #                                            direct and relayed paths; it fails on an election or a lost write
-#   scripts/across-sites.sh catch-up         a new member receives 1 GiB over 20 Mbit/s while writes go on, and its
+#   tests/e2e/across-sites/run.sh catch-up         a new member receives 1 GiB over 20 Mbit/s while writes go on, and its
 #                                            links are cut once; about ten minutes
-#   scripts/across-sites.sh leaders          a Kubernetes controller manager and Patroni keep their leadership while
+#   tests/e2e/across-sites/run.sh leaders          a Kubernetes controller manager and Patroni keep their leadership while
 #                                            the other sites die in turn; about five minutes
 #
 # Needs root or user namespaces, and /dev/net/tun; on Debian, as root, it installs what is missing. ASPEN_BINARIES is a
@@ -13,9 +13,9 @@
 # them they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/testbed.sh
+source scripts/lib/testbed.sh
 
 # Debian keeps the server's programs off the PATH.
 find_postgres() {
@@ -30,12 +30,12 @@ case "${1:-}" in
     install_missing openssl:openssl
     find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
     find_postgres || { install_missing initdb:postgresql && find_postgres; }
-    use_python_env patroni tests/nat/requirements.txt
+    use_python_env patroni tests/e2e/across-sites/requirements.txt
     ;;
   *)
-    echo "usage: scripts/across-sites.sh changing-paths | catch-up | leaders [OPTION...]" >&2
+    echo "usage: tests/e2e/across-sites/run.sh changing-paths | catch-up | leaders [OPTION...]" >&2
     exit 2
     ;;
 esac
 prepare_testbed
-run_scenario "tests/nat/${1//-/_}.py" "${@:2}"
+run_scenario "tests/e2e/across-sites/${1//-/_}.py" "${@:2}"

@@ -1,4 +1,4 @@
-"""Runs the scenarios of the web console in order. Start it with scripts/test-console.sh."""
+"""Runs the scenarios of the web console in order. Start it with tests/e2e/console/run.sh."""
 
 import signal
 import sys

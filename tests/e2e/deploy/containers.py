@@ -11,7 +11,7 @@ from pathlib import Path
 
 from host import PATIENCE_S, Host, wait_for
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parents[3]
 DATA, SECRETS = "/data", "/run/secrets"
 GATEWAY = "10.9.0.254"
 ADDRESSES = (f"10.9.0.{number}" for number in itertools.count(1))

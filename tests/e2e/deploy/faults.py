@@ -1,4 +1,4 @@
-"""The scenario of scripts/test-deploy.sh --faults: lost volumes with the other nodes up, down or cut off."""
+"""The scenario of tests/e2e/deploy/run.sh --faults: lost volumes with the other nodes up, down or cut off."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""The scenario of scripts/test-deploy.sh."""
+"""The scenario of tests/e2e/deploy/run.sh."""
 
 import json
 import os

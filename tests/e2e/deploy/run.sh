@@ -2,18 +2,18 @@
 # Has `docker-compose config` and a Kubernetes API server read the files in deploy/, and runs their commands in network
 # namespaces: the nodes form a cluster, move to new addresses, and lose their volumes.
 #
-#   scripts/test-deploy.sh              runs the test
-#   scripts/test-deploy.sh --faults     runs the longer scenario of tests/deploy/faults.py instead
-#   scripts/test-deploy.sh --check      only finds out whether it can run here, and installs what it needs
+#   tests/e2e/deploy/run.sh              runs the test
+#   tests/e2e/deploy/run.sh --faults     runs the longer scenario of tests/e2e/deploy/faults.py instead
+#   tests/e2e/deploy/run.sh --check      only finds out whether it can run here, and installs what it needs
 #
 # Needs root or user namespaces. docker-compose 2 and Kubernetes are taken from the PATH, or are installed by micromamba in
 # the target directory. No container engine is needed.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 # Version 1 has no JSON output.
 has_compose() { docker-compose config --help 2>/dev/null | grep -e --format >/dev/null; }
@@ -30,13 +30,13 @@ find_compose() {
   has_compose
 }
 
-[[ $* =~ ^(|--check|--faults)$ ]] || { echo "usage: scripts/test-deploy.sh [--check | --faults]" >&2; exit 2; }
+[[ $* =~ ^(|--check|--faults)$ ]] || { echo "usage: tests/e2e/deploy/run.sh [--check | --faults]" >&2; exit 2; }
 said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl curl:curl 2>&1)" || cannot "$said"
 said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge' 2>&1)" || cannot "$said"
 find_compose || cannot "it needs docker-compose 2, or micromamba to install it"
 if [[ $* == --faults ]]; then
-  run_scenario tests/deploy/faults.py
+  run_scenario tests/e2e/deploy/faults.py
   exit
 fi
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
-[[ $* == --check ]] || run_scenario tests/deploy/run.py
+[[ $* == --check ]] || run_scenario tests/e2e/deploy/run.py

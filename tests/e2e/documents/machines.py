@@ -1,6 +1,6 @@
 """Machines for documents that need several: network namespaces on one switch, each with a /var/lib of its own.
 
-No more than a user namespace is needed, which scripts/check-docs.sh runs in.
+No more than a user namespace is needed, which tests/e2e/documents/run.sh runs in.
 """
 
 import subprocess

@@ -39,7 +39,7 @@ POLL_S = 0.05
 # Blocks that show something to be done and are not run, by the words that they begin with.
 NOT_RUN = {
     "sh": "it builds Aspen, or needs another machine or files of the reader",
-    "sh systemd": "it takes root and systemd; hosts with the same files are tried by scripts/test-hosts.sh",
+    "sh systemd": "it takes root and systemd; hosts with the same files are tried by tests/e2e/hosts/run.sh",
     "nix": "the same module and options are tried by `nix flake check` (nixos/tests)",
     "nix-shell": "it takes Nix",
 }

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs the commands that the documents show, and fails where one prints something else than they say.
 #
-#   scripts/check-docs.sh                 README.md and every page in docs/ that has such commands
-#   scripts/check-docs.sh DOCUMENT...     these
+#   tests/e2e/documents/run.sh                 README.md and every page in docs/ that has such commands
+#   tests/e2e/documents/run.sh DOCUMENT...     these
 #
-# What is run are their `console` blocks (tests/documents/run.py has the rules). docs/http-api.md is run by
+# What is run are their `console` blocks (tests/e2e/documents/run.py has the rules). docs/http-api.md is run by
 # tests/it/http_docs.rs, and docs/cluster-smoke.md is what scripts/aspen-cluster-smoke.sh does. Commands on several
 # machines are run in network namespaces. What is left out is said, with the reason.
 # Nodes get a network namespace of their own where one can be made (by root, or where users may have namespaces),
@@ -12,7 +12,7 @@
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are
 # built with the profile dev. Exit code: 0 all is as documented, 1 something is not.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 # Documents that are checked at the same time. Their nodes mostly wait.
 PARALLEL_COUNT=4
@@ -29,10 +29,10 @@ for tool in python3 curl; do
   }
 done
 
-source scripts/tested-build.sh
+source scripts/lib/tested-build.sh
 find_binaries
 
-run=(python3 tests/documents/run.py --binaries "$ASPEN_BINARIES")
+run=(python3 tests/e2e/documents/run.py --binaries "$ASPEN_BINARIES")
 unshare --net --map-root-user ip link set lo up 2>/dev/null || exec "${run[@]}" "${DOCUMENTS[@]}"
 
 # Each document gets a network of its own: loopback and nothing else.

@@ -1,6 +1,6 @@
 """Runs the test suites of etcd clients against Aspen, all at once, and prints how many cases of each passed.
 
-scripts/etcd-clients.sh installs the suites and calls this. Each suite gets three nodes of its own, because it deletes
+tests/e2e/etcd-clients/run.sh installs the suites and calls this. Each suite gets three nodes of its own, because it deletes
 all keys and users and switches authentication on and off.
 """
 

@@ -1,26 +1,26 @@
 #!/usr/bin/env bash
 # Runs the test suites of four etcd clients against Aspen, each against three nodes of its own.
 #
-#   scripts/etcd-clients.sh             all suites at once, in about two minutes
-#   scripts/etcd-clients.sh SUITE...    only these: etcd-client (Rust, gRPC), aetcd (Python, gRPC), etcd3gw and tooz
+#   tests/e2e/etcd-clients/run.sh             all suites at once, in about two minutes
+#   tests/e2e/etcd-clients/run.sh SUITE...    only these: etcd-client (Rust, gRPC), aetcd (Python, gRPC), etcd3gw and tooz
 #                                       (Python, JSON)
-#   scripts/etcd-clients.sh --prepare   only installs and builds the suites
+#   tests/e2e/etcd-clients/run.sh --prepare   only installs and builds the suites
 #
 # The authors of the clients wrote the suites. They come from crates.io and PyPI, in fixed versions, and the first run
-# takes some minutes longer to download and build them. tests/clients/run.py lists the cases that fail on Aspen, with
+# takes some minutes longer to download and build them. tests/e2e/etcd-clients/run.py lists the cases that fail on Aspen, with
 # the reasons. This script fails when another case fails, when a listed case passes, and when cases are missing.
 #
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev. On Debian, as
 # root, the script installs etcdctl, protoc and Python where they are missing.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
 ETCD_CLIENT_VERSION=0.21.1
 # Versions of the Python suites, and of all that they need.
-REQUIREMENTS=tests/clients/requirements.txt
+REQUIREMENTS=tests/e2e/etcd-clients/requirements.txt
 
-source scripts/debian.sh
-source scripts/tested-build.sh
+source scripts/lib/debian.sh
+source scripts/lib/tested-build.sh
 # protoc reads the messages of libprotobuf-dev when etcd-client is built.
 install_missing cc:gcc patch:patch python3:python3 etcdctl:etcd-client protoc:protobuf-compiler \
   /usr/include/google/protobuf/struct.proto:libprotobuf-dev
@@ -58,13 +58,13 @@ download_etcd_client() {
 wanted() {
   python3 --version
   echo "$ETCD_CLIENT_VERSION"
-  cat "$REQUIREMENTS" tests/clients/*.patch
+  cat "$REQUIREMENTS" tests/e2e/etcd-clients/*.patch
 }
 if ! wanted | cmp -s - "$suites/installed"; then
   rm -rf "$suites"/{installed,download,aetcd,etcd-client}
   install_python_suites
   download_etcd_client
-  cat tests/clients/*.patch | patch --quiet --strip 1 --directory "$suites"
+  cat tests/e2e/etcd-clients/*.patch | patch --quiet --strip 1 --directory "$suites"
   wanted >"$suites/installed"
 fi
 
@@ -72,5 +72,5 @@ export CARGO_TARGET_DIR="$suites/target" CARGO_PROFILE_DEV_DEBUG=false CARGO_INC
 cargo test --quiet --locked --no-run --manifest-path "$suites/etcd-client/Cargo.toml" --test client --test namespace
 [[ $* != --prepare ]] || exit 0
 
-PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/support/python" \
-  exec "$python" -B tests/clients/run.py --suites "$suites" "$@"
+PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/e2e/support" \
+  exec "$python" -B tests/e2e/etcd-clients/run.py --suites "$suites" "$@"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from network import PREFIX_LENGTH, address
 
-NIXOS_TESTS = Path(__file__).parents[2] / "nixos" / "tests"
+NIXOS_TESTS = Path(__file__).parents[3] / "nixos" / "tests"
 # For tests alone, as everyone can read them.
 KEYS = json.loads((NIXOS_TESTS / "keys.json").read_text())
 IROH_PORT = 4601

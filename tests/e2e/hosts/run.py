@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the scenarios of nixos/tests on Debian hosts under systemd-nspawn or QEMU, one after the other.
 
-scripts/test-hosts.sh makes what this needs, and calls it.
+tests/e2e/hosts/run.sh makes what this needs, and calls it.
 """
 
 import argparse

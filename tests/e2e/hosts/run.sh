@@ -2,12 +2,12 @@
 # Runs the scenarios of nixos/tests on real systemd hosts: Debian under systemd-nspawn, each with an address of
 # its own on a bridge, the packaged units, and the binaries of this checkout.
 #
-#   scripts/test-hosts.sh                  all scenarios
-#   scripts/test-hosts.sh SCENARIO...      only these
-#   scripts/test-hosts.sh --list           their names
-#   scripts/test-hosts.sh --check          makes what they need, boots one host, and runs none
-#   scripts/test-hosts.sh --root           makes the Debian system of the hosts, and prints its directory
-#   scripts/test-hosts.sh --vm [...]       any of the above with virtual machines
+#   tests/e2e/hosts/run.sh                  all scenarios
+#   tests/e2e/hosts/run.sh SCENARIO...      only these
+#   tests/e2e/hosts/run.sh --list           their names
+#   tests/e2e/hosts/run.sh --check          makes what they need, boots one host, and runs none
+#   tests/e2e/hosts/run.sh --root           makes the Debian system of the hosts, and prints its directory
+#   tests/e2e/hosts/run.sh --vm [...]       any of the above with virtual machines
 #
 # With --vm the hosts are QEMU guests with Debian's kernel, and a crash loses their page cache. They are emulated, so
 # KVM is not needed, but this machine must be x86-64. The scenarios are cluster, partition and crash, and before them
@@ -20,7 +20,7 @@
 # release with --vm.
 # Exit code: 0 all passed, 1 one failed, 2 a scenario is unknown, 77 hosts cannot be run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 SUITE=bookworm
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,udev,libnss-myhostname,libfaketime
@@ -41,10 +41,10 @@ else
   TOOLS+=(systemd-nspawn:systemd-container)
 fi
 
-source scripts/debian.sh
+source scripts/lib/debian.sh
 if [[ ${1:-} == --list ]]; then
   install_missing python3:python3
-  exec python3 -c 'import sys; sys.path.insert(0, "tests/hosts"); import run
+  exec python3 -c 'import sys; sys.path.insert(0, "tests/e2e/hosts"); import run
 print(*(run.GUEST_SCENARIOS if sys.argv[1] else run.SCENARIOS), sep="\n")' "$vm"
 fi
 ((EUID == 0)) || cannot "it takes root"
@@ -76,10 +76,10 @@ if [[ ${1:-} == --check ]]; then
   set -- --probe
   ASPEN_BINARIES=.
 fi
-source scripts/tested-build.sh
+source scripts/lib/tested-build.sh
 if [[ -n $vm ]]; then find_release_binaries; else find_binaries; fi
 
 scratch="$(mktemp -d "$CACHE/run-XXXXXX")"
 trap 'rm -rf --one-file-system "$scratch"' EXIT
-python3 tests/hosts/run.py --debian "$DEBIAN" --binaries "$ASPEN_BINARIES" --units nixos --scratch "$scratch" \
+python3 tests/e2e/hosts/run.py --debian "$DEBIAN" --binaries "$ASPEN_BINARIES" --units nixos --scratch "$scratch" \
   --logs "${ASPEN_HOSTS_LOGS:-$CACHE/logs}" ${vm:+"$vm"} "$@"

@@ -1,4 +1,4 @@
-"""The scenario of scripts/kubernetes-at-size.sh.
+"""The scenario of tests/e2e/kubernetes-at-size/run.sh.
 
 The first API server creates one object of each kind, which is then cloned in the store, because that takes a fraction
 of the CPU time. Later API servers find these objects, and nothing else of their predecessor.
@@ -235,7 +235,7 @@ def play(options: argparse.Namespace) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(prog="scripts/kubernetes-at-size.sh")
+    parser = argparse.ArgumentParser(prog="tests/e2e/kubernetes-at-size/run.sh")
     parser.add_argument("--api-server", action="append", required=True)
     parser.add_argument("--store", action="append", required=True, choices=["aspen", "etcd"])
     parser.add_argument("--size", default="full", choices=SIZES)

@@ -3,7 +3,7 @@
 # leader and the API server, times the API server's restart, and checks every object and every acknowledged update.
 # It does so on Aspen and on etcd, and fails if the API server is ready later on Aspen.
 #
-#   scripts/kubernetes-at-size.sh [OPTION...]
+#   tests/e2e/kubernetes-at-size/run.sh [OPTION...]
 #
 #   --kubernetes VERSION    a version such as 1.34, or the path of kube-apiserver; repeatable [default: 1.34 and 1.23]
 #   --store aspen|etcd      repeatable; times are compared only if both run [default: both]
@@ -15,9 +15,9 @@
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 versions=() stores=() arguments=()
 while (($# > 0)); do
@@ -27,7 +27,7 @@ while (($# > 0)); do
     *:--store) stores+=("$2") && shift 2 && continue ;;
     *:--size | *:--restarts) arguments+=("$1" "$2") && shift 2 && continue ;;
   esac
-  echo "usage: scripts/kubernetes-at-size.sh [--kubernetes VERSION] [--store aspen|etcd] [--size full|small] [--restarts COUNT]" >&2
+  echo "usage: tests/e2e/kubernetes-at-size/run.sh [--kubernetes VERSION] [--store aspen|etcd] [--size full|small] [--restarts COUNT]" >&2
   exit 2
 done
 ((${#versions[@]} > 0)) || versions=("$KUBERNETES_VERSION" "$KUBERNETES_OLD_VERSION")
@@ -47,4 +47,4 @@ for store in "${stores[@]}"; do
   arguments+=(--store "$store")
 done
 find_release_binaries
-run_scenario tests/kubernetes/at_size.py "${arguments[@]}"
+run_scenario tests/e2e/kubernetes-at-size/run.py "${arguments[@]}"

@@ -1,4 +1,4 @@
-"""The scenario of scripts/kubernetes-moving.sh.
+"""The scenario of tests/e2e/kubernetes-moving/run.sh.
 
 The API server reaches its store through `etcd gateway`, a TCP proxy. Stopping that proxy stops all writes, and starting
 it with other endpoints completes a move. So the API server, the controller manager and `kubectl get --watch` are the

@@ -1,4 +1,4 @@
-"""The scenario of scripts/kubernetes-quorum.sh.
+"""The scenario of tests/e2e/kubernetes-quorum/run.sh.
 
 A member is one of three addresses. A node that joins takes the address of the one that it replaces, so the API server's
 list of endpoints stays right. The command that asks for a promotion or a transfer is killed, and never repeated.

@@ -2,18 +2,18 @@
 # Runs a Kubernetes API server on three nodes with four threads each, while joins and leadership transfers are interrupted
 # and one voter then stays dead. The other two must serve without an operator, and hold every acknowledged object.
 #
-#   scripts/kubernetes-quorum.sh
+#   tests/e2e/kubernetes-quorum/run.sh
 #
 # Needs root or user namespaces. Kubernetes is taken from the PATH, or is installed by micromamba in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
-(($# == 0)) || { echo "usage: scripts/kubernetes-quorum.sh" >&2; exit 2; }
+(($# == 0)) || { echo "usage: tests/e2e/kubernetes-quorum/run.sh" >&2; exit 2; }
 said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
 said="$(isolated true 2>&1)" || cannot "$said"
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
-run_scenario tests/kubernetes/quorum.py
+run_scenario tests/e2e/kubernetes-quorum/run.py

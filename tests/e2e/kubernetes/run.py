@@ -1,4 +1,4 @@
-"""The scenario of scripts/test-kubernetes.sh. No kubelet runs, so pods are created and stay pending."""
+"""The scenario of tests/e2e/kubernetes/run.sh. No kubelet runs, so pods are created and stay pending."""
 
 import json
 import os

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
 # Runs a Kubernetes API server and a controller manager on three nodes of Aspen, and uses them with kubectl while nodes
-# are killed. Then it runs the small form of scripts/kubernetes-at-size.sh, with this API server and with an old one.
+# are killed. Then it runs the small form of tests/e2e/kubernetes-at-size/run.sh, with this API server and with an old one.
 #
-#   scripts/test-kubernetes.sh              runs the test
-#   scripts/test-kubernetes.sh --check      only finds out whether it can run here
-#   scripts/test-kubernetes.sh --prepare    only installs what it needs
+#   tests/e2e/kubernetes/run.sh              runs the test
+#   tests/e2e/kubernetes/run.sh --check      only finds out whether it can run here
+#   tests/e2e/kubernetes/run.sh --prepare    only installs what it needs
 #
 # Needs root or user namespaces. Kubernetes is taken from the PATH, or is installed by micromamba in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
-[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: scripts/test-kubernetes.sh [--check | --prepare]" >&2; exit 2; }
+[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/kubernetes/run.sh [--check | --prepare]" >&2; exit 2; }
 said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
 said="$(isolated true 2>&1)" || cannot "$said"
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
@@ -26,7 +26,7 @@ if [[ $* == --prepare ]]; then
 fi
 
 find_binaries
-run_scenario tests/kubernetes/run.py
+run_scenario tests/e2e/kubernetes/run.py
 
 prepare_grpc_scenario
 servers=(--api-server "$(command -v kube-apiserver)")
@@ -35,4 +35,4 @@ if old="$(find_api_server "$KUBERNETES_OLD_VERSION")"; then
 else
   echo "skip  Kubernetes $KUBERNETES_OLD_VERSION: micromamba is missing, or cannot install it"
 fi
-run_scenario tests/kubernetes/at_size.py --size small --store aspen --restarts 1 "${servers[@]}"
+run_scenario tests/e2e/kubernetes-at-size/run.py --size small --store aspen --restarts 1 "${servers[@]}"

@@ -1,4 +1,4 @@
-"""The scenario of scripts/migrate-cluster.sh. Its arguments are the aspen-node of 9a7cb37 and the number of keys."""
+"""The scenario of tests/e2e/migration/run.sh. Its arguments are the aspen-node of 9a7cb37 and the number of keys."""
 
 import json
 import os

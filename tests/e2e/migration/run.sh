@@ -3,9 +3,9 @@
 # build on their data directories. It checks every acknowledged write on every member, and that the members agree, and
 # prints the time and the peak memory of the migration.
 #
-#   scripts/migrate-cluster.sh                 with a million keys; it builds 9a7cb37 from git's history
-#   scripts/migrate-cluster.sh --keys COUNT    with another number of keys
-#   scripts/migrate-cluster.sh DIRECTORY       from the aspen-node in this directory
+#   tests/e2e/migration/run.sh                 with a million keys; it builds 9a7cb37 from git's history
+#   tests/e2e/migration/run.sh --keys COUNT    with another number of keys
+#   tests/e2e/migration/run.sh DIRECTORY       from the aspen-node in this directory
 #
 # Needs root or user namespaces. ASPEN_BINARIES is a directory with the aspen-node and aspen to upgrade to; without it
 # they are built with the profile release.
@@ -18,16 +18,16 @@ if [[ ${1:-} == --keys && $# -gt 1 ]]; then
 fi
 from="${1:-9a7cb37}"
 if (($# > 1)) || [[ $from == -* || ! $keys =~ ^[1-9][0-9]*$ ]]; then
-  echo "usage: scripts/migrate-cluster.sh [--keys COUNT] [DIRECTORY]" >&2
+  echo "usage: tests/e2e/migration/run.sh [--keys COUNT] [DIRECTORY]" >&2
   exit 2
 fi
 [[ ! -d $from ]] || from="$(realpath "$from")"
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
-source scripts/earlier-release.sh
+source scripts/lib/isolated.sh
+source scripts/lib/earlier-release.sh
 
 prepare_grpc_scenario
 old="$(find_earlier_release "$from")"
 find_release_binaries
-run_scenario tests/upgrade/migrate.py "$old" "$keys"
+run_scenario tests/e2e/migration/run.py "$old" "$keys"

@@ -1,4 +1,4 @@
-"""Checks the dashboard, the alerts and the documented metrics against real nodes. scripts/check-monitoring.sh runs it."""
+"""Checks the dashboard, the alerts and the documented metrics against real nodes. tests/e2e/monitoring/run.sh runs it."""
 
 import contextlib
 import json
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from servers import Cluster, Prometheus, run, wait_until_none
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "nixos/monitoring"
 
 # A name with its matchers that is no function call. Keywords of PromQL look the same.

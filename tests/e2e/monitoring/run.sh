@@ -4,10 +4,10 @@
 # ASPEN_BINARIES names a directory with aspen-node and aspen; without it they are built.
 # With --prepare it only installs what it needs.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/debian.sh
-source scripts/tested-build.sh
+source scripts/lib/debian.sh
+source scripts/lib/tested-build.sh
 # The package recommends exporters and hardware tools, which are not needed here.
 if ! command -v prometheus >/dev/null && command -v apt-get >/dev/null && [[ $(id -u) == 0 ]]; then
   (install_quietly --no-install-recommends prometheus >/dev/null)
@@ -18,4 +18,4 @@ find_binaries
 
 promtool check rules --lint-fatal nixos/monitoring/alerts.yml
 promtool test rules nixos/monitoring/alerts.test.yml
-PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/support/python" python3 -B tests/monitoring/check.py
+PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/e2e/support" python3 -B tests/e2e/monitoring/check.py

@@ -11,37 +11,13 @@ The test itself runs on the client.
 import os
 
 from host import Host
+from routers import ROUTER_RULES, add_switch, plug
 
 PUBLIC_HOST = "203.0.113.9"
 VOTERS_ROUTER = "203.0.113.1"
 CLIENT_ROUTER = "203.0.113.2"
 VOTERS = {1: "10.1.0.1", 2: "10.1.0.2", 3: "10.1.0.3"}
 CLIENT = "10.2.0.1"
-
-# Each flow gets a random port, which is the hardest kind of NAT to traverse.
-ROUTER_RULES = """
-table ip router {
-  chain postrouting { type nat hook postrouting priority srcnat; oifname uplink masquerade fully-random; }
-  chain input { type filter hook input priority filter; policy drop; }
-  chain forward {
-    type filter hook forward priority filter; policy drop;
-    iifname switch accept
-    ct state established,related accept
-  }
-}
-"""
-
-
-def add_switch(host: Host, address: str) -> None:
-    host.run("ip link add switch up type bridge")
-    host.run(f"ip address add {address}/24 dev switch")
-
-
-def plug(host: Host, address: str, upstream: Host, gateway: str) -> None:
-    upstream.run(f"ip link add port{host.pid} up master switch type veth peer name uplink netns {host.pid}")
-    host.run(f"ip address add {address}/24 dev uplink")
-    host.run("ip link set uplink up")
-    host.run(f"ip route add default via {gateway}")
 
 
 def reaches(host: Host, address: str, timeout_s: float = 0.5) -> bool:

@@ -1,4 +1,4 @@
-"""The scenario of scripts/test-nat.sh, which runs it in new namespaces."""
+"""The scenario of tests/e2e/nat/run.sh, which runs it in new namespaces."""
 
 import itertools
 import json

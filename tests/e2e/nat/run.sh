@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
 # Uses a cluster behind one NAT from a client behind another, through `aspen connect`: etcdctl and a Kubernetes API server
-# write and watch while the leader is killed, and then the client is revoked. tests/nat/network.py draws the network.
-# Before that, tests/nat/sites.py runs clusters whose members are at different sites.
+# write and watch while the leader is killed, and then the client is revoked. tests/e2e/nat/network.py draws the network.
+# Before that, tests/e2e/sites/run.py runs clusters whose members are at different sites.
 #
-#   scripts/test-nat.sh            runs the test
-#   scripts/test-nat.sh --check    only finds out whether it can run here
+#   tests/e2e/nat/run.sh            runs the test
+#   tests/e2e/nat/run.sh --check    only finds out whether it can run here
 #
 # Needs root or user namespaces; on Debian, as root, it installs what is missing. kube-apiserver is taken from
 # the PATH, or is installed by micromamba in the target directory; without it that part is skipped.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
-[[ $* == "" || $* == --check ]] || { echo "usage: scripts/test-nat.sh [--check]" >&2; exit 2; }
+[[ $* == "" || $* == --check ]] || { echo "usage: tests/e2e/nat/run.sh [--check]" >&2; exit 2; }
 said="$(install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux etcdctl:etcd-client \
   curl:curl openssl:openssl 2>&1)" || cannot "$said"
 said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge; echo 1 >/proc/sys/net/ipv4/ip_forward
@@ -23,6 +23,6 @@ said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge; echo 1 
   cannot "$said"
 [[ $* != --check ]] || exit 0
 
-run_scenario tests/nat/sites.py
+run_scenario tests/e2e/sites/run.py
 find_kubernetes || true
-run_scenario tests/nat/run.py
+run_scenario tests/e2e/nat/run.py

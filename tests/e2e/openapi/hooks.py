@@ -1,4 +1,4 @@
-"""What scripts/test-openapi.sh adds to schemathesis."""
+"""What tests/e2e/openapi/run.sh adds to schemathesis."""
 
 import schemathesis
 

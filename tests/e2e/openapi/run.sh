@@ -1,26 +1,26 @@
 #!/usr/bin/env bash
-# Tests the HTTP API against the OpenAPI description that the node serves. First tests/openapi/walk.py takes every
+# Tests the HTTP API against the OpenAPI description that the node serves. First tests/e2e/openapi/walk.py takes every
 # operation to a successful response. Then schemathesis sends generated requests, valid and invalid, from a fixed seed.
 # The nodes run in a network namespace that has only loopback.
 #
-#   scripts/test-openapi.sh              runs the test
-#   scripts/test-openapi.sh --prepare    only installs what it needs
+#   tests/e2e/openapi/run.sh              runs the test
+#   tests/e2e/openapi/run.sh --prepare    only installs what it needs
 #
-# schemathesis is installed in the target directory, in the version of tests/openapi/requirements.txt.
+# schemathesis is installed in the target directory, in the version of tests/e2e/openapi/requirements.txt.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
-source scripts/cluster.sh
+source scripts/lib/isolated.sh
+source scripts/lib/cluster.sh
 mix_threads=yes
 
 prepare() {
   local said
   said="$(install_missing curl:curl ip:iproute2 unshare:util-linux 2>&1)" || cannot "$said"
   said="$(isolated true 2>&1)" || cannot "$said"
-  use_python_env openapi tests/openapi/requirements.txt
+  use_python_env openapi tests/e2e/openapi/requirements.txt
 }
 
 is_listening() { [[ -s $(node_dir "$1")/endpoint ]] && curl -sf "http://$(http_addr "$1")/livez"; }
@@ -28,7 +28,7 @@ is_listening() { [[ -s $(node_dir "$1")/endpoint ]] && curl -sf "http://$(http_a
 # The first process of the namespaces. The nodes end with it.
 run_isolated() {
   (($$ == 1)) || fail "this changes the network that it runs in; run the script without arguments"
-  local tests=$PWD/tests/openapi node
+  local tests=$PWD/tests/e2e/openapi node
   work=$HOME base=4600
   cd "$work"
   ip link set lo up
@@ -59,14 +59,14 @@ case "$*" in
     # An empty environment keeps the user's proxies and settings away from the programs.
     if ! isolated env -i "PATH=$(realpath "$ASPEN_BINARIES"):$PATH" "HOME=$scratch" LANG=C.UTF-8 PYTHONHASHSEED=0 \
       "PYTHONPYCACHEPREFIX=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/pycache")" \
-      bash scripts/test-openapi.sh --isolated; then
+      bash tests/e2e/openapi/run.sh --isolated; then
       tail -n 15 "$scratch"/*.log >&2
       fail "FAIL  the API and src/api/openapi.json differ, or a request caused a server error"
     fi
     echo "PASS  the API matches its description"
     ;;
   *)
-    echo "usage: scripts/test-openapi.sh [--prepare]" >&2
+    echo "usage: tests/e2e/openapi/run.sh [--prepare]" >&2
     exit 2
     ;;
 esac

@@ -1,7 +1,7 @@
 """Takes every operation to a successful response, and checks each response against the description.
 
 Generated input rarely names a lease or a ticket that exists, and never a node that can join. Start this with
-scripts/test-openapi.sh. It leaves node 1 as the only member, so no generated request can take the quorum away.
+tests/e2e/openapi/run.sh. It leaves node 1 as the only member, so no generated request can take the quorum away.
 """
 
 import os
@@ -159,7 +159,7 @@ def main(url, second, third):
     backup(api)
     probes_and_files(api)
     missing = api.operations().keys() - api.succeeded.keys()
-    assert not missing, f"add a successful call of {sorted(missing)} to tests/openapi/walk.py"
+    assert not missing, f"add a successful call of {sorted(missing)} to tests/e2e/openapi/walk.py"
     token_and_cluster_id_are_checked_as_described(api)
     print(f"ok    all {len(api.succeeded)} operations have succeeded")
 

@@ -1,6 +1,6 @@
 """Installs the .deb and the archive on two fresh Debian hosts, and uses them as docs/install.md says.
 
-scripts/test-packages.sh passes a Debian root, a layer with the packages in /dist, and a scratch directory.
+tests/e2e/packages/run.sh passes a Debian root, a layer with the packages in /dist, and a scratch directory.
 """
 
 import contextlib

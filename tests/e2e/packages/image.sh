@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the image under Podman as the user nobody: image.sh IMAGE_FILE NEW_DIRECTORY
 #
-# scripts/test-packages.sh starts this in new mount, network and process namespaces, so nothing outlives it.
+# tests/e2e/packages/run.sh starts this in new mount, network and process namespaces, so nothing outlives it.
 set -Eeuo pipefail
-(($$ == 1)) || { echo 'this test needs namespaces of its own. Run scripts/test-packages.sh' >&2 && exit 2; }
+(($$ == 1)) || { echo 'this test needs namespaces of its own. Run tests/e2e/packages/run.sh' >&2 && exit 2; }
 
 WAIT_S=60
 ADDRESS=192.0.2.1

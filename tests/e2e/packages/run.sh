@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Verifies a release of scripts/release.sh, then installs and uses the packages for this machine's architecture.
 #
-#   scripts/test-packages.sh PUBLIC_KEY_FILE [DIR]
+#   tests/e2e/packages/run.sh PUBLIC_KEY_FILE [DIR]
 #
 # DIR defaults to target/dist. The .deb and the archive go onto fresh Debian hosts with systemd, those of
-# scripts/test-hosts.sh. The image runs under Podman as the user nobody. The script needs root on Debian or Ubuntu,
+# tests/e2e/hosts/run.sh. The image runs under Podman as the user nobody. The script needs root on Debian or Ubuntu,
 # and installs missing tools.
 set -euo pipefail
 
@@ -18,10 +18,10 @@ PART_TIMEOUT_S=600
 
 key="$(realpath -e "${1:?name the file with the public key of minisign}")"
 dist="${2:+$(realpath -e "$2")}"
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 dist="${dist:-$(realpath -e "${CARGO_TARGET_DIR:-target}/dist")}"
 ((EUID == 0)) || stop 'booting hosts needs root. Run this with sudo'
-source scripts/debian.sh
+source scripts/lib/debian.sh
 install_missing minisign:minisign podman:podman runc:runc newuidmap:uidmap dnsmasq:dnsmasq-base curl:curl jq:jq
 
 minisign -Vq -p "$key" -m "$dist/SHA256SUMS" || stop "SHA256SUMS has no valid signature of $key"
@@ -38,15 +38,15 @@ jq --exit-status '[.components[].name] as $names
   "$dist"/aspen-*-"$arch"-linux.cdx.json >/dev/null || stop 'the SBOM lacks linked code, or lists code that is not linked'
 echo 'ok    the SBOM lists linked code, and no crates of tests, macros or build scripts'
 
-debian="$(scripts/test-hosts.sh --root)"
+debian="$(tests/e2e/hosts/run.sh --root)"
 scratch="$(mktemp -d)"
 trap 'rm -rf --one-file-system "$scratch"' EXIT
 chmod 755 "$scratch"
 mkdir -p "$scratch/layer/dist"
 cp "$dist"/aspen_*_"$(dpkg --print-architecture)".deb "$scratch/layer/dist/aspen.deb"
 cp "$dist"/aspen-*-"$arch"-linux.tar.gz "$scratch/layer/dist/aspen.tar.gz"
-PYTHONPATH=tests/hosts timeout --foreground --signal=INT $PART_TIMEOUT_S \
-  python3 tests/packages/hosts.py "$debian" "$scratch/layer" "$scratch"
+PYTHONPATH=tests/e2e/hosts timeout --foreground --signal=INT $PART_TIMEOUT_S \
+  python3 tests/e2e/packages/hosts.py "$debian" "$scratch/layer" "$scratch"
 timeout --foreground --signal=KILL $PART_TIMEOUT_S unshare --mount --net --pid --mount-proc --kill-child \
-  bash tests/packages/image.sh "$dist"/aspen-*-"$arch"-linux.oci.tar "$scratch/image"
+  bash tests/e2e/packages/image.sh "$dist"/aspen-*-"$arch"-linux.oci.tar "$scratch/image"
 echo "PASS  in $SECONDS s"

@@ -1,4 +1,4 @@
-"""The scenario of scripts/test-s3.sh."""
+"""The scenario of tests/e2e/s3/run.sh."""
 
 import base64
 import json
@@ -21,7 +21,7 @@ from scenario import note, phase, run
 from servers import BUCKET, TLS_PORT, Proxy, Request, SeaweedFS, once
 from stores import Aspen
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 S3 = f"s3://{BUCKET}"
 OTHER_CLUSTER = "7ab6271e-ca92-46c2-865a-39464a5ce2dd"
 MIB = 1024 * 1024

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # Takes encrypted backups of three nodes into SeaweedFS and restores them, in a network that has only loopback.
 #
-#   scripts/test-s3.sh               runs the test
-#   scripts/test-s3.sh --large MIB   backs up that much data through a store that stalls, and checks the command's memory
-#   scripts/test-s3.sh --check       only finds out whether it can run here
-#   scripts/test-s3.sh --prepare     only installs what it needs
+#   tests/e2e/s3/run.sh               runs the test
+#   tests/e2e/s3/run.sh --large MIB   backs up that much data through a store that stalls, and checks the command's memory
+#   tests/e2e/s3/run.sh --check       only finds out whether it can run here
+#   tests/e2e/s3/run.sh --prepare     only installs what it needs
 #
 # Needs root or user namespaces. SeaweedFS is taken from the PATH, or is installed by micromamba in the target directory.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 SEAWEEDFS_VERSION=4.18
 # A slow registry must not take the time of the tests.
@@ -30,7 +30,7 @@ find_seaweedfs() {
 }
 
 if [[ ! $* =~ ^(|--check|--prepare|--large\ [0-9]+)$ ]]; then
-  echo "usage: scripts/test-s3.sh [--large MIB | --check | --prepare]" >&2
+  echo "usage: tests/e2e/s3/run.sh [--large MIB | --check | --prepare]" >&2
   exit 2
 fi
 needed=(python3:python3 ip:iproute2 unshare:util-linux openssl:openssl age:age)
@@ -39,4 +39,4 @@ said="$(isolated true 2>&1)" || cannot "$said"
 find_seaweedfs || cannot "it needs weed, or micromamba to install SeaweedFS"
 [[ $* != --check && $* != --prepare ]] || exit 0
 
-run_scenario tests/s3/run.py "$@"
+run_scenario tests/e2e/s3/run.py "$@"

@@ -1,4 +1,4 @@
-"""Clusters across sites, for scripts/test-nat.sh: behind ordinary routers, behind symmetric ones, and with host names.
+"""Clusters across sites: behind ordinary routers, behind symmetric ones, and with host names.
 
 Each site is a public host, or a host behind a router of its own. The test's own namespace is the switch between them.
 Arguments select scenarios by the names of their functions.
@@ -14,14 +14,11 @@ import time
 from pathlib import Path
 
 from host import Host, Program, wait_for
-from network import ROUTER_RULES, add_switch, plug
+from routers import GATEWAY, ORDINARY, SYMMETRIC, add_switch, plug
 from scenario import note, phase, run
 from stores import write_settings
 
-GATEWAY = "203.0.113.254"
 ADDRESSES = map(str, ipaddress.ip_network("203.0.113.0/24").hosts())
-# An ordinary router keeps a socket's port for all destinations.
-ORDINARY, SYMMETRIC = ROUTER_RULES.replace(" fully-random", ""), ROUTER_RULES
 # Several times what docs/operating/network.md promises, because the machine may be busy.
 FAILOVER_MAX_S = 30
 

@@ -1,4 +1,4 @@
-"""The scenario of scripts/measure-sizes.sh. Replies are checked after the clock has stopped."""
+"""The scenario of tests/e2e/sizes/run.sh. Replies are checked after the clock has stopped."""
 
 import argparse
 import base64
@@ -286,7 +286,7 @@ def play(options: argparse.Namespace) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(prog="scripts/measure-sizes.sh")
+    parser = argparse.ArgumentParser(prog="tests/e2e/sizes/run.sh")
     parser.add_argument("--scale", type=float, default=1.0, metavar="FACTOR", help="multiplies the numbers of keys")
     parser.add_argument("--store", default="aspen", choices=["aspen", "etcd"])
     parser.add_argument("phases", nargs="*", metavar="PHASE", help=", ".join(PHASES))

@@ -2,7 +2,7 @@
 # Measures real nodes at the largest sizes that Aspen is meant to serve. Each phase has a new cluster. It fails on a
 # wrong result, and in the first four phases if a node's peak memory (VmHWM) exceeds 700 MB.
 #
-#   scripts/measure-sizes.sh [--scale FACTOR] [--store aspen|etcd] [PHASE...]
+#   tests/e2e/sizes/run.sh [--scale FACTOR] [--store aspen|etcd] [PHASE...]
 #
 #   updates    4,096 Kubernetes-style updates in flight while commits are held up for 2 s
 #   lists      32 lists of 100 MB at once, and the latency of small requests beside them
@@ -18,11 +18,11 @@
 # directory with aspen-node and aspen; without it they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 prepare_grpc_scenario
 [[ $* != *etcd* ]] || install_missing etcd:etcd-server
 find_release_binaries
-run_scenario tests/sizes/run.py "$@"
+run_scenario tests/e2e/sizes/run.py "$@"

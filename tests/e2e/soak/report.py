@@ -1,4 +1,4 @@
-"""Prints the samples of scripts/soak.sh as Markdown tables, and finds growth in them."""
+"""Prints the samples of tests/e2e/soak/run.sh as Markdown tables, and finds growth in them."""
 
 import argparse
 import csv

@@ -173,7 +173,7 @@ def absolute(text: str) -> Path:
 
 if __name__ == "__main__":
     formatter = argparse.ArgumentDefaultsHelpFormatter
-    parser = argparse.ArgumentParser("scripts/soak.sh", None, __doc__, formatter_class=formatter)
+    parser = argparse.ArgumentParser("tests/e2e/soak/run.sh", None, __doc__, formatter_class=formatter)
     parser.add_argument("--minutes", type=positive, default=120, help="the length of the run")
     parser.add_argument("--samples", type=absolute, help="a new CSV file, to which each sample is appended at once")
     parser.add_argument("--logs", type=absolute, help="a directory to copy all logs to")

@@ -3,8 +3,8 @@
 # memory, descriptors and disk space for each tenth of the run. Elections and failed requests are only counted. It fails
 # if a voter exits, misses an acknowledged write, or uses more in the last quarter than in the second.
 #
-#   scripts/soak.sh [--minutes N] [--samples FILE] [--logs DIRECTORY] [--flood PROGRAM]    --help lists the rates too
-#   python3 tests/soak/report.py FILE                                                      prints the tables of a run
+#   tests/e2e/soak/run.sh [--minutes N] [--samples FILE] [--logs DIRECTORY] [--flood PROGRAM]    --help lists the rates too
+#   python3 tests/e2e/soak/report.py FILE                                                      prints the tables of a run
 #
 # Ctrl-C, or SIGINT to the process group, ends the run early and prints the tables.
 #
@@ -12,10 +12,10 @@
 # aspen; without it they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
+source scripts/lib/isolated.sh
 
 prepare_grpc_scenario
 find_release_binaries
-run_scenario tests/soak/run.py "$@"
+run_scenario tests/e2e/soak/run.py "$@"

@@ -1,4 +1,4 @@
-"""Runs a scenario in the namespaces of scripts/isolated.sh, and prints a line for each of its phases."""
+"""Runs a scenario in the namespaces of scripts/lib/isolated.sh, and prints a line for each of its phases."""
 
 import contextlib
 import os
@@ -35,7 +35,7 @@ def print_logs() -> None:
 def run(play) -> None:
     # The kernel ends all processes of a namespace with its first one. Nothing else here cleans up.
     if os.getpid() != 1:
-        sys.exit("this changes the network that it runs in; start it by its script in scripts/")
+        sys.exit("this changes the network that it runs in; start it by its run.sh")
     os.chdir(Path.home())
     try:
         play()

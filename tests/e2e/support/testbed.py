@@ -11,8 +11,7 @@ import subprocess
 from dataclasses import dataclass, replace
 
 from host import PATIENCE_S, Host, Program, wait_for
-from network import add_switch, plug
-from sites import GATEWAY, ORDINARY
+from routers import GATEWAY, ORDINARY, add_switch, plug
 
 # The packets that may wait for `site-links`. A sender's bursts must not overflow this instead of the link's queue.
 INTERFACE_QUEUE_PACKETS = 10_000

@@ -1,4 +1,4 @@
-"""The scenario of scripts/rolling-upgrade.sh. Its argument is the aspen-node of the earlier release."""
+"""The scenario of tests/e2e/upgrade/run.sh. Its argument is the aspen-node of the earlier release."""
 
 import os
 import sys

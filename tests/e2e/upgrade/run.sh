@@ -3,9 +3,9 @@
 # that no acknowledged write is lost, that watches see each write once, that the members agree, and that the cluster's
 # version rises only when all of them are upgraded.
 #
-#   scripts/rolling-upgrade.sh              from e7f28e7, which it builds from git's history in the target directory
-#   scripts/rolling-upgrade.sh COMMIT       from another commit or tag
-#   scripts/rolling-upgrade.sh DIRECTORY    from the aspen-node in this directory
+#   tests/e2e/upgrade/run.sh              from e7f28e7, which it builds from git's history in the target directory
+#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag
+#   tests/e2e/upgrade/run.sh DIRECTORY    from the aspen-node in this directory
 #
 # Needs root or user namespaces. ASPEN_BINARIES is a directory with the aspen-node and aspen to upgrade to; without it
 # they are built with the profile release.
@@ -13,16 +13,16 @@
 set -euo pipefail
 from="${1:-e7f28e7}"
 [[ ! -d $from ]] || from="$(realpath "$from")"
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/isolated.sh
-source scripts/earlier-release.sh
+source scripts/lib/isolated.sh
+source scripts/lib/earlier-release.sh
 
 if (($# > 1)) || [[ $from == -* ]]; then
-  echo "usage: scripts/rolling-upgrade.sh [COMMIT | DIRECTORY]" >&2
+  echo "usage: tests/e2e/upgrade/run.sh [COMMIT | DIRECTORY]" >&2
   exit 2
 fi
 prepare_grpc_scenario
 old="$(find_earlier_release "$from")"
 find_release_binaries
-run_scenario tests/upgrade/run.py "$old"
+run_scenario tests/e2e/upgrade/run.py "$old"

@@ -1,4 +1,4 @@
-//! The clients at one site, for Aspen and etcd alike. The scenarios in `tests/nat` run it, and read its lines of JSON.
+//! The clients at one site, for Aspen and etcd alike. The scenarios in `tests/e2e/across-sites` run it, and read its lines of JSON.
 
 use std::time::{Duration, Instant, SystemTime};
 

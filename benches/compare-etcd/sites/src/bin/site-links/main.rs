@@ -1,4 +1,4 @@
-//! The links between sites, for kernels without netem. `tests/nat/testbed.py` runs it.
+//! The links between sites, for kernels without netem. `tests/e2e/support/testbed.py` runs it.
 //!
 //! It creates the interfaces `site1` to `siteN`, which the caller moves into the sites' namespaces, and prints an
 //! empty line. It delivers an IPv4 packet to the site whose number is the last byte of the destination address.
