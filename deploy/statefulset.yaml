@@ -76,7 +76,7 @@ spec:
                     app.kubernetes.io/name: aspen
       containers:
         - name: aspen
-          image: localhost/aspen:0.1.0
+          image: localhost/aspen:0.1.3
           args:
             - --initial-cluster=aspen-0.aspen-peers,aspen-1.aspen-peers,aspen-2.aspen-peers
             - --http-addr=0.0.0.0:4600
