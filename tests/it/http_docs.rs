@@ -1,5 +1,5 @@
-//! Checks the documentation of the HTTP API against a node: the examples of docs/http-api.md, which run in order,
-//! and the routes of the OpenAPI description.
+//! Checks the documentation of the HTTP API against a node: the examples of docs/http-api.md and docs/http-admin.md,
+//! which run in order on one node, and the routes of the OpenAPI description.
 
 mod openapi;
 
@@ -92,11 +92,15 @@ pub fn replay(document: &str) -> Vec<(Example, String)> {
 
 #[test]
 fn every_example_of_the_http_documentation_gives_the_reply_that_it_shows() {
-    for (example, reply) in replay(include_str!("../../docs/http-api.md")) {
+    let keys = include_str!("../../docs/http-api.md");
+    for (example, reply) in replay(&[keys, include_str!("../../docs/http-admin.md")].concat()) {
+        let (page, line) = match example.line.saturating_sub(keys.lines().count()) {
+            0 => ("http-api", example.line),
+            line => ("http-admin", line),
+        };
         assert!(
             matches(example.reply.trim_end(), &reply),
-            "docs/http-api.md, line {}:\n$ {}\ndocumented: {}\nanswered:   {reply}",
-            example.line,
+            "docs/{page}.md, line {line}:\n$ {}\ndocumented: {}\nanswered:   {reply}",
             example.command,
             example.reply.trim_end(),
         );
