@@ -10,6 +10,7 @@ install_shared_files() {
   install -D -m 644 -t "$prefix/share/aspen/monitoring" nixos/monitoring/{dashboard.json,alerts.yml}
   install -D -m 644 -t "$prefix/share/doc/aspen" aspen.example.toml {README,CHANGELOG,SECURITY}.md LICENSE-{APACHE,MIT}
   install -D -m 644 -t "$prefix/share/doc/aspen/docs" docs/*.md
+  install -D -m 644 -t "$prefix/share/doc/aspen/docs/images" docs/images/*.png
   for folder in adr internals operating reference; do
     install -D -m 644 -t "$prefix/share/doc/aspen/docs/$folder" "docs/$folder"/*.md
   done

@@ -18,6 +18,7 @@ CONFIG = "/etc/aspen/aspen.toml"
 SHARED_FILES = """
     man/man1/aspen.1.gz man/man1/aspen-node.1.gz man/man1/aspen-put.1.gz fish/vendor_completions.d/aspen.fish
     aspen/monitoring/dashboard.json aspen/monitoring/alerts.yml doc/aspen/sbom.cdx.json doc/aspen/docs/install.md
+    doc/aspen/docs/images/console-cluster.png
 """.split()
 
 
