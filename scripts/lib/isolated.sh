@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Sourced by scripts: runs a scenario with real programs in namespaces of its own.
 
-source scripts/lib/debian.sh
+source scripts/lib/suite.sh
 source scripts/lib/python-env.sh
 source scripts/lib/tested-build.sh
 PATH+=:/usr/sbin:/sbin
@@ -12,11 +12,6 @@ KUBERNETES_VERSION=1.34
 KUBERNETES_OLD_VERSION=1.23
 # A slow registry must not take the time of the tests.
 KUBERNETES_INSTALL_TIMEOUT_S=180
-
-cannot() {
-  printf 'the test cannot run here: %s\n' "${1//$'\n'/ }" >&2
-  exit 77
-}
 
 # isolated COMMAND...: runs a command in new namespaces. Its networks and processes end with it, however it ends.
 isolated() {
@@ -59,10 +54,17 @@ find_api_server() {
 
 # prepare_grpc_scenario: installs what a scenario needs that uses tests/e2e/support/etcd_grpc.py.
 prepare_grpc_scenario() {
-  local said
-  said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
-  said="$(isolated true 2>&1)" || cannot "$said"
+  require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
+  require isolated true
   use_python_env grpc tests/e2e/support/requirements.txt
+}
+
+# prepare_routers: installs what a scenario needs that uses tests/e2e/support/routers.py.
+prepare_routers() {
+  require install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux etcdctl:etcd-client \
+    curl:curl openssl:openssl
+  require isolated sh -ec 'ip link add type veth; ip link add type bridge; echo 1 >/proc/sys/net/ipv4/ip_forward
+    nft "table ip t { chain c { type nat hook postrouting priority srcnat; ct state new masquerade; }; }"'
 }
 
 # run_scenario FILE ARGUMENT...: runs a Python scenario in a temporary home directory, with Aspen's programs on the PATH.

@@ -3,11 +3,15 @@
 
 source scripts/lib/isolated.sh
 
+require_testbed() {
+  require install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux curl:curl
+  require isolated ip tuntap add mode tun
+}
+
 # prepare_testbed: puts site-links and site-load on the PATH, and sets ASPEN_BINARIES. It builds what no variable names.
 prepare_testbed() {
-  local said target="${CARGO_TARGET_DIR:-$PWD/target}"
-  said="$(install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux curl:curl 2>&1)" || cannot "$said"
-  said="$(isolated ip tuntap add mode tun 2>&1)" || cannot "$said"
+  local target="${CARGO_TARGET_DIR:-$PWD/target}"
+  require_testbed
   mkdir -p "$target"
   if [[ -z ${TESTBED_BINARIES:-} ]]; then
     install_missing protoc:protobuf-compiler

@@ -25,8 +25,8 @@ find_postgres() {
 }
 
 case "${1:-}" in
-  changing-paths | catch-up) ;;
-  leaders)
+  changing-paths | catch-up | --check) ;;
+  leaders | --prepare)
     install_missing openssl:openssl
     find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
     find_postgres || { install_missing initdb:postgresql && find_postgres; }
@@ -37,5 +37,9 @@ case "${1:-}" in
     exit 2
     ;;
 esac
+if is_setup_only "$1"; then
+  require_testbed
+  exit
+fi
 prepare_testbed
 run_scenario "tests/e2e/across-sites/${1//-/_}.py" "${@:2}"

@@ -6,20 +6,21 @@
 #
 # Needs Chromium, its driver and Selenium from Debian; as root it installs them.
 # ASPEN_BINARIES is a directory with aspen-node and aspen; without it they are built with the profile dev.
-# Exit code: 0 passed, 1 failed, 2 wrong arguments or missing programs.
+# Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 the test cannot run here.
 set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
-[[ $* == "" || $* == --check ]] || { echo "usage: tests/e2e/console/run.sh [--check]" >&2; exit 2; }
+source scripts/lib/suite.sh
+
+[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/console/run.sh [--check | --prepare]" >&2; exit 2; }
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
 
-source scripts/lib/debian.sh
 # Chromium recommends much of a desktop.
 echo 'APT::Install-Recommends "false";' >"$scratch/apt.conf"
-APT_CONFIG="${APT_CONFIG:-$scratch/apt.conf}" install_missing chromium:chromium chromedriver:chromium-driver \
+APT_CONFIG="${APT_CONFIG:-$scratch/apt.conf}" require install_missing chromium:chromium chromedriver:chromium-driver \
   /usr/lib/python3/dist-packages/selenium:python3-selenium /usr/share/fonts/opentype/inter:fonts-inter
-[[ $* != --check ]] || exit 0
+exit_if_setup_only "$@"
 
 source scripts/lib/tested-build.sh
 find_binaries

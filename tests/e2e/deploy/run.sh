@@ -30,13 +30,14 @@ find_compose() {
   has_compose
 }
 
-[[ $* =~ ^(|--check|--faults)$ ]] || { echo "usage: tests/e2e/deploy/run.sh [--check | --faults]" >&2; exit 2; }
-said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl curl:curl 2>&1)" || cannot "$said"
-said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge' 2>&1)" || cannot "$said"
+[[ $* =~ ^(|--check|--prepare|--faults)$ ]] || { echo "usage: tests/e2e/deploy/run.sh [--check | --prepare | --faults]" >&2; exit 2; }
+require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl curl:curl
+require isolated sh -ec 'ip link add type veth; ip link add type bridge'
 find_compose || cannot "it needs docker-compose 2, or micromamba to install it"
 if [[ $* == --faults ]]; then
   run_scenario tests/e2e/deploy/faults.py
   exit
 fi
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
-[[ $* == --check ]] || run_scenario tests/e2e/deploy/run.py
+exit_if_setup_only "$@"
+run_scenario tests/e2e/deploy/run.py

@@ -22,12 +22,9 @@ if ((${#DOCUMENTS[@]} == 0)); then
   mapfile -t DOCUMENTS < <(grep -rl --include='*.md' --exclude=http-api.md '^```console' README.md docs | sort)
 fi
 
-for tool in python3 curl; do
-  command -v "$tool" >/dev/null || {
-    printf 'FAIL  %s is missing: install it\n' "$tool" >&2
-    exit 1
-  }
-done
+source scripts/lib/suite.sh
+install_missing python3:python3 curl:curl
+exit_if_setup_only "$@"
 
 source scripts/lib/tested-build.sh
 find_binaries

@@ -19,14 +19,15 @@ ETCD_CLIENT_VERSION=0.21.1
 # Versions of the Python suites, and of all that they need.
 REQUIREMENTS=tests/e2e/etcd-clients/requirements.txt
 
-source scripts/lib/debian.sh
+source scripts/lib/suite.sh
 source scripts/lib/tested-build.sh
 # protoc reads the messages of libprotobuf-dev when etcd-client is built.
 install_missing cc:gcc patch:patch python3:python3 etcdctl:etcd-client protoc:protobuf-compiler \
   /usr/include/google/protobuf/struct.proto:libprotobuf-dev
 # Python makes environments with this module, which Debian has in a package of its own.
 python3 -c 'import ensurepip' 2>/dev/null || install_missing ensurepip:python3-venv
-[[ $* == --prepare ]] || find_binaries
+[[ $* != --check ]] || exit 0
+is_setup_only "$@" || find_binaries
 
 mkdir -p "${CARGO_TARGET_DIR:-target}/etcd-clients"
 suites="$(cd "${CARGO_TARGET_DIR:-target}/etcd-clients" && pwd)"
@@ -70,7 +71,7 @@ fi
 
 export CARGO_TARGET_DIR="$suites/target" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
 cargo test --quiet --locked --no-run --manifest-path "$suites/etcd-client/Cargo.toml" --test client --test namespace
-[[ $* != --prepare ]] || exit 0
+exit_if_setup_only "$@"
 
 PATH="$(realpath "$ASPEN_BINARIES"):$PATH" PYTHONPATH="$PWD/tests/e2e/support" \
   exec "$python" -B tests/e2e/etcd-clients/run.py --suites "$suites" "$@"

@@ -25,11 +25,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 SUITE=bookworm
 PACKAGES=systemd,systemd-sysv,dbus,iproute2,nftables,procps,curl,udev,libnss-myhostname,libfaketime
 
-cannot() {
-  printf 'hosts cannot be run here: %s\n' "$1" >&2
-  exit 77
-}
-
 vm=
 TOOLS=(python3:python3 mmdebstrap:mmdebstrap ip:iproute2 nsenter:util-linux)
 if [[ ${1:-} == --vm ]]; then
@@ -41,7 +36,7 @@ else
   TOOLS+=(systemd-nspawn:systemd-container)
 fi
 
-source scripts/lib/debian.sh
+source scripts/lib/suite.sh
 if [[ ${1:-} == --list ]]; then
   install_missing python3:python3
   exec python3 -c 'import sys; sys.path.insert(0, "tests/e2e/hosts"); import run
@@ -49,7 +44,7 @@ print(*(run.GUEST_SCENARIOS if sys.argv[1] else run.SCENARIOS), sep="\n")' "$vm"
 fi
 ((EUID == 0)) || cannot "it takes root"
 [[ -z $vm || $(uname -m) == x86_64 ]] || cannot "--vm needs an x86-64 machine"
-install_missing "${TOOLS[@]}"
+require install_missing "${TOOLS[@]}"
 for tool in "${TOOLS[@]%%:*}"; do
   command -v "$tool" >/dev/null || cannot "$tool is missing"
 done
@@ -70,6 +65,7 @@ if [[ ! -d $DEBIAN ]]; then
   trap - EXIT
 fi
 
+[[ ${1:-} != --prepare ]] || exit 0
 [[ ${1:-} != --root ]] || exec echo "$DEBIAN"
 if [[ ${1:-} == --check ]]; then
   # A host that boots: containers often have the tools, and not the rights.

@@ -20,7 +20,7 @@ cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 source scripts/lib/isolated.sh
 
 versions=() stores=() arguments=()
-while (($# > 0)); do
+while (($# > 0)) && ! is_setup_only "$@"; do
   case $#:$1 in
     1:*) ;;
     *:--kubernetes) versions+=("$2") && shift 2 && continue ;;
@@ -46,5 +46,6 @@ for store in "${stores[@]}"; do
   [[ $store != etcd ]] || install_missing etcd:etcd-server
   arguments+=(--store "$store")
 done
+exit_if_setup_only "$@"
 find_release_binaries
 run_scenario tests/e2e/kubernetes-at-size/run.py "${arguments[@]}"

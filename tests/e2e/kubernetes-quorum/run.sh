@@ -12,8 +12,9 @@ cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 
 source scripts/lib/isolated.sh
 
-(($# == 0)) || { echo "usage: tests/e2e/kubernetes-quorum/run.sh" >&2; exit 2; }
-said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
-said="$(isolated true 2>&1)" || cannot "$said"
+[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/kubernetes-quorum/run.sh [--check | --prepare]" >&2; exit 2; }
+require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
+require isolated true
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
+exit_if_setup_only "$@"
 run_scenario tests/e2e/kubernetes-quorum/run.py

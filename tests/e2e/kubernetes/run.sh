@@ -15,8 +15,8 @@ cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
 source scripts/lib/isolated.sh
 
 [[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/kubernetes/run.sh [--check | --prepare]" >&2; exit 2; }
-said="$(install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl 2>&1)" || cannot "$said"
-said="$(isolated true 2>&1)" || cannot "$said"
+require install_missing python3:python3 ip:iproute2 unshare:util-linux openssl:openssl
+require isolated true
 find_kubernetes || cannot "it needs kube-apiserver, kube-controller-manager and kubectl, or micromamba to install them"
 [[ $* != --check ]] || exit 0
 if [[ $* == --prepare ]]; then

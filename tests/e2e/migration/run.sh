@@ -17,7 +17,7 @@ if [[ ${1:-} == --keys && $# -gt 1 ]]; then
   shift 2
 fi
 from="${1:-9a7cb37}"
-if (($# > 1)) || [[ $from == -* || ! $keys =~ ^[1-9][0-9]*$ ]]; then
+if (($# > 1)) || [[ ($from == -* && ! $from =~ ^--(check|prepare)$) || ! $keys =~ ^[1-9][0-9]*$ ]]; then
   echo "usage: tests/e2e/migration/run.sh [--keys COUNT] [DIRECTORY]" >&2
   exit 2
 fi
@@ -28,6 +28,7 @@ source scripts/lib/isolated.sh
 source scripts/lib/earlier-release.sh
 
 prepare_grpc_scenario
+exit_if_setup_only "$@"
 old="$(find_earlier_release "$from")"
 find_release_binaries
 run_scenario tests/e2e/migration/run.py "$old" "$keys"

@@ -6,14 +6,14 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
-source scripts/lib/debian.sh
+source scripts/lib/suite.sh
 source scripts/lib/tested-build.sh
 # The package recommends exporters and hardware tools, which are not needed here.
 if ! command -v prometheus >/dev/null && command -v apt-get >/dev/null && [[ $(id -u) == 0 ]]; then
   (install_quietly --no-install-recommends prometheus >/dev/null)
 fi
 install_missing prometheus:prometheus promtool:prometheus openssl:openssl python3:python3
-[[ $* != --prepare ]] || exit 0
+exit_if_setup_only "$@"
 find_binaries
 
 promtool check rules --lint-fatal nixos/monitoring/alerts.yml

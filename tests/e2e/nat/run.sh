@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Uses a cluster behind one NAT from a client behind another, through `aspen connect`: etcdctl and a Kubernetes API server
 # write and watch while the leader is killed, and then the client is revoked. tests/e2e/nat/network.py draws the network.
-# Before that, tests/e2e/sites/run.py runs clusters whose members are at different sites.
 #
 #   tests/e2e/nat/run.sh            runs the test
 #   tests/e2e/nat/run.sh --check    only finds out whether it can run here
@@ -15,14 +14,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 source scripts/lib/isolated.sh
 
-[[ $* == "" || $* == --check ]] || { echo "usage: tests/e2e/nat/run.sh [--check]" >&2; exit 2; }
-said="$(install_missing python3:python3 ip:iproute2 nft:nftables unshare:util-linux etcdctl:etcd-client \
-  curl:curl openssl:openssl 2>&1)" || cannot "$said"
-said="$(isolated sh -ec 'ip link add type veth; ip link add type bridge; echo 1 >/proc/sys/net/ipv4/ip_forward
-  nft "table ip t { chain c { type nat hook postrouting priority srcnat; ct state new masquerade; }; }"' 2>&1)" ||
-  cannot "$said"
-[[ $* != --check ]] || exit 0
-
-run_scenario tests/e2e/sites/run.py
+[[ $* =~ ^(|--check|--prepare)$ ]] || { echo "usage: tests/e2e/nat/run.sh [--check | --prepare]" >&2; exit 2; }
+prepare_routers
 find_kubernetes || true
+exit_if_setup_only "$@"
 run_scenario tests/e2e/nat/run.py

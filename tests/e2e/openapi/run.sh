@@ -17,9 +17,8 @@ source scripts/lib/cluster.sh
 mix_threads=yes
 
 prepare() {
-  local said
-  said="$(install_missing curl:curl ip:iproute2 unshare:util-linux 2>&1)" || cannot "$said"
-  said="$(isolated true 2>&1)" || cannot "$said"
+  require install_missing curl:curl ip:iproute2 unshare:util-linux
+  require isolated true
   use_python_env openapi tests/e2e/openapi/requirements.txt
 }
 
@@ -33,7 +32,7 @@ run_isolated() {
   cd "$work"
   ip link set lo up
   OPENAPI_TOKEN="$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
-  export OPENAPI_TOKEN PYTHONPATH=$tests
+  export OPENAPI_TOKEN PYTHONPATH=$tests:$tests/../support
   (umask 077 && echo "$OPENAPI_TOKEN" >token)
   for node in 1 2 3; do
     # The longer timeouts of this profile keep the leader in place on a busy machine.
@@ -49,7 +48,7 @@ run_isolated() {
 }
 
 case "$*" in
-  --prepare) prepare ;;
+  --check | --prepare) prepare ;;
   --isolated) run_isolated ;;
   "")
     prepare
@@ -66,7 +65,7 @@ case "$*" in
     echo "PASS  the API matches its description"
     ;;
   *)
-    echo "usage: tests/e2e/openapi/run.sh [--prepare]" >&2
+    echo "usage: tests/e2e/openapi/run.sh [--check | --prepare]" >&2
     exit 2
     ;;
 esac

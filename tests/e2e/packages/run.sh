@@ -16,13 +16,14 @@ stop() {
 # Each of the two parts takes less than a minute on an idle machine.
 PART_TIMEOUT_S=600
 
-key="$(realpath -e "${1:?name the file with the public key of minisign}")"
+[[ $* =~ ^--(check|prepare)$ ]] || key="$(realpath -e "${1:?name the file with the public key of minisign}")"
 dist="${2:+$(realpath -e "$2")}"
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../../.."
-dist="${dist:-$(realpath -e "${CARGO_TARGET_DIR:-target}/dist")}"
-((EUID == 0)) || stop 'booting hosts needs root. Run this with sudo'
-source scripts/lib/debian.sh
+source scripts/lib/suite.sh
+((EUID == 0)) || cannot 'booting hosts needs root. Run this with sudo'
 install_missing minisign:minisign podman:podman runc:runc newuidmap:uidmap dnsmasq:dnsmasq-base curl:curl jq:jq
+! is_setup_only "$@" || exec tests/e2e/hosts/run.sh "$1"
+dist="${dist:-$(realpath -e "${CARGO_TARGET_DIR:-target}/dist")}"
 
 minisign -Vq -p "$key" -m "$dist/SHA256SUMS" || stop "SHA256SUMS has no valid signature of $key"
 # Unlike `sha256sum --check`, this also finds files that are missing from the list.

@@ -34,9 +34,9 @@ if [[ ! $* =~ ^(|--check|--prepare|--large\ [0-9]+)$ ]]; then
   exit 2
 fi
 needed=(python3:python3 ip:iproute2 unshare:util-linux openssl:openssl age:age)
-said="$(install_missing "${needed[@]}" 2>&1)" || cannot "$said"
-said="$(isolated true 2>&1)" || cannot "$said"
+require install_missing "${needed[@]}"
+require isolated true
 find_seaweedfs || cannot "it needs weed, or micromamba to install SeaweedFS"
-[[ $* != --check && $* != --prepare ]] || exit 0
+exit_if_setup_only "$@"
 
 run_scenario tests/e2e/s3/run.py "$@"

@@ -24,5 +24,6 @@ source scripts/lib/isolated.sh
 
 prepare_grpc_scenario
 [[ $* != *etcd* ]] || install_missing etcd:etcd-server
+exit_if_setup_only "$@"
 find_release_binaries
 run_scenario tests/e2e/sizes/run.py "$@"

@@ -17,5 +17,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 source scripts/lib/isolated.sh
 
 prepare_grpc_scenario
+exit_if_setup_only "$@"
 find_release_binaries
 run_scenario tests/e2e/soak/run.py "$@"

@@ -18,11 +18,12 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 source scripts/lib/isolated.sh
 source scripts/lib/earlier-release.sh
 
-if (($# > 1)) || [[ $from == -* ]]; then
+if (($# > 1)) || { [[ $from == -* ]] && ! is_setup_only "$@"; }; then
   echo "usage: tests/e2e/upgrade/run.sh [COMMIT | DIRECTORY]" >&2
   exit 2
 fi
 prepare_grpc_scenario
+exit_if_setup_only "$@"
 old="$(find_earlier_release "$from")"
 find_release_binaries
 run_scenario tests/e2e/upgrade/run.py "$old"

@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# Sourced by each run.sh in tests/e2e. All of them take two options, which neither build Aspen nor run a test:
+#
+#   --prepare    installs what the suite needs
+#   --check      finds out whether it can run here, and installs what that takes
+#
+# Exit code 77 means that it cannot run here, and the last line says why. scripts/test.sh then skips the suite.
+
+source scripts/lib/debian.sh
+
+cannot() {
+  printf 'the test cannot run here: %s\n' "${1//$'\n'/ }" >&2
+  exit 77
+}
+
+# require COMMAND...: runs the command in a subshell. If it fails, its output is why the suite cannot run here.
+require() {
+  local said
+  said="$("$@" 2>&1)" || cannot "$said"
+}
+
+# is_setup_only ARGUMENT...: whether the script's arguments are just --check or --prepare.
+is_setup_only() { [[ $* == --check || $* == --prepare ]]; }
+
+exit_if_setup_only() { ! is_setup_only "$@" || exit 0; }
