@@ -1,22 +1,85 @@
-# `just verify` only reads, `just fix` writes.
+# Recipes only name scripts and their steps. Each script lists its options at its top.
 
-default:
-    @just --list
+set positional-arguments
 
-# Everything that must hold, quickest first; changes nothing.
+_default:
+    @just --list --unsorted
+
+# Before a merge: format, lints, licences, unit tests and a smoke test. Changes nothing.
 verify:
-    cargo fmt --check
-    cargo clippy --workspace --features hiqlite --all-targets --locked -- -D warnings
-    cargo deny check licenses bans sources
-    ./scripts/test.sh test
-    cargo fmt --check --manifest-path tests/sim/Cargo.toml
+    @scripts/test.sh
 
-# Formats, and takes clippy's suggestions.
+# Format, and apply clippy's suggestions.
 fix:
     cargo clippy --workspace --fix --allow-dirty --all-targets
     cargo fmt
     cargo fmt --manifest-path tests/sim/Cargo.toml
 
-# All that a machine can check, the smoke scripts included.
+# Run the named steps of scripts/test.sh, such as clippy, lint-scripts or test.
+check +STEPS:
+    @scripts/test.sh "$@"
+
+# Run every step, as CI does.
 test:
-    ./scripts/test.sh --all
+    @scripts/test.sh --all
+
+# Run a suite of tests/e2e. Without a name, list them.
+e2e NAME="" *ARGS:
+    @just _run tests/e2e/ /run.sh "$@"
+
+# Run a benchmark of scripts/bench. Without a name, list them.
+bench NAME="" *ARGS:
+    @just _run scripts/bench/ .sh "$@"
+
+# Simulate clusters under seeds, with virtual time, network and disks.
+simulate *ARGS:
+    @scripts/simulate.sh "$@"
+
+# Fuzz the decoders. Needs nightly Rust.
+fuzz *ARGS:
+    @scripts/fuzz.sh "$@"
+
+# Test the storage with more power cuts.
+power-cuts *CUTS:
+    @scripts/check/power-cuts.sh "$@"
+
+# Compare line coverage with its baseline.
+coverage *ARGS:
+    @scripts/check/coverage.sh "$@"
+
+# Compare the client library's API with that of a release.
+api *RELEASE:
+    @scripts/check/api.sh "$@"
+
+# Rewrite the snapshot of help, errors and log lines.
+messages:
+    @scripts/check/messages.py --write
+
+# Rewrite the generated pages in docs/reference.
+reference:
+    ASPEN_WRITE_REFERENCE=1 cargo test --test it reference
+
+# Run three nodes on this machine. Needs aspen-node on the PATH.
+cluster *DIR:
+    @scripts/local-cluster.sh "$@"
+
+# Start, inspect or stop a Hiqlite cluster on this machine.
+hiqlite-cluster *ARGS:
+    @scripts/run-hiqlite-cluster.sh "$@"
+
+# Build and sign the packages.
+release *ARGS:
+    @scripts/release.sh "$@"
+
+# Record a release's interface for the compatibility tests.
+freeze-interface *ARGS:
+    @scripts/freeze-interface.py "$@"
+
+# Runs the script whose path is PREFIX, NAME and SUFFIX, or lists the names.
+[no-exit-message]
+_run PREFIX SUFFIX NAME *ARGS:
+    #!/usr/bin/env bash
+    [[ ! -f $1$3$2 ]] || exec "$1$3$2" "${@:4}"
+    [[ -z $3 ]] || echo "$1$3$2 does not exist. Use one of these names:" >&2
+    for script in "$1"*"$2"; do basename "${script%"$2"}"; done
+    [[ -z $3 ]] || exit 2
