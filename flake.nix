@@ -64,9 +64,13 @@
               pkgs.cargo-nextest
               pkgs.clippy
               pkgs.just
+              pkgs.mypy
               pkgs.protobuf
+              pkgs.python3
+              pkgs.ruff
               pkgs.rust-analyzer
               pkgs.rustfmt
+              pkgs.shellcheck
             ];
           };
         }

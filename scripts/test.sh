@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Checks Aspen: format, lints, licences, tests, Nix and units, and the scripts that run whole clusters.
 #
-#   scripts/test.sh            format, lints, unit tests, and a cluster that loses its leader
+#   scripts/test.sh            before a merge: format, lints, licences, unit tests, and a cluster that loses its leader
 #   scripts/test.sh --all      all steps
 #   scripts/test.sh STEP...    only these, by the names in the summary; one that cannot run here fails
 #
 # Needs Rust (rust-version of Cargo.toml) with rustfmt and clippy, a C compiler, git, curl and protoc; on Debian, as
 # root, it installs what else is missing. It prints each step with its wall time and CPU time, the output of a step that
 # fails, and PASS or FAIL at the end. Tests run under cargo-nextest where it is installed. With --all, the lints and the
-# simulation use the CPU time that the tests leave idle, and the scripts that start clusters run two at a time.
+# simulation use the CPU time that the tests leave idle, and the suites that start clusters run three at a time.
 # CARGO_TARGET_DIR is honoured; ./target is the default.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -20,11 +20,17 @@ TEST_THREADS_MAX=16
 
 source scripts/lib/rust-tool.sh
 source scripts/lib/tested-build.sh
-QUICK=(format clippy units aspen-cluster-smoke)
+QUICK=(format lint-scripts imports messages simulation-format clippy deny units aspen-cluster-smoke)
+# What runs after the tests, longest first: suites of tests/e2e, the smoke scripts and the checks of the flake.
+SUITES=(hosts kubernetes etcd-clients openapi console s3 smoke sites monitoring nat nix documents deploy)
+# A suite mostly waits for timers. More than this would starve the nodes of a machine with two cores.
+SUITE_WORKERS_COUNT=3
 
 # What the steps do.
 declare -A ABOUT=(
   [lint-scripts]='shellcheck, ruff and mypy on shell and Python files'
+  [imports]='cycles between modules'
+  [messages]='help, errors and log lines against their snapshot'
   [clippy]='lints of all crates'
   [units]='unit tests, and Raft over a network in memory'
   [build]='the programs and their tests'
@@ -43,6 +49,7 @@ declare -A ABOUT=(
   [console]='every page of the web console in Chromium'
   [etcd-clients]='test suites of four etcd clients'
   [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
+  [sites]='voters behind NAT and with host names, whose sites die and move'
   [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
   [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
   [s3]='encrypted backups to SeaweedFS, and restores from it'
@@ -53,16 +60,23 @@ declare -A ABOUT=(
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export CARGO_TERM_COLOR=never
-# What would make the next build quicker takes gigabytes, and a checkout is often built once.
-export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
-# A panic names its line without debug information, which would take a seventh of the build.
-export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
+# Other runs keep Cargo's settings, so that they share their build with plain `cargo` commands.
+if [[ ${1:-} == --all || -n ${CI:-} ]]; then
+  # What would make the next build quicker takes gigabytes, and such a checkout is built once.
+  export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+  # A panic names its line without debug information, which would take a seventh of the build.
+  export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
+fi
 LOGS="$(mktemp -d)"
 # The process groups that run in the background.
 lanes=()
 finish() {
   local lane
-  for lane in "${lanes[@]}"; do kill -TERM -- "-$lane" 2>/dev/null || true; done
+  # As with Ctrl-C: Python removes its hosts on SIGINT, and the first process of a namespace ignores SIGTERM.
+  for lane in "${lanes[@]}"; do
+    kill -TERM "$lane" || true
+    kill -INT -- "-$lane" || true
+  done 2>/dev/null
   rm -rf "$LOGS"
 }
 trap finish EXIT
@@ -159,16 +173,6 @@ skip() {
   fi
   echo "$1" >>"$LOGS/skipped"
   printf 'skip          %s: %s\n' "$1" "$2"
-}
-
-# step_if_possible NAME: runs scripts/test-NAME.sh, or skips it with the reason that its --check gives.
-step_if_possible() {
-  local reason
-  if is_selected "$1" && ! reason="$("tests/e2e/$1/run.sh" --check 2>&1)"; then
-    skip "$1" "${reason##*$'\n'}"
-  else
-    step "$1" "tests/e2e/$1/run.sh"
-  fi
 }
 
 # in_background COMMAND...: with --all, starts the command in a process group of its own. Otherwise it just runs it.
@@ -329,56 +333,49 @@ installing_steps() {
   # A step repeats a preparation that has failed here, and then reports why.
   {
     ! find_cargo_deny || cargo fetch --locked || true
-    tests/e2e/console/run.sh --check || true
-    tests/e2e/nat/run.sh --check || true
-    tests/e2e/deploy/run.sh --check || true
-    tests/e2e/hosts/run.sh --root || true
-    for script in check-monitoring test-openapi test-kubernetes test-s3 check-nix etcd-clients; do
-      "scripts/$script.sh" --prepare || true
+    scripts/check/nix.sh --prepare || true
+    for suite in "${SUITES[@]}"; do
+      [[ ! -d tests/e2e/$suite ]] || "tests/e2e/$suite/run.sh" --prepare || true
     done
   } >/dev/null 2>&1
 }
 
-single_host_steps() {
-  local name
-  step nix scripts/check/nix.sh
-  for name in aspen-cluster-smoke aspen-hiqlite-smoke; do
-    step "$name" in_tested_build "scripts/$name.sh"
-  done
-  step documents tests/e2e/documents/run.sh
-  step monitoring tests/e2e/monitoring/run.sh
-  step openapi tests/e2e/openapi/run.sh
-  step_if_possible console
-  step etcd-clients tests/e2e/etcd-clients/run.sh
-}
-
-network_steps() {
-  step_if_possible nat
-  step_if_possible kubernetes
-  step_if_possible deploy
-  step_if_possible s3
-}
-
-# The scenarios of nixos/tests, on systemd hosts where they can be run. Their nodes are those of the tests.
-host_steps() {
-  local hosts_scenarios hosts_wanted no_hosts scenario
-  hosts_scenarios="$(tests/e2e/hosts/run.sh --list)"
-  hosts_wanted=
-  for scenario in $hosts_scenarios; do
-    ! is_selected "hosts-$scenario" || hosts_wanted=yes
-  done
-  no_hosts=
-  if [[ -n $hosts_wanted ]] && ! no_hosts="$(tests/e2e/hosts/run.sh --check 2>&1)"; then
-    no_hosts="${no_hosts:-hosts cannot be run here}"
-  else
-    no_hosts=
-  fi
-  for scenario in $hosts_scenarios; do
-    if [[ -n $no_hosts ]]; then
-      skip "hosts-$scenario" "${no_hosts##*$'\n'}"
-    else
-      step "hosts-$scenario" tests/e2e/hosts/run.sh "$scenario"
+# e2e_steps SUITE [SCENARIO...]: runs a suite as one step, or each scenario as the step SUITE-SCENARIO. They are skipped
+# if the suite cannot run here. After any other failure of its --check they run, and so report it.
+e2e_steps() {
+  local suite=$1 scenario name reason code=
+  shift
+  for scenario in "${@:-}"; do
+    name=$suite${scenario:+-$scenario}
+    if [[ -z $code ]] && is_selected "$name"; then
+      code=0
+      reason="$("tests/e2e/$suite/run.sh" --check 2>&1 </dev/null)" || code=$?
     fi
+    if [[ $code == 77 ]]; then
+      skip "$name" "${reason##*$'\n'}"
+    else
+      step "$name" "tests/e2e/$suite/run.sh" ${scenario:+"$scenario"}
+    fi
+  done
+}
+
+# Runs each suite that no other worker has taken. Suites have namespaces of their own, or take free ports.
+suite_worker() {
+  local suite name scenarios
+  for suite in "${SUITES[@]}"; do
+    mkdir "$LOGS/$suite.taken" 2>/dev/null || continue
+    case $suite in
+      nix) step nix scripts/check/nix.sh ;;
+      # One after the other, because both choose from one range of ports.
+      smoke) for name in aspen-{cluster,hiqlite}-smoke; do step "$name" in_tested_build "scripts/$name.sh"; done ;;
+      # One after the other, because hosts share their control groups on a machine without systemd.
+      hosts)
+        scenarios="$(tests/e2e/hosts/run.sh --list)"
+        # shellcheck disable=SC2086 # Each word is a scenario.
+        e2e_steps hosts $scenarios
+        ;;
+      *) e2e_steps "$suite" ;;
+    esac
   done
 }
 
@@ -420,9 +417,7 @@ else
   step units unit_tests
 fi
 step test all_tests
-in_background single_host_steps
-network_steps
-host_steps
+for _ in $(seq "$SUITE_WORKERS_COUNT"); do in_background suite_worker; done
 await_background
 
 for name in ${selected[@]+"${selected[@]}"}; do

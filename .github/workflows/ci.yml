@@ -66,7 +66,7 @@ jobs:
       # As root, without which the tests on hosts of their own and on small disks are left out. What it builds is
       # root's as well, so it comes last. The step `nix` installs what it needs, and runs a program of this build.
       - run: >-
-          sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           scripts/test.sh test doctests nix
 
   storage:
@@ -148,9 +148,9 @@ jobs:
       - uses: ./.github/actions/setup
       # Hosts take root: each is a Debian under systemd-nspawn. Their nodes are those of the tests.
       - run: >-
-          sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
           "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" tests/e2e/hosts/run.sh
-      - run: sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh console monitoring openapi
+      - run: sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh console monitoring openapi
       - if: failure()
         run: sudo chown -R "$USER" hosts-logs
       - if: failure()
@@ -175,8 +175,8 @@ jobs:
           init-shell: none
           post-cleanup: none
       - run: >-
-          sudo --preserve-env=CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          scripts/test.sh etcd-clients nat kubernetes deploy s3
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
+          scripts/test.sh etcd-clients nat sites kubernetes deploy s3
 
   nix:
     name: nix flake check
@@ -237,7 +237,7 @@ jobs:
           components: llvm-tools
       # Without root the tests on hosts of their own are left out, and with them what they run.
       - run: >-
-          sudo --preserve-env=CARGO_HOME,RUSTUP_HOME,GITHUB_STEP_SUMMARY env "HOME=$HOME" "PATH=$PATH"
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME,GITHUB_STEP_SUMMARY env "HOME=$HOME" "PATH=$PATH"
           scripts/check/coverage.sh
 
   benches:

@@ -17,7 +17,8 @@ PYTHON_SHEBANG='^#!.*[/ ]python[0-9.]*( |$)'
 source scripts/lib/debian.sh
 source scripts/lib/python-env.sh
 install_missing git:git shellcheck:shellcheck
-use_python_env lint scripts/check/lint/requirements.txt
+# `nix develop` has both, because the programs from PyPI do not run on NixOS.
+[[ -n ${IN_NIX_SHELL:-} ]] || use_python_env lint scripts/check/lint/requirements.txt
 
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
