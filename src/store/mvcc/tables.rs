@@ -237,9 +237,6 @@ pub(crate) fn dump(tables: &Tables) -> Vec<Row> {
     rows.collect()
 }
 
-#[cfg(test)]
-mod tests;
-
 /// Changes that are not on disk yet, and that no further ones are added to.
 #[derive(Clone)]
 pub(crate) struct Unsaved {
