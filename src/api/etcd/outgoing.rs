@@ -14,7 +14,7 @@ use hyper::body::Frame;
 use tonic::Status;
 
 use super::framing::{Messages, plain_prefix};
-use super::watch::LongResponse;
+use super::long_watch_response::LongResponse;
 
 /// Responses of a stream that are sent together when they are ready together.
 const BATCH_MAX_BYTES: usize = 32 * 1024;

@@ -26,7 +26,6 @@ use tonic::Status;
 
 use self::response::Fragmented;
 use super::framing::Messages;
-pub(super) use super::long_watch_response::LongResponse;
 use super::outgoing::Outgoing;
 use super::{Caller, Etcd};
 use crate::refusal::Refusal;
