@@ -1,4 +1,4 @@
-//! The client API of Aspen's release 9a7cb37, for programs that were written against it.
+//! The client API of Aspen's release 0.1.0, for programs that were written against it.
 //!
 //! New programs should use the crate `aspen-client`, which has watches, leases, locks and TLS too. This crate converts
 //! the old types to those of `aspen-model` and back, and re-exports the types that are still the same. It must never
@@ -18,7 +18,7 @@ pub mod config {
     pub use aspen_node::config::secret_file;
 }
 
-/// The limits that concern clients. None is lower than in 9a7cb37.
+/// The limits that concern clients. None is lower than in 0.1.0.
 pub mod limits {
     pub use aspen_model::limits::*;
 

@@ -172,7 +172,7 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
         let migrated =
             quietly(|| migration::migrate(&disk, Path::new(HERE), &mut |_| ControlFlow::Continue(())));
         migrated.map_err(|source| CareError::Migration { dir: dir.to_owned(), source: Box::new(source) })?;
-        text.push_str("The directory was migrated from the format of release 9a7cb37.\n");
+        text.push_str("The directory was migrated from the format of release 0.1.0.\n");
     }
     let failed = |source| CareError::Recover { dir: dir.to_owned(), source: Box::new(source) };
     let plan = quietly(|| recover::plan(Path::new(HERE))).map_err(failed)?;

@@ -37,20 +37,20 @@ type ClientHello = (u8, Option<ClusterId>, u64);
 /// Tells the operator of two nodes that they cannot be in one cluster.
 pub(crate) fn cannot_mix(old: &str, new: &str) -> String {
     format!(
-        "{old} runs Aspen 9a7cb37 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
+        "{old} runs Aspen 0.1.0 (protocol version 1), and {new} runs a later build (protocol version 2). The two cannot be in one cluster: stop all members, then start the later build on each of them. It migrates their data"
     )
 }
 
 /// Tells the user of a client that its node is too old.
 pub(crate) fn node_too_old(node_id: NodeId) -> String {
     format!(
-        "node {node_id} runs Aspen 9a7cb37 (protocol version 1), and this client is of a later build (protocol version 2): stop all members, then start the later build on each of them"
+        "node {node_id} runs Aspen 0.1.0 (protocol version 1), and this client is of a later build (protocol version 2): stop all members, then start the later build on each of them"
     )
 }
 
 fn client_too_old(node_id: NodeId) -> String {
     format!(
-        "the client was built with Aspen 9a7cb37 (protocol version 1), and node {node_id} runs a later build (protocol version 2): use the `aspen` command of that build, or compile the client's unchanged source against it. Its key stays valid"
+        "the client was built with Aspen 0.1.0 (protocol version 1), and node {node_id} runs a later build (protocol version 2): use the `aspen` command of that build, or compile the client's unchanged source against it. Its key stays valid"
     )
 }
 

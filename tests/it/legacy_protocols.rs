@@ -24,7 +24,7 @@ const ALPNS_OF_9A7CB37: &[&str] =
 const ALPNS_OF_7A7473F: &[&str] =
     &["aspen/raft/1", "aspen/snapshot/1", "aspen/client/1", "aspen/join/1", "aspen/agent/1"];
 
-const OLD: &str = "Aspen 9a7cb37 (protocol version 1)";
+const OLD: &str = "Aspen 0.1.0 (protocol version 1)";
 const NEW: &str = "a later build (protocol version 2)";
 const UPGRADE: &str = "stop all members, then start the later build";
 
@@ -136,7 +136,7 @@ async fn callers_of_7a7473f_are_answered_under_the_old_number() {
         assert_eq!(byte, [first_byte], "{message}");
         endpoint.close().await;
     }
-    assert!(!node.log().contains("9a7cb37"), "{}", node.log());
+    assert!(!node.log().contains(" 0.1.0"), "{}", node.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,7 +151,7 @@ async fn a_node_of_9a7cb37_gets_no_hello_and_later_ones_get_it_under_their_numbe
 
     for (alpns, expected) in [(ALPNS_OF_7A7473F, "aspen/raft/1"), (&["aspen/raft/2"][..], "aspen/raft/2")] {
         let mut later = Callee::start(alpns).await;
-        assert!(!add(&later).await.contains("9a7cb37"));
+        assert!(!add(&later).await.contains(" 0.1.0"));
         assert_eq!(later.spoken.try_recv().unwrap(), expected);
     }
 }

@@ -297,7 +297,7 @@ async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
         [("verify", "no corruption found"), ("repair", "nothing to repair"), ("recover", "With --yes")]
     {
         let said = tool(&[name]);
-        assert!(said.contains("release 9a7cb37 wrote this directory") && said.contains(end), "{said}");
+        assert!(said.contains("release 0.1.0 wrote this directory") && said.contains(end), "{said}");
         assert!(!said.contains("CORRUPT") && !said.contains("empty"), "{said}");
         assert!(files() == before, "{name} has changed a file");
     }
@@ -316,7 +316,7 @@ async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
     let base = tempfile::tempdir().unwrap();
     let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
     node.start_serving();
-    assert!(node.log().contains("migrating the data of release 9a7cb37: converting keys"), "{}", node.log());
+    assert!(node.log().contains("migrating the data of release 0.1.0: converting keys"), "{}", node.log());
     assert!(node.status().await.cluster_version >= Some(ClusterVersion::SECOND));
 
     let ticket = node.post("/tickets", &json!({})).ok();

@@ -113,7 +113,7 @@ pub(super) fn state_ahead_of_log(
     let (next, first) = (next_index(applied), next_index(log.purged));
     if next < first {
         return Err(state.corrupt(format!(
-            "it ends before entry {next}, but the log starts at {first}. If the node was stopped while rebuilding its state from a snapshot, start release 9a7cb37 once to complete that"
+            "it ends before entry {next}, but the log starts at {first}. If the node was stopped while rebuilding its state from a snapshot, start release 0.1.0 once to complete that"
         )));
     }
     let Some(applied) = applied else { return Ok(None) };

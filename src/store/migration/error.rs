@@ -11,7 +11,7 @@ use crate::{disk, suggest};
 /// What to do about corruption in a directory that is not migrated yet.
 pub(super) fn if_corrupt(dir: &Path) -> String {
     format!(
-        "Keep the directory as it is. Run `{}` with release 9a7cb37, which can rebuild the state from that \
+        "Keep the directory as it is. Run `{}` with release 0.1.0, which can rebuild the state from that \
          release's snapshot and log, then start this build again",
         suggest::offline_command("repair", dir)
     )
@@ -22,30 +22,30 @@ pub(super) fn if_corrupt(dir: &Path) -> String {
 pub enum MigrationError {
     /// An old file is corrupt, or cannot be read.
     #[error(
-        "cannot migrate the data of release 9a7cb37: {0}. The old data is unchanged. {advice}",
+        "cannot migrate the data of release 0.1.0: {0}. The old data is unchanged. {advice}",
         advice = advice(.0)
     )]
     Source(Corruption),
     /// The new files do not fit beside the old ones.
     #[error(
-        "cannot migrate the data of release 9a7cb37: the disk is full. The old data is unchanged. Free about twice \
+        "cannot migrate the data of release 0.1.0: the disk is full. The old data is unchanged. Free about twice \
          the size of state.redb and raft.redb together, then try again"
     )]
     Full,
     /// A new file cannot be written.
     #[error(
-        "cannot migrate the data of release 9a7cb37: {0}. The old data is unchanged. Check that the data directory \
+        "cannot migrate the data of release 0.1.0: {0}. The old data is unchanged. Check that the data directory \
          is writable and its disk is healthy, then try again"
     )]
     Write(io::Error),
     /// The new files are durable, and have not replaced the old ones yet.
     #[error(
-        "cannot complete the migration of the data of release 9a7cb37: {0}. No data is lost. Check that the data \
+        "cannot complete the migration of the data of release 0.1.0: {0}. No data is lost. Check that the data \
          directory is writable and has free space, then try again: the migration continues"
     )]
     Switch(io::Error),
     /// The caller ended it.
-    #[error("the migration of the data of release 9a7cb37 was stopped. The old data is unchanged")]
+    #[error("the migration of the data of release 0.1.0 was stopped. The old data is unchanged")]
     Stopped,
 }
 

@@ -152,7 +152,7 @@ fn decode(path: &Path, index: u64, record: &[u8]) -> Result<Entry, Corruption> {
     }
     match &entry.payload {
         EntryPayload::Normal(proposal) if !matches!(Command::decode(proposal), Ok(Some(_))) => {
-            Err(Corruption::new(path, place(), "it is not a valid command of release 9a7cb37"))
+            Err(Corruption::new(path, place(), "it is not a valid command of release 0.1.0"))
         }
         _ => Ok(entry),
     }

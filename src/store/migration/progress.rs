@@ -38,7 +38,7 @@ impl<'r> Progress<'r> {
         self.reported_at = Instant::now();
         let count =
             if self.total == 0 { String::new() } else { format!(", {} of {}", self.done, self.total) };
-        match (self.report)(&format!("migrating the data of release 9a7cb37: {}{count}", self.stage)) {
+        match (self.report)(&format!("migrating the data of release 0.1.0: {}{count}", self.stage)) {
             ControlFlow::Continue(()) => Ok(()),
             ControlFlow::Break(()) => Err(MigrationError::Stopped),
         }

@@ -45,7 +45,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
     let mut ignore = |_: &str| ControlFlow::Continue(());
     let mut progress = Progress::new(&mut ignore);
     report.notes.push(
-        "release 9a7cb37 wrote this directory. The next start migrates it, and replaces its snapshots"
+        "release 0.1.0 wrote this directory. The next start migrates it, and replaces its snapshots"
             .to_owned(),
     );
 
@@ -76,7 +76,7 @@ fn verify_old(dir: &Path, mut report: Report) -> Option<Report> {
 fn verify_migrated(dir: &Path, mut report: Report) -> Report {
     report
         .notes
-        .push("a migration from release 9a7cb37 was interrupted; the next start completes it".to_owned());
+        .push("a migration from release 0.1.0 was interrupted; the next start completes it".to_owned());
     let first = |mut found: Vec<Corruption>| found.swap_remove(0);
     let entries = LogSurvey::of(&dir.join(LOG_DIR)).map(|log| log.facts.entries);
     record(&mut report, LOG_DIR, LOG, entries.map_err(first));

@@ -42,7 +42,7 @@ pub(crate) enum StreamError {
     Read(#[from] std::io::Error),
     #[error("a message that cannot be decoded: {0}")]
     Malformed(#[from] postcard::Error),
-    #[error("the caller runs release 9a7cb37")]
+    #[error("the caller runs release 0.1.0")]
     Legacy,
     #[error("the peer did not read its answers within {0} ms")]
     NotTaken(u64),
