@@ -13,7 +13,7 @@ use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::nodes;
 use super::output::Terminal;
-use crate::nodes::{disk_line, listed_role};
+use crate::nodes::{disk_line, listed_role, shown_role};
 
 pub(super) async fn status(
     client: &KvClient,
@@ -208,7 +208,7 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
         addresses.extend(member.relay_url.clone());
         vec![
             member.node_id.to_string(),
-            listed_role(member.role).to_string(),
+            shown_role(status, member).to_string(),
             addresses.join(", "),
             text(member.http_addr.map(|address| address.to_string())),
             text(member.matched_index.map(|index| index.to_string())),

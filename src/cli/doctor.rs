@@ -1,7 +1,7 @@
 //! `aspen doctor`: prints a node's diagnosis of its cluster.
 
 use aspen_client::KvClient;
-use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Severity};
+use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Role, Severity};
 
 use super::colour::{BAD, GOOD};
 use super::error::{CliError, Exit};
@@ -48,7 +48,7 @@ fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> R
     };
     table(&["LOSS OF", "SURVIVED"], losses.iter().map(loss_row).collect())?;
     let header = ["ID", "ROLE", "HEALTHY", "PRIORITY", "CLOCK", "FSYNC", "VERSION", "SERVES RELAY"];
-    table(&header, members.iter().map(member_row).collect())?;
+    table(&header, members.iter().map(|member| member_row(diagnosis, member)).collect())?;
     table(&["FROM", "TO", "PATH", "VIA"], members.iter().flat_map(path_rows).collect())
 }
 
@@ -60,15 +60,20 @@ fn loss_row(loss: &Loss) -> Vec<String> {
     vec![name, yes_or_no(loss.is_survived)]
 }
 
-fn member_row(member: &MemberCheck) -> Vec<String> {
+fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
+    // A node remembers its last leader until another one is elected.
+    let role = match member.role {
+        Role::Leader if !diagnosis.is_available && member.version.is_none() => Role::Follower,
+        role => listed_role(role),
+    };
     vec![
         member.node_id.to_string(),
-        listed_role(member.role).to_string(),
+        role.to_string(),
         yes_or_no(member.is_healthy),
         cell(member.leader_priority),
         cell(member.clock_offset_ms.map(|ms| format!("{ms:+} ms"))),
         cell(member.fsync_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))),
-        cell(member.version.as_ref()),
+        cell(member.release()),
         cell(member.serve_relay.as_ref()),
     ]
 }

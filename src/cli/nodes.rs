@@ -2,7 +2,8 @@
 
 use aspen_client::KvClient;
 use aspen_model::{
-    ClusterOverview, DiskState, DiskStatus, Election, NodeId, NodeReport, NodeView, PathType, PeerPath, Role,
+    ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeReport, NodeState,
+    NodeView, PathType, PeerPath, Role,
 };
 use bytesize::ByteSize;
 use serde::Serialize;
@@ -21,18 +22,12 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH"];
     let role_of = |node_id: NodeId| {
         let member = overview.status.members.iter().find(|member| member.node_id == node_id);
-        member.map_or(NONE.to_owned(), |member| listed_role(member.role).to_string())
+        member.map_or(NONE.to_owned(), |member| shown_role(&overview.status, member).to_string())
     };
     let rows = overview.nodes.iter().map(|view| {
         let path = paths.iter().find(|path| path.node_id == view.node_id).map_or(NONE.to_owned(), path_cell);
         match &view.report {
-            // The answering node's status is newer than its report by the time that it waited for the others.
-            Some(report) if view.node_id == overview.status.node_id => reachable_row(
-                view.node_id,
-                &NodeReport { state: overview.status.state, ..report.clone() },
-                path,
-            ),
-            Some(report) => reachable_row(view.node_id, report, path),
+            Some(report) => reachable_row(&overview.status, view.node_id, report, path),
             None => unreachable_row(view, role_of(view.node_id), path),
         }
     });
@@ -48,18 +43,24 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     Ok(())
 }
 
-fn reachable_row(node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
+fn reachable_row(status: &ClusterStatus, node_id: NodeId, report: &NodeReport, path: String) -> Vec<String> {
+    // The answering node's status is newer than its report by the time that it waited for the others.
+    let state = if node_id == status.node_id { status.state } else { report.state };
     vec![
         node_id.to_string(),
         report.role.to_string(),
-        report.state.as_str().to_owned(),
+        state.as_str().to_owned(),
         report.term.to_string(),
         report.applied_index.map_or(NONE.to_owned(), |index| index.to_string()),
         report.lag_entries.to_string(),
         report.disk.map_or(NONE.to_owned(), |disk| disk.state.as_str().to_owned()),
-        report.version.clone(),
+        shown_version(status, report).to_owned(),
         path,
     ]
+}
+
+fn shown_version<'r>(status: &ClusterStatus, report: &'r NodeReport) -> &'r str {
+    if status.cluster_version.is_some() { report.release() } else { &report.version }
 }
 
 fn unreachable_row(view: &NodeView, role: String, path: String) -> Vec<String> {
@@ -92,10 +93,15 @@ pub(super) async fn node(
 ) -> Result<Exit, CliError> {
     match command {
         NodeCommand::Show { id } => {
-            let report = client.node_report(id).await?;
+            let mut report = client.node_report(id).await?;
             if json {
                 terminal.json(&report)?;
             } else {
+                if report.release() != report.version
+                    && let Ok(status) = client.status().await
+                {
+                    report.version = shown_version(&status, &report).to_owned();
+                }
                 print_report(terminal, id, &report)?;
             }
         }
@@ -190,6 +196,16 @@ pub(super) fn disk_line(disk: &DiskStatus) -> String {
         line.push_str(&format!(", fsync in progress for {} ms", disk.sync_ms));
     }
     line
+}
+
+/// A member's role in a table. A node that has lost its leader still lists it as such, until another one is elected.
+pub(super) fn shown_role(status: &ClusterStatus, member: &Member) -> Role {
+    match member.role {
+        Role::Leader if status.state == NodeState::NoLeader && member.node_id != status.node_id => {
+            Role::Follower
+        }
+        role => listed_role(role),
+    }
 }
 
 /// One of three roles, which scripts may rely on: a voter that stands for election leads nobody.

@@ -1,6 +1,7 @@
 //! Commands against a fake node, judged by what they print and how they end.
 
 mod locks;
+mod members;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

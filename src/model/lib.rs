@@ -21,6 +21,7 @@ pub mod limits;
 pub mod messages;
 mod node;
 mod range;
+mod release;
 mod requests;
 mod restore;
 mod restore_id;

@@ -12,10 +12,7 @@ export function clusterPage({ signal, onCluster }) {
   const [picture, list] = [h("section", { class: "card topology" }, empty("Loading…")), card()];
   const [activity, doctor] = [activityPlots(signal), doctorNotice()];
   onCluster((cluster) => {
-    const members = cluster.members.map((member) => ({
-      ...member,
-      ...cluster.nodes?.find((node) => node.node_id === member.node_id),
-    }));
+    const members = cluster.members.map((member) => shownMember(cluster, member));
     update(id, cluster.cluster_id && code(cluster.cluster_id));
     update(health, healthBadge(cluster, members));
     update(figures, summary(cluster, members).map(([name, value]) =>
@@ -34,6 +31,17 @@ export function clusterPage({ signal, onCluster }) {
   return [heading("Cluster", id, health), doctor.view, figures, overview, list];
 }
 
+function shownMember(cluster, member) {
+  const shown = { ...member, ...cluster.nodes?.find((node) => node.node_id === member.node_id) };
+  // A node remembers its last leader until another one is elected.
+  if (cluster.state === "no_leader" && shown.role === "leader" && !shown.report) shown.role = "follower";
+  // Two later releases also report 0.1.0: see src/model/release.rs.
+  if (cluster.cluster_version && shown.report?.version === "0.1.0") {
+    shown.report = { ...shown.report, version: shown.report.vitals ? "0.1.2" : "0.1.1" };
+  }
+  return shown;
+}
+
 function healthBadge(cluster, members) {
   if (cluster.state !== "serving") return badge("Not serving", "bad");
   const isUnwell = ({ reachable, report }) =>
@@ -42,11 +50,11 @@ function healthBadge(cluster, members) {
   return unwell ? badge(`${plural(unwell, "member needs", "members need")} attention`, "warn") : badge("Healthy", "good");
 }
 
-function summary({ leader, revision, term }, members) {
+function summary({ state, leader, revision, term }, members) {
   const voters = members.filter(({ role }) => role !== "learner");
   const isKnown = voters.some((voter) => "reachable" in voter);
   return [
-    ["Leader", leader === null ? "None" : `Node ${leader}`],
+    ["Leader", leader === null || state === "no_leader" ? "None" : `Node ${leader}`],
     ["Voters reachable", isKnown ? `${voters.filter(({ reachable }) => reachable).length} of ${voters.length}` : "–"],
     ["Revision", count(revision)],
     ["Term", count(term)],

@@ -221,3 +221,16 @@ fn clocks_disks_versions_and_priorities_are_notes() {
     cluster.views.iter_mut().for_each(|view| vitals(view).leader_priority = 0);
     cluster.expect(&[], &["slow_disk", "versions_differ", "no_preferred_leader"]);
 }
+
+#[test]
+fn releases_that_report_the_same_version_are_told_apart() {
+    let mut cluster = Cluster::new(3, 0);
+    for (id, version) in [(1, "0.1.3"), (2, "0.1.0"), (3, "0.1.0")] {
+        report(cluster.view(id)).version = version.to_owned();
+    }
+    report(cluster.view(3)).vitals = None;
+    let Diagnosis { findings, members, .. } = cluster.diagnose();
+    let versions = "0.1.1 on 3; 0.1.2 on 2; 0.1.3 on 1";
+    assert!(findings.iter().any(|finding| finding.message.ends_with(versions)), "{findings:?}");
+    assert_eq!((members[1].release(), members[2].release()), (Some("0.1.2"), Some("0.1.1")));
+}

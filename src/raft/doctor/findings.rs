@@ -203,12 +203,10 @@ fn slow_disk(node: &Node<'_>) -> Option<Finding> {
 }
 
 fn versions(topology: &Topology<'_>) -> Option<Finding> {
-    let mut by_version: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    let mut by_version: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for node in &topology.nodes {
         let Some(report) = node.report else { continue };
-        // Builds that differ may have the same number.
-        let build = if report.vitals.is_some() { "" } else { " (an older build)" };
-        by_version.entry(format!("{}{build}", report.version)).or_default().push(node.id());
+        by_version.entry(report.release()).or_default().push(node.id());
     }
     (by_version.len() > 1).then(|| {
         let each =

@@ -1,0 +1,59 @@
+//! The roles and versions that the commands show for members.
+
+use serde_json::{Value as Json, json};
+
+use super::{cluster, run_on};
+
+async fn printed(reply: &Json, args: &[&str]) -> String {
+    let reply = reply.clone();
+    let answer = move |path: &str, _: &Json| match path {
+        "/nodes/1" => (200, reply["nodes"][0]["report"].clone()),
+        _ => (200, reply.clone()),
+    };
+    let run = run_on(answer, args, b"").await;
+    run.stdout.split_whitespace().collect::<Vec<_>>().join(" ") + &run.stderr
+}
+
+#[tokio::test]
+async fn an_unreachable_member_is_shown_as_the_leader_only_while_there_is_one() {
+    for (state, row) in [("no_leader", " 2 follower "), ("serving", " 2 leader ")] {
+        let mut reply = cluster(&["follower", "leader"], state);
+        reply["leader"] = json!(2);
+        reply["nodes"] = json!([{"node_id": 2, "reachable": false, "unreachable_since_ms": 1_000}]);
+        let diagnosis = json!({
+            "node_id": 1, "is_available": state == "serving", "is_fault_tolerant": false, "summary": "",
+            "losses": [], "findings": [],
+            "members": [{"node_id": 2, "role": "leader", "is_healthy": false, "paths": []}]
+        });
+        for (reply, args) in
+            [(&reply, &["status"][..]), (&reply, &["member", "list"]), (&diagnosis, &["doctor"])]
+        {
+            let text = printed(reply, args).await;
+            assert!(text.contains(row), "{args:?}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn releases_that_report_the_same_version_are_told_apart_except_in_json() {
+    let vitals = json!({"leader_priority": 1, "is_stopping": false, "clock_ms": 0});
+    for (reported, cluster_version, vitals, shown) in [
+        ("0.1.0", None, None, "0.1.0"),
+        ("0.1.0", Some(1), None, "0.1.1"),
+        ("0.1.0", Some(1), Some(&vitals), "0.1.2"),
+        ("0.1.3", Some(3), Some(&vitals), "0.1.3"),
+    ] {
+        let mut reply = cluster(&["leader"], "serving");
+        reply["cluster_version"] = json!(cluster_version);
+        reply["nodes"] = json!([{"node_id": 1, "reachable": true, "report": {
+            "version": reported, "uptime_s": 5, "state": "serving", "detail": "", "role": "leader", "term": 1,
+            "revision": 7, "lag_entries": 0, "log_filter": "info", "peers": [], "vitals": vitals
+        }}]);
+        for args in [&["status"][..], &["node", "show", "1"]] {
+            let text = printed(&reply, args).await;
+            assert!(text.contains(shown), "{args:?}: {text}");
+            let json = printed(&reply, &[&["--json"], args].concat()).await;
+            assert!(json.contains(&format!(r#""version":"{reported}""#)), "{args:?}: {json}");
+        }
+    }
+}

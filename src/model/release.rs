@@ -1,0 +1,29 @@
+//! Tells apart releases 0.1.1 and 0.1.2, which both report the version 0.1.0.
+//!
+//! Only 0.1.2 reports vitals. The cluster version that a member supports would tell too, but it is recorded by a leader,
+//! so it is stale after a rollback until there is one. `src/api/console/cluster.js` has the same rule.
+
+use super::{MemberCheck, NodeReport};
+
+fn release(reported: &str, leader_priority: Option<u32>) -> &str {
+    match (reported, leader_priority) {
+        ("0.1.0", None) => "0.1.1",
+        ("0.1.0", Some(_)) => "0.1.2",
+        _ => reported,
+    }
+}
+
+impl NodeReport {
+    /// The version to show to people, if the node's cluster has a cluster version. A cluster without one runs the real
+    /// 0.1.0, so `version` is right there.
+    pub fn release(&self) -> &str {
+        release(&self.version, self.vitals.as_ref().map(|vitals| vitals.leader_priority))
+    }
+}
+
+impl MemberCheck {
+    /// The version to show to people. Releases 0.1.1 and 0.1.2 report their `version` as 0.1.0.
+    pub fn release(&self) -> Option<&str> {
+        self.version.as_deref().map(|version| release(version, self.leader_priority))
+    }
+}
