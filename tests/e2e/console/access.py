@@ -5,7 +5,7 @@ from urllib.request import urlopen
 from selenium.webdriver.common.keys import Keys
 
 from nodes import TOKEN, Node, Program
-from waiting import TIMEOUT_S
+from host import PATIENCE_S
 
 
 def token_is_asked_for_once(person, node, *_):
@@ -27,7 +27,7 @@ def token_is_asked_for_once(person, node, *_):
 
 def policy_blocks_html_and_other_hosts(person, node, other, _):
     for path in ["/", "/console/main.js"]:
-        with urlopen(node.url + path, timeout=TIMEOUT_S) as response:
+        with urlopen(node.url + path, timeout=PATIENCE_S) as response:
             assert "frame-ancestors 'none'" in response.headers["content-security-policy"]
             assert response.headers["x-content-type-options"] == "nosniff"
             assert "aspen-cluster-id" not in response.headers

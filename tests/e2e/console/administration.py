@@ -3,7 +3,7 @@
 import subprocess
 
 from person import DOWNLOADS
-from waiting import TIMEOUT_S, until
+from host import PATIENCE_S, wait_for
 
 
 def ticket_is_created_copied_and_revoked(person, node, *_):
@@ -28,7 +28,7 @@ def backup_is_downloaded_whole(person, node, *_):
     person.open(node.url, "#backup")
     person.click("Download backup")
     file = DOWNLOADS / person.see_match(r"backup-\S+\.aspen")[0]
-    until("the download", lambda: file.stat().st_size, ignoring=FileNotFoundError)
+    wait_for("the download", lambda: file.stat().st_size, ignoring=FileNotFoundError)
     command = person.copy().split()
     assert command == ["aspen", "backup", "--check", file.name]
     _run(*command)
@@ -45,4 +45,4 @@ def audit_log_is_filtered(person, node, *_):
 
 
 def _run(*command):
-    subprocess.run(command, cwd=DOWNLOADS, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)
+    subprocess.run(command, cwd=DOWNLOADS, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)

@@ -4,7 +4,7 @@ import re
 
 from selenium.webdriver.common.keys import Keys
 
-from waiting import until
+from host import wait_for
 
 
 def members_connections_and_activity_are_shown(person, node, other, _):
@@ -21,7 +21,7 @@ def members_connections_and_activity_are_shown(person, node, other, _):
         return len(figures) == 5 and all(re.search("[1-9]", figure) for figure in figures)
 
     with other.cli("watch", "watch", "load"):
-        until("puts, gets, latencies and watchers", plots_show_load_of_other_node)
+        wait_for("puts, gets, latencies and watchers", plots_show_load_of_other_node)
         person.photograph("cluster")
     person.tab_to("Puts")
     person.press(Keys.ARROW_LEFT)

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from selenium.webdriver.common.keys import Keys
 
-from waiting import until
+from host import wait_for
 
 EXAMPLES = {
     "config/database/pool-size": "32",
@@ -161,7 +161,7 @@ def hundred_thousand_keys_are_paged(person, node, *_):
 
     def see_page(first):
         wanted = [f"bulk/{number:05}" for number in range(first, first + 50)]
-        until(f"the page from {first} on", lambda: person.text(".keys").split() == wanted)
+        wait_for(f"the page from {first} on", lambda: person.text(".keys").split() == wanted)
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(fill, range(0, 100_000, 125)))

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.request import Request, urlopen
 
 import stores
-from waiting import TIMEOUT_S, until
+from host import PATIENCE_S, wait_for
 
 TOKEN = secrets.token_hex(32)
 
@@ -38,10 +38,10 @@ class Program:
     def kill(self):
         self.process.kill()
         self.process.stdin.close()
-        self.process.wait(TIMEOUT_S)
+        self.process.wait(PATIENCE_S)
 
     def printed(self, pattern):
-        return until(f"{pattern} in {self.log.name}", lambda: re.search(pattern, self.log.read_text()))[1]
+        return wait_for(f"{pattern} in {self.log.name}", lambda: re.search(pattern, self.log.read_text()))[1]
 
 
 class Node(stores.Node):
@@ -56,17 +56,17 @@ class Node(stores.Node):
 
     def kill(self):
         super().kill()
-        self.wait(TIMEOUT_S)
+        self.wait(PATIENCE_S)
 
     def wait_until_ready(self):
-        until("the node to serve", lambda: self.call("/readyz"), ignoring=OSError)
+        wait_for("the node to serve", lambda: self.call("/readyz"), ignoring=OSError)
 
     def call(self, path, body=None, method=None):
         headers = {"content-type": "application/json"}
         if self.token:
             headers["authorization"] = f"Bearer {self.token}"
         data = None if body is None else json.dumps(body).encode()
-        with urlopen(Request(self.url + path, data, headers, method=method), timeout=TIMEOUT_S) as response:
+        with urlopen(Request(self.url + path, data, headers, method=method), timeout=PATIENCE_S) as response:
             return json.load(response)
 
     def put(self, key, value, **more):

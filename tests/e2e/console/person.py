@@ -17,7 +17,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 
-from waiting import TIMEOUT_S, until
+from host import PATIENCE_S, wait_for
 
 DOWNLOADS = Path.home() / "Downloads"
 NOT_YET = (ElementClickInterceptedException, NoSuchElementException, StaleElementReferenceException)
@@ -38,7 +38,7 @@ class Person:
         options.add_experimental_option("prefs", preferences)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
         self.driver = webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options)
-        self.driver.set_page_load_timeout(TIMEOUT_S)
+        self.driver.set_page_load_timeout(PATIENCE_S)
         self._look(*LOOKS["light"])
 
     def __enter__(self):
@@ -60,7 +60,7 @@ class Person:
     def in_another_tab(self):
         console = self.driver.current_window_handle
         tab = self.driver.execute_cdp_cmd("Target.createTarget", {"url": "about:blank"})
-        until("the console to be hidden", lambda: self.driver.execute_script("return document.hidden"))
+        wait_for("the console to be hidden", lambda: self.driver.execute_script("return document.hidden"))
         yield
         self.driver.execute_cdp_cmd("Target.closeTarget", tab)
         self.driver.switch_to.window(console)
@@ -74,18 +74,18 @@ class Person:
         return " ".join(" ".join(self.driver.execute_script(script, within)).split())
 
     def see(self, text, within="body"):
-        until(f"'{text}' in {within}", lambda: text in self.text(within))
+        wait_for(f"'{text}' in {within}", lambda: text in self.text(within))
 
     def see_match(self, pattern, within="body"):
-        return until(f"/{pattern}/ in {within}", lambda: re.search(pattern, self.text(within)))
+        return wait_for(f"/{pattern}/ in {within}", lambda: re.search(pattern, self.text(within)))
 
     def see_no(self, text, within="body"):
-        until(f"'{text}' to leave {within}", lambda: text not in self.text(within))
+        wait_for(f"'{text}' to leave {within}", lambda: text not in self.text(within))
 
     def click(self, label):
         has_label = f'normalize-space()="{label}" or @aria-label="{label}" or code[1]="{label}"'
         path = f"{FRONT}//*[self::a or self::button or self::label][not(@disabled)][{has_label}]"
-        until(f"'{label}' to click", lambda: self.driver.find_element(By.XPATH, path).click() or True, NOT_YET)
+        wait_for(f"'{label}' to click", lambda: self.driver.find_element(By.XPATH, path).click() or True, ignoring=NOT_YET)
 
     def answer(self, label):
         """Clicks a button of a dialog, and waits until the dialog has closed."""
@@ -95,7 +95,7 @@ class Person:
 
     def field(self, label):
         path = f'{FRONT}//*[self::input or self::textarea or self::select][@aria-label="{label}" or ../span="{label}"]'
-        return until(f"the field '{label}'", lambda: self.driver.find_element(By.XPATH, path), NOT_YET)
+        return wait_for(f"the field '{label}'", lambda: self.driver.find_element(By.XPATH, path), ignoring=NOT_YET)
 
     def fill(self, label, text):
         self.field(label).send_keys(Keys.CONTROL, "a", Keys.NULL, text or Keys.DELETE)
@@ -104,13 +104,13 @@ class Person:
         Select(self.field(label)).select_by_visible_text(option)
 
     def see_value(self, value):
-        until(f"'{value}' in the editor", lambda: self.field("Value").get_property("value") == value, NOT_YET)
+        wait_for(f"'{value}' in the editor", lambda: self.field("Value").get_property("value") == value, ignoring=NOT_YET)
 
     def press(self, *keys):
         webdriver.ActionChains(self.driver).send_keys(*keys).perform()
 
     def tab_to(self, label):
-        until(f"Tab to reach '{label}'", lambda: self.press(Keys.TAB) or self.text(":focus").startswith(label))
+        wait_for(f"Tab to reach '{label}'", lambda: self.press(Keys.TAB) or self.text(":focus").startswith(label))
 
     def copy(self):
         """Clicks Copy, and returns the content of the clipboard."""

@@ -6,11 +6,11 @@ import secrets
 import socket
 import ssl
 import subprocess
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 
+from host import wait_for
 from stores import start_joined
 
 TIMEOUT_S = 60
@@ -18,18 +18,14 @@ TIMEOUT_S = 60
 
 def wait_until_none(what, problems):
     """Waits until `problems()` returns an empty list. A server that does not answer yet is a problem too."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            found = problems()
-        except OSError as error:
-            found = [error]
-        if not found:
-            print(f"ok  {what}", flush=True)
-            return
-        if time.monotonic() > deadline:
-            raise AssertionError("\n  ".join([f"not true after {TIMEOUT_S} s: {what}", *map(str, found)]))
-        time.sleep(0.3)
+
+    def has_none() -> bool:
+        found = problems()
+        assert not found, "\n  ".join(map(str, found))
+        return True
+
+    wait_for(f"this to be true: {what}", has_none, TIMEOUT_S, poll_s=0.3, ignoring=(AssertionError, OSError))
+    print(f"ok  {what}", flush=True)
 
 
 def run(*command, **options):

@@ -6,11 +6,11 @@ tests/e2e/openapi/run.sh. It leaves node 1 as the only member, so no generated r
 
 import os
 import sys
-import time
 import uuid
 
 import hooks  # noqa: F401 (the import registers them)
 import schemathesis
+from host import wait_for
 from schemathesis.specs.openapi import checks
 
 CHECKS = [
@@ -47,13 +47,6 @@ class Api:
         return {f"{method.upper()} {path}": paths[path][method] for path in paths for method in paths[path]}
 
 
-def until(what, condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-
-
 def bootstrap(api):
     api("GET /health", status=503)
     api("GET /readyz", status=503)
@@ -62,7 +55,7 @@ def bootstrap(api):
     api("POST /read", {"get": {"key": "a"}}, status=503)
     api("GET /cluster")
     api("POST /init")
-    until("a leader", lambda: api("GET /cluster")["state"] == "serving")
+    wait_for("a leader", lambda: api("GET /cluster")["state"] == "serving")
 
 
 def keys_and_leases(api):
@@ -93,7 +86,7 @@ def members(api, second, third):
     api("POST /change-membership", {"promote": [2]})
     api("GET /peers")
     api("POST /transfer-leader", {"to": 2})
-    until("contact between the members", lambda: all(node["reachable"] for node in api("GET /cluster")["nodes"]))
+    wait_for("contact between the members", lambda: all(node["reachable"] for node in api("GET /cluster")["nodes"]))
     assert "too_few_voters" in [finding["code"] for finding in api("GET /doctor")["findings"]]
     api("POST /nodes/{id}/transfer-leader", {"to": 1}, id=2)
     api("POST /replace-member", {"node_id": 2, "ticket": third})
@@ -105,7 +98,7 @@ def members(api, second, third):
 
 
 def nodes(api):
-    until("a sample of the load", lambda: api("GET /activity")["samples"])
+    wait_for("a sample of the load", lambda: api("GET /activity")["samples"])
     for path in ["", "/activity", "/support-bundle"]:
         api("GET /nodes/{id}" + path, id=1)
     for path in ["/snapshot", "/compact-files", "/elect"]:

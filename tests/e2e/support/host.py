@@ -11,13 +11,19 @@ PATIENCE_S = 120
 POLL_S = 0.05
 
 
-def wait_for(what: str, condition, timeout_s: float = PATIENCE_S, poll_s: float = POLL_S):
-    """Returns the first true result of the condition."""
+def wait_for(what: str, condition, timeout_s: float = PATIENCE_S, poll_s: float = POLL_S, ignoring=()):
+    """Returns the first true result of the condition. The exceptions in `ignoring` count as a false result."""
     until = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < until, f"waited {timeout_s} s for {what}"
+    while True:
+        error = None
+        try:
+            if result := condition():
+                return result
+        except ignoring as ignored:
+            error = ignored
+        if time.monotonic() >= until:
+            raise AssertionError(f"waited {timeout_s} s for {what}") from error
         time.sleep(poll_s)
-    return result
 
 
 class Program(subprocess.Popen):
