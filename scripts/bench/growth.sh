@@ -5,7 +5,7 @@
 #   scripts/bench/growth.sh                              about ten minutes after the build, and 25 GB of disk
 #   scripts/bench/growth.sh --keys 100000 --nodes 3      one row
 #
-# It prints one table, which docs/performance.md keeps. Data is kept in the build directory while it runs.
+# It prints one table. Data is kept in the build directory while it runs.
 # All servers stop with it, however it ends; their data stays only where it was killed itself (kill -9).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

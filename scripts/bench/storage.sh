@@ -3,8 +3,8 @@
 #
 #   scripts/bench/storage.sh [FILE]    writes to FILE, bench.txt unless told otherwise, and to the terminal
 #
-# The figures are those of this machine and its disk: compare them with others of the same, or with
-# docs/performance.md. If GITHUB_STEP_SUMMARY is set, they go there, too.
+# The figures are those of this machine and its disk: compare them only with other runs on it.
+# If GITHUB_STEP_SUMMARY is set, they go there, too.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
