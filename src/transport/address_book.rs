@@ -89,6 +89,14 @@ pub enum DeclareError {
         "the ticket names node {0}, which is this node's ID, but has a different key: give one of the two nodes another ID"
     )]
     OwnId(NodeId),
+    /// An entry of `peers` has this node's key under another ID.
+    #[error("the entry has this node's own key, but this is node {0}")]
+    EntryOwnKey(NodeId),
+    /// An entry of `peers` has this node's ID with another key.
+    #[error(
+        "the entry names node {0}, which is this node's ID, but has a different key: correct the key, or give one of the two nodes another ID"
+    )]
+    EntryOwnId(NodeId),
     /// A known node has another key.
     #[error(
         "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key must join again with a new ID"

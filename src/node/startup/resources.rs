@@ -281,7 +281,7 @@ pub(crate) fn apply_peers(config: &Config, book: &AddressBook) -> Result<Applied
 /// Refuses the list of a node that is in no cluster, because no membership decides which entry is right.
 pub(crate) fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
     // A key may be added again under another ID than the list has for it.
-    let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::Own(_)));
+    let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
     contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
 }
 

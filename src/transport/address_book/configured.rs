@@ -68,7 +68,11 @@ impl AddressBook {
         let overridden = state.take_overridden(node_id, key);
         if let Err(error) = state.check(self.0.own, &peer) {
             state.declared.extend(overridden);
-            return Err(error);
+            return Err(match error {
+                DeclareError::Own(id) => DeclareError::EntryOwnKey(id),
+                DeclareError::OwnId(id) => DeclareError::EntryOwnId(id),
+                other => other,
+            });
         }
         // The stored addresses begin with the one that last worked.
         if was_member

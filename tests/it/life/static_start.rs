@@ -310,8 +310,8 @@ fn no_list_stops_a_member_or_gives_a_vote_to_another_key() {
 
     for (what, entries, reason) in [
         ("an empty list", [].as_slice(), None),
-        ("another key under its own ID", &[(1, 4)], Some("which is this node's ID")),
-        ("its own key under another ID", &[(2, 1)], Some("this node's own")),
+        ("another key under its own ID", &[(1, 4)], Some("the entry names node 1, which is this")),
+        ("its own key under another ID", &[(2, 1)], Some("the entry has this node's own key")),
         ("swapped keys", &[(3, 2), (2, 3)], Some("node 2 is known with the key")),
         ("a member under a new ID", &[(9, 2)], Some("belongs to node 2, not 9")),
         ("one ID twice", &[(8, 5), (8, 4)], Some("node 8 is known with the key")),
