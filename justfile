@@ -9,6 +9,10 @@ _default:
 verify:
     @scripts/test.sh
 
+# Run the unit tests of a crate in src, or the scenarios of `router`, whose names contain FILTER.
+unit CRATE *FILTER:
+    @cargo test --package "aspen-$1" --tests -- "${@:2}"
+
 # Format, and apply clippy's suggestions.
 fix:
     cargo clippy --workspace --fix --allow-dirty --all-targets

@@ -10,6 +10,7 @@ lib.fileset.toSource {
     ../scripts/tools
     ../src
     ../tests/messages
+    ../tests/router
     ../tests/sim
   ];
 }
