@@ -46,7 +46,10 @@ where
 {
     // Raft's own runtime starts a thread for each call.
     #[cfg(not(madsim))]
-    return tokio::task::spawn_blocking(work).await.map_err(io::Error::from);
+    {
+        let result = on_tokio::spawn_blocking(Box::new(|| Box::new(work()))).await?;
+        Ok(*result.downcast().expect("the work returns its own type"))
+    }
     #[cfg(madsim)]
     return <Runtime as openraft::AsyncRuntime>::spawn_blocking(work).await;
 }

@@ -1,9 +1,20 @@
 //! openraft's runtime for Tokio, with the timeouts of [`super::timeout_for`].
+//!
+//! Tasks are boxed, because Tokio's task code is compiled again for each type that is spawned.
 
+use std::any::Any;
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime as Tokio;
+use tokio::task::JoinHandle;
+
+type AnyResult = Box<dyn Any + Send>;
+
+pub(super) fn spawn_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+    tokio::task::spawn_blocking(work)
+}
 
 /// The runtime of real nodes.
 #[derive(Debug)]
@@ -41,7 +52,7 @@ impl AsyncRuntime for Runtime {
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(future)
+        Tokio::spawn(future.boxed())
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
