@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use aspen_model::{AgentReply, AgentRequest, ClusterStatus, NodeId};
 use aspen_raft::backend::{ClusterController, NodeAgents};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -90,33 +91,35 @@ impl ClientUrls {
     }
 
     /// Reads the file, and then keeps it and the URLs up to date. It ends only if a thread panics.
-    pub async fn keep_known(
-        &self,
-        agents: &dyn NodeAgents,
-        cluster: &dyn ClusterController,
+    pub fn keep_known<'a>(
+        &'a self,
+        agents: &'a dyn NodeAgents,
+        cluster: &'a dyn ClusterController,
         data_dir: PathBuf,
-    ) -> Result<(), tokio::task::JoinError> {
-        let path = data_dir.join(FILE_NAME);
-        let from = path.clone();
-        let mut saved = tokio::task::spawn_blocking(move || load(&from)).await?;
-        self.recall(&saved);
-        loop {
-            let status = cluster.status();
-            let max_age = Duration::from_millis(IDLE_MAX_AGE_MS);
-            self.ask(agents, &status, |known, id| {
-                known.is_stale(id, max_age) || known.unresponsive.contains(&id)
-            })
-            .await;
-            let urls = self.of_members(&status);
-            if urls != saved && !status.members.is_empty() {
-                let path = path.clone();
-                match tokio::task::spawn_blocking(move || save(&path, &urls).map(|()| urls)).await? {
-                    Ok(urls) => saved = urls,
-                    Err(error) => tracing::debug!("cannot write {FILE_NAME}, retrying: {error}"),
+    ) -> BoxFuture<'a, Result<(), tokio::task::JoinError>> {
+        Box::pin(async move {
+            let path = data_dir.join(FILE_NAME);
+            let from = path.clone();
+            let mut saved = tokio::task::spawn_blocking(move || load(&from)).await?;
+            self.recall(&saved);
+            loop {
+                let status = cluster.status();
+                let max_age = Duration::from_millis(IDLE_MAX_AGE_MS);
+                self.ask(agents, &status, |known, id| {
+                    known.is_stale(id, max_age) || known.unresponsive.contains(&id)
+                })
+                .await;
+                let urls = self.of_members(&status);
+                if urls != saved && !status.members.is_empty() {
+                    let path = path.clone();
+                    match tokio::task::spawn_blocking(move || save(&path, &urls).map(|()| urls)).await? {
+                        Ok(urls) => saved = urls,
+                        Err(error) => tracing::debug!("cannot write {FILE_NAME}, retrying: {error}"),
+                    }
                 }
+                tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             }
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-        }
+        })
     }
 
     fn recall(&self, saved: &Urls) {

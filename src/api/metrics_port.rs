@@ -17,6 +17,7 @@ use axum::Router;
 use axum::http::header;
 use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -43,28 +44,30 @@ const PAGE_MAX_AGE_MS: u64 = 250;
 const _: () = assert!(2 * limits::REQUEST_TIMEOUT_MS < CONNECTION_TIMEOUT_MS);
 
 /// Serves the port until it is dropped.
-pub async fn serve_metrics(listener: TcpListener, api: Api) {
-    let routes = routes(api.shared);
-    let mut open: VecDeque<(Source, AbortOnDropHandle<()>)> = VecDeque::new();
-    loop {
-        let (stream, addr) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection on the metrics port, retrying");
-                tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
-                continue;
+pub fn serve_metrics(listener: TcpListener, api: Api) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let routes = routes(api.shared);
+        let mut open: VecDeque<(Source, AbortOnDropHandle<()>)> = VecDeque::new();
+        loop {
+            let (stream, addr) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot accept a connection on the metrics port, retrying");
+                    tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                    continue;
+                }
+            };
+            let source = Source::at(addr);
+            open.retain(|(_, task)| !task.is_finished());
+            let of_source: Vec<usize> = (0..open.len()).filter(|index| open[*index].0 == source).collect();
+            if of_source.len() >= CONNECTIONS_OF_SOURCE_MAX_COUNT {
+                open.remove(of_source[0]);
+            } else if open.len() >= CONNECTIONS_MAX_COUNT {
+                open.pop_front();
             }
-        };
-        let source = Source::at(addr);
-        open.retain(|(_, task)| !task.is_finished());
-        let of_source: Vec<usize> = (0..open.len()).filter(|index| open[*index].0 == source).collect();
-        if of_source.len() >= CONNECTIONS_OF_SOURCE_MAX_COUNT {
-            open.remove(of_source[0]);
-        } else if open.len() >= CONNECTIONS_MAX_COUNT {
-            open.pop_front();
+            open.push_back((source, AbortOnDropHandle::new(tokio::spawn(serve_one(stream, routes.clone())))));
         }
-        open.push_back((source, AbortOnDropHandle::new(tokio::spawn(serve_one(stream, routes.clone())))));
-    }
+    })
 }
 
 async fn serve_one(stream: TcpStream, routes: Router) {

@@ -126,56 +126,59 @@ struct Server {
 
 /// Serves `api` until `shutdown`; then finishes what is in work, within a bound. A failure on one connection ends that
 /// connection and nothing else.
-pub async fn serve(
+pub fn serve(
     ClientPort { listener, tls, mut tunneled }: ClientPort,
     api: Api,
     shutdown: CancellationToken,
-) {
-    let _files =
-        tls.clone().map(|tls| AbortOnDropHandle::new(tokio::spawn(async move { tls.follow_files().await })));
-    let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
-    let max_count = open_files::connections_max_count();
-    let mut places = ConnectionPlaces::new(max_count);
-    let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
-    let connections = TaskTracker::new();
-    loop {
-        let accepted = tokio::select! {
-            () = server.shutdown.cancelled() => break,
-            accepted = listener.accept() => accepted,
-            Some(tunneled) = tunneled.recv() => {
-                connections.spawn(serve_tunneled(places.admit_client(tunneled.key), tunneled, server.clone()));
-                continue;
-            }
-        };
-        let (stream, addr) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                if !is_connection_error(&error) {
-                    tracing::warn!(%error, "cannot accept an HTTP connection, retrying");
-                    tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _files = tls
+            .clone()
+            .map(|tls| AbortOnDropHandle::new(tokio::spawn(async move { tls.follow_files().await })));
+        let server = Arc::new(Server { api, tls, failed_handshakes: Mutex::default(), shutdown });
+        let max_count = open_files::connections_max_count();
+        let mut places = ConnectionPlaces::new(max_count);
+        let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
+        let connections = TaskTracker::new();
+        loop {
+            let accepted = tokio::select! {
+                () = server.shutdown.cancelled() => break,
+                accepted = listener.accept() => accepted,
+                Some(tunneled) = tunneled.recv() => {
+                    connections.spawn(serve_tunneled(places.admit_client(tunneled.key), tunneled, server.clone()));
+                    continue;
                 }
-                continue;
-            }
-        };
-        if let Some(place) = places.admit(addr) {
-            if let ConnectionPlace::ForProbe(_) = place
-                && let Some(count) = full.note(Instant::now())
-            {
+            };
+            let (stream, addr) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    if !is_connection_error(&error) {
+                        tracing::warn!(%error, "cannot accept an HTTP connection, retrying");
+                        tokio::time::sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                    }
+                    continue;
+                }
+            };
+            if let Some(place) = places.admit(addr) {
+                if let ConnectionPlace::ForProbe(_) = place
+                    && let Some(count) = full.note(Instant::now())
+                {
+                    tracing::warn!(
+                        "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
+                        places.limit_reached(addr)
+                    );
+                }
+                connections.spawn(serve_in(place, stream, server.clone()));
+            } else if let Some(count) = closed.note(Instant::now()) {
                 tracing::warn!(
-                    "connection limit reached ({}): {count} new connections were served only briefly, the last one from {addr}",
-                    places.limit_reached(addr)
+                    "connection limit reached ({HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
                 );
             }
-            connections.spawn(serve_in(place, stream, server.clone()));
-        } else if let Some(count) = closed.note(Instant::now()) {
-            tracing::warn!(
-                "connection limit reached ({HTTP_STRANGERS_OF_SOURCE_MAX_COUNT} unauthenticated connections from one address): {count} new connections were closed, the last one from {addr}"
-            );
         }
-    }
-    drop((listener, tunneled));
-    connections.close();
-    connections.wait().await;
+        drop((listener, tunneled));
+        connections.close();
+        connections.wait().await;
+    })
 }
 
 /// What `work` gives, or nothing once `shutdown` is asked for.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_model::clock::now_ms;
+use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
@@ -49,27 +50,30 @@ impl Connections {
     }
 
     /// Keeps the sessions until it is dropped, which ends them.
-    pub async fn run(self) {
-        let (dialer, mut accepted) = (&self.cluster.dialer, self.accepted.lock().await);
-        let mut changes = dialer.book().changes();
-        let mut dialers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
-        let mut served = JoinSet::new();
-        loop {
-            let members = dialer.book().members();
-            dialers.retain(|peer, _| members.contains(peer));
-            for peer in members.into_iter().filter(|peer| *peer > dialer.node_id()) {
-                let dial = || AbortOnDropHandle::new(tokio::spawn(keep_dialing(self.cluster.clone(), peer)));
-                dialers.entry(peer).or_insert_with(dial);
-            }
-            tokio::select! {
-                Some(_) = served.join_next() => {}
-                Some(connection) = accepted.recv() => {
-                    let cluster = self.cluster.clone();
-                    served.spawn(async move { serve(&cluster, connection, Side::Acceptor).await.ok() });
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (dialer, mut accepted) = (&self.cluster.dialer, self.accepted.lock().await);
+            let mut changes = dialer.book().changes();
+            let mut dialers: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+            let mut served = JoinSet::new();
+            loop {
+                let members = dialer.book().members();
+                dialers.retain(|peer, _| members.contains(peer));
+                for peer in members.into_iter().filter(|peer| *peer > dialer.node_id()) {
+                    let dial =
+                        || AbortOnDropHandle::new(tokio::spawn(keep_dialing(self.cluster.clone(), peer)));
+                    dialers.entry(peer).or_insert_with(dial);
                 }
-                changed = changes.changed() => changed.expect("the transport owns the address book"),
+                tokio::select! {
+                    Some(_) = served.join_next() => {}
+                    Some(connection) = accepted.recv() => {
+                        let cluster = self.cluster.clone();
+                        served.spawn(async move { serve(&cluster, connection, Side::Acceptor).await.ok() });
+                    }
+                    changed = changes.changed() => changed.expect("the transport owns the address book"),
+                }
             }
-        }
+        })
     }
 }
 

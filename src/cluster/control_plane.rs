@@ -10,6 +10,7 @@ use aspen_model::clock::now_ms;
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId, limits};
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use ractor::SpawnErr;
 use tokio::sync::oneshot;
 
@@ -36,11 +37,13 @@ impl ActorCluster {
     ///
     /// # Errors
     /// If an actor cannot be started.
-    pub async fn start(dialer: Dialer) -> Result<(Self, HandlerSlot), SpawnErr> {
-        // First, so that every session announces it before it is ready.
-        let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
-        let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
-        Ok((Self { own, server, dialer, members: Arc::default() }, slot))
+    pub fn start(dialer: Dialer) -> BoxFuture<'static, Result<(Self, HandlerSlot), SpawnErr>> {
+        Box::pin(async move {
+            // First, so that every session announces it before it is ready.
+            let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
+            let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
+            Ok((Self { own, server, dialer, members: Arc::default() }, slot))
+        })
     }
 
     /// Asks a member, which may be this node, for a report or an operation.

@@ -15,6 +15,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::backend::NodeAgents;
 use aspen_raft::consensus::observe;
 use aspen_raft::service::Services;
+use futures::future::BoxFuture;
 
 use self::policy::{Policy, Poll};
 
@@ -25,29 +26,35 @@ const POLL_INTERVAL_MS: u64 = 500;
 const IDLE_POLL_INTERVAL_MS: u64 = 5_000;
 
 /// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
-pub async fn keep(raft: &RaftHandle, services: &Services, agents: &dyn NodeAgents) {
-    let mut policy = Policy::default();
-    let mut idle: Option<(u64, Instant)> = None;
-    loop {
-        tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
-        let Some((own, term, voters)) = leadership(raft, services) else {
-            policy.forget_polls();
-            continue;
-        };
-        if idle.is_some_and(|(idle_term, until)| idle_term == term && Instant::now() < until) {
-            continue;
+pub fn keep<'a>(
+    raft: &'a RaftHandle,
+    services: &'a Services,
+    agents: &'a dyn NodeAgents,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let mut policy = Policy::default();
+        let mut idle: Option<(u64, Instant)> = None;
+        loop {
+            tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+            let Some((own, term, voters)) = leadership(raft, services) else {
+                policy.forget_polls();
+                continue;
+            };
+            if idle.is_some_and(|(idle_term, until)| idle_term == term && Instant::now() < until) {
+                continue;
+            }
+            let views = agents.overview().await;
+            let poll = Poll { leader: own, term, voters: &voters, views: &views };
+            let now = Instant::now();
+            idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));
+            let Some(to) = policy.successor(&poll, now) else { continue };
+            // The poll took time.
+            if leadership(raft, services) == Some((own, term, voters)) {
+                let has_failed = !transfer(services, own, to).await;
+                policy.note_transfer(to, has_failed, Instant::now());
+            }
         }
-        let views = agents.overview().await;
-        let poll = Poll { leader: own, term, voters: &voters, views: &views };
-        let now = Instant::now();
-        idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));
-        let Some(to) = policy.successor(&poll, now) else { continue };
-        // The poll took time.
-        if leadership(raft, services) == Some((own, term, voters)) {
-            let has_failed = !transfer(services, own, to).await;
-            policy.note_transfer(to, has_failed, Instant::now());
-        }
-    }
+    })
 }
 
 /// This node's ID, its term and the voters, if it leads other voters and their set is not changing.

@@ -5,9 +5,11 @@ mod peers;
 mod presence;
 mod scrub_schedule;
 
+use std::sync::Arc;
+
 use aspen_api::{Api, ClientPort};
 use futures::FutureExt;
-use futures::future::pending;
+use futures::future::{BoxFuture, pending};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -64,7 +66,7 @@ impl Tasks<'_> {
         H: Clone + Send + Sync + 'static,
         R: Future<Output = ()> + Send + 'static,
     {
-        self.keep_fallible(name, handle, move |handle| run(handle).map(Ok));
+        self.keep_fallible(name, handle, move |handle| run(handle).boxed().map(Ok));
     }
 
     /// The same for a loop that can fail.
@@ -78,7 +80,7 @@ impl Tasks<'_> {
         R: Future<Output = Result<(), anyhow::Error>> + Send + 'static,
     {
         let handle = handle.clone();
-        self.housekeeping(name, move || run(handle.clone()));
+        self.housekeeping(name, Arc::new(move || run(handle.clone()).boxed()));
     }
 
     /// Runs a task that may end: its work is done, or Raft has stopped, which the Raft actor reports.
@@ -87,15 +89,15 @@ impl Tasks<'_> {
         H: Clone + Send + Sync + 'static,
         R: Future + Send + 'static,
     {
-        self.keep_fallible(name, handle, move |handle| run(handle).map(drop).then(|()| pending()));
+        self.keep_fallible(name, handle, move |handle| run(handle).boxed().map(drop).then(|()| pending()));
     }
 
-    fn housekeeping<F, R>(&self, name: &'static str, run: F)
-    where
-        F: Fn() -> R + Send + Sync + 'static,
-        R: Future<Output = Result<(), anyhow::Error>> + Send + 'static,
-    {
-        let (stop, run) = (self.stop.clone(), std::sync::Arc::new(run));
+    fn housekeeping(
+        &self,
+        name: &'static str,
+        run: Arc<dyn Fn() -> BoxFuture<'static, PartResult> + Send + Sync>,
+    ) {
+        let stop = self.stop.clone();
         self.supervision.run(Part::restarted(name, PART_RESTARTS_MAX_COUNT, move || {
             let (stop, run) = (stop.clone(), run.clone());
             async move {

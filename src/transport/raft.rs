@@ -5,3 +5,4 @@ pub mod forward;
 mod heartbeat;
 pub mod network;
 pub(crate) mod snapshot;
+pub mod start;

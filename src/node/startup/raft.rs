@@ -7,7 +7,7 @@ use std::time::Duration;
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::read_quorum::Voters;
 use aspen_raft::consensus::staleness::Freshness;
-use aspen_raft::consensus::start::{self, RaftSettings, RaftStartError, Started};
+use aspen_raft::consensus::start::{RaftSettings, RaftStartError, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
@@ -21,7 +21,7 @@ use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateMachine, StateReader, store};
 use aspen_store::wal::{self, DiskLog, LOG_DIR};
 use aspen_store::{StorageError, StorageOptions};
-use aspen_transport::raft::network::Network;
+use aspen_transport::raft::start::start_raft;
 use aspen_transport::{Dialer, OpenedStorage};
 use openraft::storage::{RaftLogReader, RaftStateMachine};
 
@@ -106,9 +106,8 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
     let scrubber = Scrubber::new(&log, &state);
     let dialer =
         Dialer::new(endpoint.clone(), OpenedStorage { reader: reader.clone(), found, log: log.reader() });
-    let network = Network::new(dialer.clone());
     let Started { raft, freshness, voters } =
-        start::start(&settings, network, log, state).await.map_err(|source| match source {
+        start_raft(&settings, dialer.clone(), log, state).await.map_err(|source| match source {
             RaftStartError::Storage(_) => NodeError::RaftStorage { dir: data_dir.path().to_owned(), source },
             RaftStartError::Config(_) => source.into(),
         })?;

@@ -15,6 +15,7 @@ use aspen_store::durability::watermarks::FLUSH_POLL_INTERVAL_MS;
 use aspen_store::snapshot::SnapshotData;
 use aspen_store::state::StateReader;
 use aspen_store::types::{LogId, TypeConfig, Vote};
+use futures::future::BoxFuture;
 use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 
@@ -27,28 +28,30 @@ const SNAPSHOT_ACK_WAIT_MS: u64 = 20_000;
 ///
 /// # Errors
 /// In a sentence for the leader: Raft has stopped, or the disk is too slow.
-pub async fn install(
-    raft: &RaftHandle,
-    reader: &StateReader,
+pub fn install<'a>(
+    raft: &'a RaftHandle,
+    reader: &'a StateReader,
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-) -> Result<SnapshotResponse<TypeConfig>, String> {
-    let covered = snapshot.meta.last_log_id.map(|log_id| log_id.index);
-    let response = if is_in_log(raft, vote, snapshot.meta.last_log_id).await? {
-        SnapshotResponse::new(vote)
-    } else {
-        raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?
-    };
-    // A higher vote is a refusal: nothing was installed.
-    let Some(covered) = covered.filter(|_| response.vote <= vote) else { return Ok(response) };
-    let began = Instant::now();
-    while !reader.is_on_disk(covered) {
-        if began.elapsed() >= Duration::from_millis(SNAPSHOT_ACK_WAIT_MS) {
-            return Err(format!("the log up to {covered} is not on disk after {:?}", began.elapsed()));
+) -> BoxFuture<'a, Result<SnapshotResponse<TypeConfig>, String>> {
+    Box::pin(async move {
+        let covered = snapshot.meta.last_log_id.map(|log_id| log_id.index);
+        let response = if is_in_log(raft, vote, snapshot.meta.last_log_id).await? {
+            SnapshotResponse::new(vote)
+        } else {
+            raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?
+        };
+        // A higher vote is a refusal: nothing was installed.
+        let Some(covered) = covered.filter(|_| response.vote <= vote) else { return Ok(response) };
+        let began = Instant::now();
+        while !reader.is_on_disk(covered) {
+            if began.elapsed() >= Duration::from_millis(SNAPSHOT_ACK_WAIT_MS) {
+                return Err(format!("the log up to {covered} is not on disk after {:?}", began.elapsed()));
+            }
+            tokio::time::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS)).await;
         }
-        tokio::time::sleep(Duration::from_millis(FLUSH_POLL_INTERVAL_MS)).await;
-    }
-    Ok(response)
+        Ok(response)
+    })
 }
 
 /// Whether the log has the snapshot's last entry already, under the same leader. Its answers to that may

@@ -19,6 +19,7 @@ use std::time::Duration;
 use aspen_store::state::StateReader;
 use aspen_store::state::store::keeps_snapshot_for_repair;
 use aspen_store::types::TypeConfig;
+use futures::future::BoxFuture;
 use openraft::errors::Fatal;
 use tokio::time::MissedTickBehavior;
 
@@ -55,47 +56,49 @@ const SNAPSHOT_CHECK_INTERVAL_MS: u64 = 1_000;
 ///
 /// # Errors
 /// Raft has stopped.
-pub async fn keep_bounded(
+pub fn keep_bounded(
     raft: RaftHandle,
     reader: StateReader,
     every_entries: u64,
     every_bytes: u64,
-) -> Result<(), Fatal<TypeConfig>> {
-    let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut bounds = LogBounds::new(every_bytes);
-    let (mut state_bytes, mut catching_up) = (0, CatchingUp::default());
-    loop {
-        ticks.tick().await;
-        let metrics = observe::metrics(&raft);
-        let (snapshot, behind) = (metrics.snapshot.map(|last| last.index()), catching_up.check(&metrics));
-        let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
-        let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
-        if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
-            bounds.shrunk_at = now.index;
-        }
-        let (is_copy, copy_bytes) =
-            (keeps_snapshot_for_repair(&metrics.membership_config), reader.snapshot_bytes());
-        bounds.lacks_copy = is_copy && copy_bytes.is_none() && snapshot.is_some();
-        bounds.outgrown_bytes = outgrown_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
-        bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
-        bounds.deferred_by_bytes = behind.and_then(|_| match is_copy {
-            true => catch_up_bytes(state_bytes, reader.spare_disk_bytes()),
-            false => Some((CATCH_UP_LOG_FACTOR * state_bytes).min(reader.spare_disk_bytes() / 2)),
-        });
-        match bounds.look(snapshot, now) {
-            None => {}
-            Some(Need::Snapshot) => {
-                if let Some(id) = behind {
-                    tracing::warn!(
-                        "the log cannot be kept any longer for node {id}, which may need another snapshot: it receives data more slowly than clients write, or this node is short of disk space"
-                    );
-                }
-                raft.trigger().snapshot().await?;
+) -> BoxFuture<'static, Result<(), Fatal<TypeConfig>>> {
+    Box::pin(async move {
+        let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut bounds = LogBounds::new(every_bytes);
+        let (mut state_bytes, mut catching_up) = (0, CatchingUp::default());
+        loop {
+            ticks.tick().await;
+            let metrics = observe::metrics(&raft);
+            let (snapshot, behind) = (metrics.snapshot.map(|last| last.index()), catching_up.check(&metrics));
+            let now = Applied { bytes: reader.applied_bytes(), index: reader.applied_index() };
+            let before = std::mem::replace(&mut state_bytes, reader.last_file_bytes());
+            if before > 2 * state_bytes.max(STATE_STEP_BYTES) {
+                bounds.shrunk_at = now.index;
             }
-            Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
+            let (is_copy, copy_bytes) =
+                (keeps_snapshot_for_repair(&metrics.membership_config), reader.snapshot_bytes());
+            bounds.lacks_copy = is_copy && copy_bytes.is_none() && snapshot.is_some();
+            bounds.outgrown_bytes = outgrown_bytes(copy_bytes.filter(|_| is_copy), reader.spare_disk_bytes());
+            bounds.every_entries = entries_between_snapshots(every_entries, state_bytes);
+            bounds.deferred_by_bytes = behind.and_then(|_| match is_copy {
+                true => catch_up_bytes(state_bytes, reader.spare_disk_bytes()),
+                false => Some((CATCH_UP_LOG_FACTOR * state_bytes).min(reader.spare_disk_bytes() / 2)),
+            });
+            match bounds.look(snapshot, now) {
+                None => {}
+                Some(Need::Snapshot) => {
+                    if let Some(id) = behind {
+                        tracing::warn!(
+                            "the log cannot be kept any longer for node {id}, which may need another snapshot: it receives data more slowly than clients write, or this node is short of disk space"
+                        );
+                    }
+                    raft.trigger().snapshot().await?;
+                }
+                Some(Need::Purge { upto }) => raft.trigger().purge_log(upto).await?,
+            }
         }
-    }
+    })
 }
 
 /// Makes a snapshot that covers an index, and returns the snapshot's last index. The caller bounds the time.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aspen_model::reply::Outcome;
 use aspen_model::{DiskState, HistoryPurge, HistoryPurgeReply, KvError, Request, Revision, limits};
 use bytesize::ByteSize;
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use tokio::time::MissedTickBehavior;
 
@@ -36,47 +37,51 @@ const PURGE_BACKLOG_STEPS: usize = 2 * PURGE_IN_FLIGHT_COUNT;
 
 /// Compacts whenever the history is more than a tenth over `keep_revisions`, whatever its age and size. Runs until it
 /// is dropped.
-pub async fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) {
-    let mut checks = Checks::new(&state);
-    loop {
-        let extent = checks.next().await;
-        if checks.leads() {
-            checks.compact_and_purge(over_count(extent, keep_revisions)).await;
+pub fn keep_bounded(state: Arc<ReplicatedState>, keep_revisions: u64) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut checks = Checks::new(&state);
+        loop {
+            let extent = checks.next().await;
+            if checks.leads() {
+                checks.compact_and_purge(over_count(extent, keep_revisions)).await;
+            }
         }
-    }
+    })
 }
 
 /// Keeps the history of the last `min_age` unless a disk needs the space, and bounds the rest in revisions and in bytes.
 /// Runs until it is dropped.
-pub async fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) {
-    let (mut checks, mut retention) = (Checks::new(&state), Retention::new(min_age));
-    let mut has_warned = false;
-    loop {
-        let extent = checks.next().await;
-        // Followers note the time too, so that a new leader knows the age of the history.
-        retention.note(extent.newest);
-        if !checks.leads() {
-            continue;
+pub fn keep_recent(state: Arc<ReplicatedState>, min_age: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (mut checks, mut retention) = (Checks::new(&state), Retention::new(min_age));
+        let mut has_warned = false;
+        loop {
+            let extent = checks.next().await;
+            // Followers note the time too, so that a new leader knows the age of the history.
+            retention.note(extent.newest);
+            if !checks.leads() {
+                continue;
+            }
+            let short = reserve_of_short_disk(&state);
+            let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
+            let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
+                tracing::warn!("the size of the history could not be measured: {error}");
+                None
+            });
+            has_warned &= short.is_some();
+            if let Some((revision, reserve)) =
+                due.zip(short).filter(|(due, _)| !has_warned && retention.is_recent(*due))
+            {
+                has_warned = true;
+                tracing::warn!(
+                    "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
+                    min_age.as_secs().div_ceil(60),
+                    ByteSize(retention::max_bytes(Some(reserve)))
+                );
+            }
+            checks.compact_and_purge(due).await;
         }
-        let short = reserve_of_short_disk(&state);
-        let measure = |from, up_to| state.replica.reader().measure_history(from, up_to);
-        let due = retention.due(extent, short, measure).await.unwrap_or_else(|error| {
-            tracing::warn!("the size of the history could not be measured: {error}");
-            None
-        });
-        has_warned &= short.is_some();
-        if let Some((revision, reserve)) =
-            due.zip(short).filter(|(due, _)| !has_warned && retention.is_recent(*due))
-        {
-            has_warned = true;
-            tracing::warn!(
-                "disk space is low on a member: compacting history newer than {} minutes, up to revision {revision}; about {} of history is kept. Watchers that lag further must list again; add disk space",
-                min_age.as_secs().div_ceil(60),
-                ByteSize(retention::max_bytes(Some(reserve)))
-            );
-        }
-        checks.compact_and_purge(due).await;
-    }
+    })
 }
 
 /// The smallest reserve among the disks that are short of space, if any is.

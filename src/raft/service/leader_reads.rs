@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aspen_model::{ClusterError, KvError, NodeId, Revision, limits};
+use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
@@ -80,14 +81,16 @@ impl LeaderReads {
     ///
     /// # Errors
     /// [`KvError`], if no leader confirms the request.
-    pub async fn refresh(&self) -> Result<Revision, KvError> {
-        let until = deadline();
-        let mut revision = None;
-        if !self.state.await_unless_lagging(until).await? {
-            let at_leader = self.keep_asking(until, || self.head(until));
-            revision = Box::pin(first_of(self.state.await_linearizable(until), at_leader)).await?;
-        }
-        Ok(revision.unwrap_or_else(|| self.state.replica.reader.revision()))
+    pub fn refresh(&self) -> BoxFuture<'_, Result<Revision, KvError>> {
+        Box::pin(async move {
+            let until = deadline();
+            let mut revision = None;
+            if !self.state.await_unless_lagging(until).await? {
+                let at_leader = self.keep_asking(until, || self.head(until));
+                revision = Box::pin(first_of(self.state.await_linearizable(until), at_leader)).await?;
+            }
+            Ok(revision.unwrap_or_else(|| self.state.replica.reader.revision()))
+        })
     }
 
     /// The highest revision that a client got from this node, if this node has not applied it yet.

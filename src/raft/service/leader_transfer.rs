@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_model::{ClusterError, KvError, MembershipChange, NodeId};
+use futures::future::BoxFuture;
 
 use super::replica::Replica;
 use crate::consensus::observe::{self, Metrics};
@@ -36,23 +37,25 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// [`ClusterError::UnknownNode`] or [`ClusterError::NotHandedOver`].
-    pub async fn hand_over(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {
-        let (own, metrics) = (self.replica.node_id(), observe::metrics(&self.replica.raft));
-        let to = match to {
-            Some(to) if to == own => return Ok(own),
-            Some(to) => {
-                self.ensure_can_lead(&metrics, to)?;
-                to
-            }
-            None => {
-                let best = self.best_successor().ok_or_else(|| {
-                    let reason = "no other voter has answered it recently".to_owned();
-                    ClusterError::NotHandedOver { node_id: own, reason }
-                })?;
-                self.within_reach(best, self.unwell()).await
-            }
-        };
-        self.hand_over_to(to, ELECTION_WAIT).await
+    pub fn hand_over(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, ClusterError>> {
+        Box::pin(async move {
+            let (own, metrics) = (self.replica.node_id(), observe::metrics(&self.replica.raft));
+            let to = match to {
+                Some(to) if to == own => return Ok(own),
+                Some(to) => {
+                    self.ensure_can_lead(&metrics, to)?;
+                    to
+                }
+                None => {
+                    let best = self.best_successor().ok_or_else(|| {
+                        let reason = "no other voter has answered it recently".to_owned();
+                        ClusterError::NotHandedOver { node_id: own, reason }
+                    })?;
+                    self.within_reach(best, self.unwell()).await
+                }
+            };
+            self.hand_over_to(to, ELECTION_WAIT).await
+        })
     }
 
     /// Hands over before this node loses its vote, if others can do without it. Returns whether it did.
@@ -81,22 +84,24 @@ impl LeaderTransfer {
     }
 
     /// Hands over because this node stops, if it leads and somebody else can. It ends within its bound.
-    pub async fn leave(&self) {
-        if observe::look(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
-            return;
-        }
-        let Some(best) = self.await_successor().await else { return };
-        let to = self.within_reach(best, self.unwell()).await;
-        let started = Instant::now();
-        match self.hand_over_to(to, Duration::ZERO).await {
-            Ok(leader) => tracing::info!(
-                "transferred the leadership to node {leader} in {} ms, because this node is stopping",
-                started.elapsed().as_millis()
-            ),
-            Err(_) => tracing::warn!(
-                "this node stops without a leadership transfer: node {to} did not take over in time"
-            ),
-        }
+    pub fn leave(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if observe::look(&self.replica.raft, |metrics| metrics.current_leader != Some(metrics.id)) {
+                return;
+            }
+            let Some(best) = self.await_successor().await else { return };
+            let to = self.within_reach(best, self.unwell()).await;
+            let started = Instant::now();
+            match self.hand_over_to(to, Duration::ZERO).await {
+                Ok(leader) => tracing::info!(
+                    "transferred the leadership to node {leader} in {} ms, because this node is stopping",
+                    started.elapsed().as_millis()
+                ),
+                Err(_) => tracing::warn!(
+                    "this node stops without a leadership transfer: node {to} did not take over in time"
+                ),
+            }
+        })
     }
 
     /// One whose disk is well, in a cluster that can do without this node; or else the best that answers.

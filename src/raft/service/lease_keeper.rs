@@ -19,6 +19,7 @@ use aspen_model::{KvError, LeaseRevokeRequest, Noop, Request};
 use aspen_store::disk_space::ReservedRoom;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Applied, LogId, Proposal, Vote};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
@@ -59,22 +60,24 @@ impl LeaseKeeper {
     }
 
     /// Revokes leases that expire while this node leads. Runs until it is dropped.
-    pub async fn expire(&self) {
-        let mut ticks = tokio::time::interval(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let Some(last_applied) = self.leads_leases() else { continue };
-            let expired = self.replica.reader.leases().expired();
-            #[cfg(madsim)]
-            let expired = aspen_store::testing::planted::lost_by(
-                aspen_store::testing::planted::Bug::LeaseNeverExpires,
-                expired,
-            );
-            for ids in expired.chunks(REVOCATIONS_MAX_COUNT) {
-                self.revoke(ids, last_applied).await;
+    pub fn expire(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut ticks = tokio::time::interval(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                let Some(last_applied) = self.leads_leases() else { continue };
+                let expired = self.replica.reader.leases().expired();
+                #[cfg(madsim)]
+                let expired = aspen_store::testing::planted::lost_by(
+                    aspen_store::testing::planted::Bug::LeaseNeverExpires,
+                    expired,
+                );
+                for ids in expired.chunks(REVOCATIONS_MAX_COUNT) {
+                    self.revoke(ids, last_applied).await;
+                }
             }
-        }
+        })
     }
 
     /// The last applied entry, if this node leads and has applied all that earlier leaders committed. It restarts the time

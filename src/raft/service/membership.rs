@@ -18,6 +18,7 @@ use aspen_model::{
 use aspen_store::metadata::Metadata;
 use aspen_store::runtime;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::bootstrap_status::BootstrapStatus;
@@ -59,60 +60,67 @@ impl RaftCluster {
     ///
     /// # Errors
     /// Where the node belongs to a cluster already, or the id could not be written down.
-    pub async fn found(&self, cluster_id: ClusterId, others: Vec<Peer>) -> Result<(), ClusterError> {
-        let own = (self.own)();
-        if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
-            return Err(ClusterError::AlreadyInitialized { node_id: own.node_id });
-        }
-        // The id is on disk before the cluster exists. After a crash in between, it is used again.
-        let metadata = self.metadata.clone();
-        let adopted = runtime::blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
-        let storage = |reason: String| KvError::Storage { reason };
-        adopted.map_err(|error| storage(error.to_string()))?.map_err(|error| storage(error.to_string()))?;
-        let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
-        let made = self
-            .state
-            .router
-            .reconfiguration
-            .changes
-            .operations
-            .run(Operation::Init { own, others }, bound)
-            .await;
-        made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
-        // Raft's metrics tell a moment later.
-        let initialized = self.replica.raft.wait(Some(bound));
-        let initialized = initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
-        initialized.map_err(|_| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })?;
-        Ok(())
+    pub fn found(&self, cluster_id: ClusterId, others: Vec<Peer>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let own = (self.own)();
+            if observe::is_initialized(&observe::metrics(&self.replica.raft)) {
+                return Err(ClusterError::AlreadyInitialized { node_id: own.node_id });
+            }
+            // The id is on disk before the cluster exists. After a crash in between, it is used again.
+            let metadata = self.metadata.clone();
+            let adopted = runtime::blocking(move || metadata.adopt_cluster_id(cluster_id)).await;
+            let storage = |reason: String| KvError::Storage { reason };
+            adopted
+                .map_err(|error| storage(error.to_string()))?
+                .map_err(|error| storage(error.to_string()))?;
+            let bound = Duration::from_millis(limits::REQUEST_TIMEOUT_MS);
+            let made = self
+                .state
+                .router
+                .reconfiguration
+                .changes
+                .operations
+                .run(Operation::Init { own, others }, bound)
+                .await;
+            made.map_err(|Unfinished| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })??;
+            // Raft's metrics tell a moment later.
+            let initialized = self.replica.raft.wait(Some(bound));
+            let initialized =
+                initialized.metrics(observe::is_initialized, "the node belongs to a cluster").await;
+            initialized.map_err(|_| KvError::OutcomeUnknown { waited_ms: limits::REQUEST_TIMEOUT_MS })?;
+            Ok(())
+        })
     }
 
     /// Makes a new cluster of this node alone. The control actor calls it.
     ///
     /// # Errors
     /// If the node belongs to a cluster already, or waits to join one.
-    pub async fn init_here(&self) -> Result<ClusterStatus, ClusterError> {
-        if let Some(progress) = &self.founding
-            && !observe::is_initialized(&observe::metrics(&self.replica.raft))
-        {
-            return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
-        }
-        let cluster_id = self.metadata.cluster_id();
-        if let Some(cluster_id) = cluster_id {
-            self.ensure_own(cluster_id)?;
-        }
-        self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
-        // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
-        // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
-        // for a word that there is none.
-        if let Err(error) = self.state.await_linearizable(deadline()).await {
-            tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
-            return Ok(self.status());
-        }
-        // Before anybody votes with it: the first directory of the first member.
-        let admissions = &self.state.router.reconfiguration.admissions;
-        admissions.note_members().await;
-        version::raise(admissions, &mut Starts::default()).await;
-        Ok(self.status())
+    pub fn init_here(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterError>> {
+        Box::pin(async move {
+            if let Some(progress) = &self.founding
+                && !observe::is_initialized(&observe::metrics(&self.replica.raft))
+            {
+                return Err(ClusterError::MakesNoCluster { waits_for: progress.sentence() });
+            }
+            let cluster_id = self.metadata.cluster_id();
+            if let Some(cluster_id) = cluster_id {
+                self.ensure_own(cluster_id)?;
+            }
+            self.found(cluster_id.unwrap_or_else(ClusterId::random), Vec::new()).await?;
+            // It leads once its first entry is committed; an answer before that would invite a failure. If that takes
+            // too long there is a cluster all the same, whose status says what it waits for: a refusal would be taken
+            // for a word that there is none.
+            if let Err(error) = self.state.await_linearizable(deadline()).await {
+                tracing::warn!("the cluster is initialized, but does not serve requests yet: {error}");
+                return Ok(self.status());
+            }
+            // Before anybody votes with it: the first directory of the first member.
+            let admissions = &self.state.router.reconfiguration.admissions;
+            admissions.note_members().await;
+            version::raise(admissions, &mut Starts::default()).await;
+            Ok(self.status())
+        })
     }
 
     /// Refuses to found a cluster whose id this node has from another member: both would pass for the same one. An id

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::Peer;
+use futures::future::BoxFuture;
 
 use self::changes::Changes;
 use self::join::Admissions;
@@ -35,8 +36,10 @@ impl Reconfiguration {
     }
 
     /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
-    pub async fn record_addresses(&self) {
-        addresses::keep_noted(&self.changes).await;
+    pub fn record_addresses(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            addresses::keep_noted(&self.changes).await;
+        })
     }
 
     /// Serves a request for which [`ForwardRequest::is_control_call`] holds.

@@ -13,6 +13,7 @@ use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::{DISK_WATCH_INTERVAL_MS, DiskHealth};
 use aspen_store::types::Vote;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use super::{deadline, millis, stopping, unreadable};
 use crate::RaftHandle;
@@ -48,22 +49,24 @@ pub struct Replica {
 impl Replica {
     /// Waits until the state includes all that was applied before the last stop, however long that
     /// takes; local reads are refused until then.
-    pub async fn recover(&self) {
-        let raft = &self.raft;
-        let last_at_start = observe::metrics(raft).last_log_index;
-        let wait = raft.wait(None);
-        let caught_up = wait.metrics(
-            |metrics| {
-                // A log that is longer than the leader's is cut back: its old end may never be applied.
-                let target = last_at_start.min(metrics.last_log_index);
-                metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
-                    && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
-            },
-            "the state catches up with the log",
-        );
-        if caught_up.await.is_ok() {
-            self.recovered.store(true, Ordering::Release);
-        }
+    pub fn recover(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let raft = &self.raft;
+            let last_at_start = observe::metrics(raft).last_log_index;
+            let wait = raft.wait(None);
+            let caught_up = wait.metrics(
+                |metrics| {
+                    // A log that is longer than the leader's is cut back: its old end may never be applied.
+                    let target = last_at_start.min(metrics.last_log_index);
+                    metrics.cluster_committed.as_ref().map(|log_id| log_id.index()) >= target
+                        && metrics.last_applied.as_ref().map(|log_id| log_id.index()) >= target
+                },
+                "the state catches up with the log",
+            );
+            if caught_up.await.is_ok() {
+                self.recovered.store(true, Ordering::Release);
+            }
+        })
     }
 
     pub(crate) fn is_recovered(&self) -> bool {

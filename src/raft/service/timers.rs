@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::ServerState;
 
 use super::replica::Replica;
@@ -51,31 +52,33 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
 }
 
 /// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
-pub async fn campaign(replica: Arc<Replica>) {
-    let Replica { raft, timings, freshness, may_campaign, .. } = &*replica;
-    let interval = Duration::from_millis(timings.heartbeat_interval_ms);
-    loop {
-        let timeout =
-            election_timeout(timings, freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT));
-        let pause = match freshness.last_heard() {
-            Some(unheard) if unheard < timeout => timeout - unheard,
-            Some(unheard) if unheard < own_timer(timings) => {
-                // A vote that is not committed belongs to an election in progress, which another one would abort.
-                // Raft's metrics would not show one whose vote is still being written.
-                let follows = raft.with_raft_state(|state| {
-                    state.server_state == ServerState::Follower && state.vote_ref().is_committed()
-                });
-                let follows = follows.await.unwrap_or(false);
-                if follows && may_campaign.load(Ordering::Acquire) {
-                    let with_pre_vote = true;
-                    raft.trigger().elect(with_pre_vote).await.ok();
+pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Replica { raft, timings, freshness, may_campaign, .. } = &*replica;
+        let interval = Duration::from_millis(timings.heartbeat_interval_ms);
+        loop {
+            let timeout =
+                election_timeout(timings, freshness.longest_gap(interval * HEARTBEATS_OBSERVED_MIN_COUNT));
+            let pause = match freshness.last_heard() {
+                Some(unheard) if unheard < timeout => timeout - unheard,
+                Some(unheard) if unheard < own_timer(timings) => {
+                    // A vote that is not committed belongs to an election in progress, which another one would abort.
+                    // Raft's metrics would not show one whose vote is still being written.
+                    let follows = raft.with_raft_state(|state| {
+                        state.server_state == ServerState::Follower && state.vote_ref().is_committed()
+                    });
+                    let follows = follows.await.unwrap_or(false);
+                    if follows && may_campaign.load(Ordering::Acquire) {
+                        let with_pre_vote = true;
+                        raft.trigger().elect(with_pre_vote).await.ok();
+                    }
+                    interval / PRE_VOTES_PER_HEARTBEAT
                 }
-                interval / PRE_VOTES_PER_HEARTBEAT
-            }
-            _ => interval,
-        };
-        tokio::time::sleep(pause).await;
-    }
+                _ => interval,
+            };
+            tokio::time::sleep(pause).await;
+        }
+    })
 }
 
 /// Time without a message from the leader after which this node campaigns.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aspen_model::{KvError, Request, RestoreStep, key_count};
 use aspen_store::state::StagedRestore;
+use futures::future::BoxFuture;
 
 use crate::service::{Services, deadline, unreadable};
 
@@ -20,22 +21,27 @@ pub const RESTORE_IDLE_TIMEOUT_S: u64 = 600;
 const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Aborts each restore that stages nothing for `timeout`, while this node leads. Runs until it is dropped.
-pub async fn abort_when_idle(services: Services, timeout: Duration) {
-    let (replica, mut idle) = (&services.replica, Idle::default());
-    loop {
-        tokio::time::sleep(RESTORE_CHECK_INTERVAL).await;
-        if !replica.has_leader() {
-            continue;
+pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (replica, mut idle) = (&services.replica, Idle::default());
+        loop {
+            tokio::time::sleep(RESTORE_CHECK_INTERVAL).await;
+            if !replica.has_leader() {
+                continue;
+            }
+            // The storage reports its own failures.
+            let Ok(Some(staged)) = replica.reader.staged_restore().await else { continue };
+            if idle.check(staged) >= timeout
+                && replica.is_leader()
+                && let Err(error) = abort(&services, staged, timeout).await
+            {
+                tracing::warn!(
+                    "the abort of the idle restore {} failed and will be retried: {error}",
+                    staged.id
+                );
+            }
         }
-        // The storage reports its own failures.
-        let Ok(Some(staged)) = replica.reader.staged_restore().await else { continue };
-        if idle.check(staged) >= timeout
-            && replica.is_leader()
-            && let Err(error) = abort(&services, staged, timeout).await
-        {
-            tracing::warn!("the abort of the idle restore {} failed and will be retried: {error}", staged.id);
-        }
-    }
+    })
 }
 
 async fn abort(services: &Services, idle: StagedRestore, timeout: Duration) -> Result<(), KvError> {

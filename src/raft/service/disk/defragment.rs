@@ -14,6 +14,7 @@ use aspen_model::KvError;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use aspen_store::state::store::ShrinkError;
+use futures::future::BoxFuture;
 
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::snapshot_policy::snapshot_up_to;
@@ -68,19 +69,21 @@ impl Defragmenter {
     ///
     /// # Errors
     /// [`DefragmentError`], which says how far it got.
-    pub async fn run(&self) -> Result<(), DefragmentError> {
-        let steps = async {
-            self.purge_here().await.map_err(DefragmentError::Purge)?;
-            // This needs no disk space, and frees some for the copy.
-            self.purge_covered_log().await?;
-            self.shrink_state().await?;
-            self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
-            Ok(self.purge_covered_log().await?)
-        };
-        tokio::select! {
-            ended = steps => ended,
-            stalled = self.disk_hangs() => Err(stalled.into()),
-        }
+    pub fn run(&self) -> BoxFuture<'_, Result<(), DefragmentError>> {
+        Box::pin(async move {
+            let steps = async {
+                self.purge_here().await.map_err(DefragmentError::Purge)?;
+                // This needs no disk space, and frees some for the copy.
+                self.purge_covered_log().await?;
+                self.shrink_state().await?;
+                self.renew_snapshot().await.map_err(DefragmentError::Snapshot)?;
+                Ok(self.purge_covered_log().await?)
+            };
+            tokio::select! {
+                ended = steps => ended,
+                stalled = self.disk_hangs() => Err(stalled.into()),
+            }
+        })
     }
 
     async fn disk_hangs(&self) -> KvError {

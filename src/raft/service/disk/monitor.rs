@@ -15,6 +15,7 @@ use aspen_model::{DiskState, DiskStatus, NodeId};
 use aspen_store::durability::fsync_monitor::{SYNC_STALLED_MS, Syncs};
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
@@ -27,22 +28,24 @@ use crate::service::Services;
 const SLOW_REMEMBERED: Duration = Duration::from_secs(30);
 
 /// Looks at the disk again and again. Runs until it is dropped.
-pub async fn watch(services: Services) {
-    let mut watch = Watch::new(Instant::now());
-    let heartbeats = Heartbeats(services.replica.disk.syncs());
-    let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        // A leader that hears late of a full disk has sent it more by then.
-        tokio::select! {
-            biased;
-            () = services.replica.disk.space().turned() => {}
-            _ = ticks.tick() => {}
+pub fn watch(services: Services) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut watch = Watch::new(Instant::now());
+        let heartbeats = Heartbeats(services.replica.disk.syncs());
+        let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            // A leader that hears late of a full disk has sent it more by then.
+            tokio::select! {
+                biased;
+                () = services.replica.disk.space().turned() => {}
+                _ = ticks.tick() => {}
+            }
+            let now = Instant::now();
+            heartbeats.0.heartbeat(now);
+            watch.look(&services, now).await;
         }
-        let now = Instant::now();
-        heartbeats.0.heartbeat(now);
-        watch.look(&services, now).await;
-    }
+    })
 }
 
 /// Ends the heartbeats with the watch, so that a disk that hangs while the node stops is still noticed.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use aspen_store::disk_space::Fullness;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
+use futures::future::BoxFuture;
 use tokio::time::MissedTickBehavior;
 
 use crate::consensus::snapshot_policy::snapshot_up_to;
@@ -29,29 +30,31 @@ const ROOM_SNAPSHOT_WAIT_MS: u64 = 10_000;
 const ROOM_PAUSE_FACTOR: u32 = 4;
 
 /// Makes room whenever it is short. Runs until it is dropped.
-pub async fn make(replica: Arc<Replica>) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut tried = None;
-    loop {
-        ticks.tick().await;
-        if replica.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
-            tried = None;
-            continue;
+pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tried = None;
+        loop {
+            ticks.tick().await;
+            if replica.disk.space().found().is_none_or(|found| found.fullness == Fullness::Roomy) {
+                tried = None;
+                continue;
+            }
+            // A compaction frees its space only once the history is purged.
+            let compacted =
+                (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
+            // An aborted restore frees the space of its staged keys.
+            let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
+            if tried == Some((compacted, restore)) {
+                continue;
+            }
+            tried = Some((compacted, restore));
+            let began = Instant::now();
+            give_back(&replica).await;
+            tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
         }
-        // A compaction frees its space only once the history is purged.
-        let compacted =
-            (replica.reader.compacted_revision(), replica.reader.is_purged().await.unwrap_or(false));
-        // An aborted restore frees the space of its staged keys.
-        let restore = replica.reader.staged_restore().await.ok().flatten().map(|staged| staged.id);
-        if tried == Some((compacted, restore)) {
-            continue;
-        }
-        tried = Some((compacted, restore));
-        let began = Instant::now();
-        give_back(&replica).await;
-        tokio::time::sleep(began.elapsed() * ROOM_PAUSE_FACTOR).await;
-    }
+    })
 }
 
 /// Gives back what takes no room first.

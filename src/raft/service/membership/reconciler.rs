@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, limits};
+use futures::future::BoxFuture;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::next_step::{Intents, Step, next_step};
@@ -33,35 +34,39 @@ const RETRY_PAUSE_MS: u64 = 2_000;
 const PROMOTION_AFTER_MS: u64 = 3_000;
 
 /// Takes the steps that are due, while this node leads. Runs until it is dropped.
-pub async fn reconcile(services: Services) {
-    let Services { replica, reconfiguration, .. } = &services;
-    let (mut steady, mut starts) = (Steady::default(), Starts::default());
-    let (mut was_due, mut failed) = (None, None);
-    let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        if replica.route() != Route::Local {
-            steady = Steady::default();
-            starts.observe(replica);
-            continue;
-        }
-        reconfiguration.admissions.note_members().await;
-        version::raise(&reconfiguration.admissions, &mut starts).await;
-        let due = due_step(replica, &mut steady);
-        let is_overdue = std::mem::replace(&mut was_due, due.clone()) == due;
-        // A requested change passes through the same states, and completes itself within a moment.
-        let Some(step) = due.filter(|step| is_overdue || matches!(step, Step::Promote(_))) else { continue };
-        match take(&services, &step).await {
-            Ok(()) | Err(ClusterError::ChangeInProgress) => {}
-            Err(error) => {
-                if failed.replace(step.clone()).as_ref() != Some(&step) {
-                    tracing::warn!("the leader could not {step} yet, and keeps trying: {error}");
+pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Services { replica, reconfiguration, .. } = &services;
+        let (mut steady, mut starts) = (Steady::default(), Starts::default());
+        let (mut was_due, mut failed) = (None, None);
+        let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            if replica.route() != Route::Local {
+                steady = Steady::default();
+                starts.observe(replica);
+                continue;
+            }
+            reconfiguration.admissions.note_members().await;
+            version::raise(&reconfiguration.admissions, &mut starts).await;
+            let due = due_step(replica, &mut steady);
+            let is_overdue = std::mem::replace(&mut was_due, due.clone()) == due;
+            // A requested change passes through the same states, and completes itself within a moment.
+            let Some(step) = due.filter(|step| is_overdue || matches!(step, Step::Promote(_))) else {
+                continue;
+            };
+            match take(&services, &step).await {
+                Ok(()) | Err(ClusterError::ChangeInProgress) => {}
+                Err(error) => {
+                    if failed.replace(step.clone()).as_ref() != Some(&step) {
+                        tracing::warn!("the leader could not {step} yet, and keeps trying: {error}");
+                    }
+                    tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
                 }
-                tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
             }
         }
-    }
+    })
 }
 
 fn due_step(replica: &Replica, steady: &mut Steady) -> Option<Step> {

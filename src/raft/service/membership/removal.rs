@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aspen_model::NodeId;
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use tokio::time::MissedTickBehavior;
 
@@ -27,28 +28,30 @@ const REMOVAL_CHECK_INTERVAL_MS: u64 = 500;
 const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 
 /// Looks again and again whether others still let this node in. Runs until it is dropped.
-pub async fn watch(replica: Arc<Replica>) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        call_where_silent(&replica).await;
-        let before = replica.removed.load(Ordering::Acquire);
-        let by = match shut_out_by(&replica) {
-            Some(by) if !before => ask_again(&replica, by).await,
-            by => by,
-        };
-        replica.removed.store(by.is_some(), Ordering::Release);
-        match by {
-            Some(by) if !before => tracing::error!(
-                "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. Stop it; to add the machine again, join it with an empty data directory and a new ticket (`aspen ticket new`, then `aspen-node --join TICKET`)",
-                replica.node_id(),
-                join(&by)
-            ),
-            None if before => tracing::info!("the other members accept this node again"),
-            _ => {}
+pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut ticks = tokio::time::interval(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            call_where_silent(&replica).await;
+            let before = replica.removed.load(Ordering::Acquire);
+            let by = match shut_out_by(&replica) {
+                Some(by) if !before => ask_again(&replica, by).await,
+                by => by,
+            };
+            replica.removed.store(by.is_some(), Ordering::Release);
+            match by {
+                Some(by) if !before => tracing::error!(
+                    "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. Stop it; to add the machine again, join it with an empty data directory and a new ticket (`aspen ticket new`, then `aspen-node --join TICKET`)",
+                    replica.node_id(),
+                    join(&by)
+                ),
+                None if before => tracing::info!("the other members accept this node again"),
+                _ => {}
+            }
         }
-    }
+    })
 }
 
 fn join(nodes: &BTreeSet<NodeId>) -> String {

@@ -1,0 +1,24 @@
+//! Starts Raft on this transport.
+//!
+//! openraft is generic over its network, so its code is compiled here, where that type is first known.
+
+use aspen_raft::consensus::start::{self, RaftSettings, RaftStartError, Started};
+use aspen_store::state::StateMachine;
+use aspen_store::wal::DiskLog;
+use futures::future::BoxFuture;
+
+use super::network::Network;
+use crate::connection::dialer::Dialer;
+
+/// Runs [`start::start`] over a dialer's connections.
+///
+/// # Errors
+/// [`RaftStartError`] if the settings or what is stored are not valid.
+pub fn start_raft(
+    settings: &RaftSettings,
+    dialer: Dialer,
+    log: DiskLog,
+    state: StateMachine,
+) -> BoxFuture<'_, Result<Started, RaftStartError>> {
+    Box::pin(start::start(settings, Network::new(dialer), log, state))
+}
