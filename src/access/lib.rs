@@ -4,6 +4,7 @@
 //! A node that started with a token keeps asking for one. No reload opens it to everybody.
 
 pub mod connection_limit;
+pub mod listener;
 pub mod log_throttle;
 pub mod open_files;
 pub mod tunneled;

@@ -45,7 +45,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
@@ -86,10 +86,6 @@ const HTTP2_PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Time in which the client must take some more of a reply.
 const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
-/// Connections that may wait to be accepted. The default of 128 overflows when the clients of a dead member all arrive at
-/// once, and each dropped one waits a second before it tries again.
-const BACKLOG_MAX_COUNT: u32 = 4_096;
-
 /// The sources of connections.
 pub struct ClientPort {
     listener: TcpListener,
@@ -98,17 +94,6 @@ pub struct ClientPort {
 }
 
 impl ClientPort {
-    /// Opens a socket for clients.
-    ///
-    /// # Errors
-    /// If the address cannot be used.
-    pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-        let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(addr)?;
-        socket.listen(BACKLOG_MAX_COUNT)
-    }
-
     /// Returns the port, and the sender for connections that come through tunnels.
     pub fn new(listener: TcpListener, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
         let (sender, tunneled) = mpsc::channel(1);

@@ -9,9 +9,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aspen_api::ClientPort;
+use aspen_access::listener;
 use aspen_model::TicketId;
-use aspen_node::identity::Identity;
+use aspen_transport::identity::Identity;
 use aspen_transport::tunnel::{ClientTicket, Tunnel, TunnelEvent};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -46,7 +46,7 @@ pub(super) async fn run(
     recall_members(&dir, &mut ticket);
     aspen_access::open_files::raise_limit();
     let not_opened = |source| ConnectError::Listen { addr: args.listen, source };
-    let listener = ClientPort::listen(args.listen).map_err(not_opened)?;
+    let listener = listener::listen(args.listen).map_err(not_opened)?;
     let url = format!("http://{}", listener.local_addr().map_err(not_opened)?);
     let failed = |source| ConnectError::Tunnel { source, key: identity.public_key() };
     let mut tunnel = Tunnel::open(identity.secret_key().clone(), ticket, listener).await.map_err(failed)?;

@@ -133,7 +133,7 @@ pub(super) enum CliError {
     )]
     ImportTooLarge { node_id: NodeId, needed_bytes: u64, available_bytes: u64 },
     #[error(transparent)]
-    Password(#[from] aspen_node::config::secret_file::SecretFileError),
+    Password(#[from] aspen_transport::secret_file::SecretFileError),
     #[error("cannot run {}: {source}", program.display())]
     Program { program: PathBuf, source: io::Error },
     #[error("lost the lock or leadership '{name}': {source}")]

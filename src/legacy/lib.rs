@@ -15,7 +15,7 @@ pub mod transport;
 
 /// Reading a client's key.
 pub mod config {
-    pub use aspen_node::config::secret_file;
+    pub use aspen_transport::secret_file;
 }
 
 /// The limits that concern clients. None is lower than in 0.1.0.

@@ -40,7 +40,6 @@ mod listen_addr;
 mod peer;
 mod print;
 mod schema;
-pub mod secret_file;
 #[cfg(test)]
 mod tests;
 mod text_or;
@@ -48,6 +47,7 @@ mod validate;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
 pub use aspen_transport::endpoint::reach::{Paths, Relay};
+pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
 pub use error::{ConfigError, Origin};
 use etcd::variables::EtcdVariables;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_access::AccessList;
+use aspen_access::listener;
 use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 use aspen_hiqlite::ticket::Ticket;
 use aspen_hiqlite::{
@@ -95,7 +96,7 @@ pub(super) async fn run(
     let management = management.map_err(NodeError::Hiqlite)?;
 
     let http = |source| NodeError::Http { addr: config.http_addr, source };
-    let listener = ClientPort::listen(config.http_addr).map_err(http)?;
+    let listener = listener::listen(config.http_addr).map_err(http)?;
     let http_addr = listener.local_addr().map_err(http)?;
     let metrics = listen_for_metrics(&config)?;
 

@@ -14,7 +14,6 @@ pub mod fuzz;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod host;
-pub mod identity;
 pub mod logging;
 mod medium;
 pub mod metrics;
@@ -38,6 +37,7 @@ use aspen_raft::consensus::start::RaftStartError;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
+pub use aspen_transport::identity;
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 

@@ -14,7 +14,7 @@ use aspen_model::PublicKey;
 use data_encoding::HEXLOWER;
 use iroh::SecretKey;
 
-use crate::config::secret_file::{self, SecretFileError};
+use crate::secret_file::{self, SecretFileError};
 
 /// The key's name in the data directory, and among systemd's credentials. It must stay stable.
 pub const SECRET_KEY_FILE_NAME: &str = "iroh-secret-key";
@@ -75,7 +75,7 @@ impl Identity {
     }
 
     /// Like [`Identity::resolve`], but returns `None` instead of making a key.
-    pub(crate) fn find(
+    pub fn find(
         data_dir: &Path,
         secret_key_file: Option<&Path>,
         credentials_dir: Option<&Path>,

@@ -24,12 +24,14 @@ pub mod endpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod handlers;
+pub mod identity;
 mod legacy;
 pub mod raft;
 pub mod relay;
 mod relay_listener;
 mod relay_mux;
 pub mod rollback;
+pub mod secret_file;
 pub mod server;
 #[cfg(test)]
 mod tests;

@@ -131,7 +131,7 @@ pub fn read(path: &Path, credentials_dir: Option<&Path>) -> Result<Secret, Secre
 }
 
 /// What may not be meant as it is read, in a file with a token or a shared secret.
-pub(super) fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
+pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     let saved = read_text(path, credentials_dir).ok()?;
     let secrets = text::secret_lines(&saved);
     let doubt = if secrets.iter().any(|secret| text::is_quoted(secret)) {

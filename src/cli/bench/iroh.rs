@@ -5,7 +5,7 @@ use std::path::Path;
 use aspen_bench::http::request_of;
 use aspen_bench::{Operation, OperationError, Session, Target};
 use aspen_model::Peer;
-use aspen_node::identity::Identity;
+use aspen_transport::identity::Identity;
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::tunnel::{DirectConnection, DirectEndpoint};
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use aspen_model::PublicKey;
-use aspen_node::identity::IdentityError;
+use aspen_transport::identity::IdentityError;
 use aspen_transport::tunnel::{ParseClientTicketError, TunnelError};
 
 use super::Exit;

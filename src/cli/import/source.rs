@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aspen_client::tls::Connector;
 use aspen_model::{Event, KeyRange, KeyValue};
-use aspen_node::config::secret_file::{self, Secret};
+use aspen_transport::secret_file::{self, Secret};
 use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use aspen_access::listener;
 use aspen_access::{AccessList, Configured};
-use aspen_api::{ClientPort, Tls, TlsPaths};
+use aspen_api::{Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
@@ -121,7 +122,7 @@ impl Resources {
         let (book, ignored) = book(&config, &metadata)?;
         ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
 
-        let listener = ClientPort::listen(config.http_addr);
+        let listener = listener::listen(config.http_addr);
         let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
         let http_addr =
             listener.local_addr().map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
@@ -344,7 +345,7 @@ fn link_timeouts(config: &Config) -> LinkTimeouts {
 }
 
 pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>, NodeError> {
-    let listen = |addr| ClientPort::listen(addr).map_err(|source| NodeError::Metrics { addr, source });
+    let listen = |addr| listener::listen(addr).map_err(|source| NodeError::Metrics { addr, source });
     config.metrics_addr.map(listen).transpose()
 }
 
