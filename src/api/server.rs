@@ -27,7 +27,6 @@ mod untaken;
 mod write_coalescing;
 
 use std::io::{self, Cursor};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
