@@ -1,5 +1,6 @@
 //! Connections to peers: who is admitted, and how they are opened and kept.
 
+pub(crate) mod call;
 mod chosen_path;
 pub mod control;
 pub mod dialer;

@@ -18,15 +18,14 @@ use aspen_raft::consensus::observe;
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::types::TypeConfig;
 use iroh::endpoint::Connection;
-use irpc_iroh::IrohRemoteConnection;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::SetOnce;
 use tokio::time::MissedTickBehavior;
 
+use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
-use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{RaftRpcProtocol, TellReached};
+use crate::wire::messages::TellReached;
 
 /// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost,
 /// the others do not notice that a member was rolled back by less than this time.
@@ -140,12 +139,9 @@ impl RollbackWatch {
 
     /// Returns the furthest that a member has heard of this process; nothing if it did not answer.
     async fn tell_reached(&self, node_id: NodeId, reached: Reached) -> Option<Reached> {
-        let told = async {
-            let connection = self.dialer.connection(node_id, ConnectionClass::Control).await.ok()?;
-            let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-            client.rpc(TellReached { boot: self.dialer.endpoint.boot(), reached }).await.ok()
-        };
-        tokio::time::timeout(self.dialer.endpoint.timeouts.rpc, told).await.ok()?
+        let request = TellReached { boot: self.dialer.endpoint.boot(), reached };
+        let (member, limit) = (Callee::Node(&self.dialer, node_id), self.dialer.endpoint.timeouts.rpc);
+        call(member, limit, |client| async move { client.rpc(request).await }).await.ok()
     }
 
     /// A member says how far it has got.

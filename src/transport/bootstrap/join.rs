@@ -20,10 +20,10 @@ use irpc::WithChannels;
 use irpc::channel::oneshot;
 use irpc::rpc::RemoteService;
 use irpc::rpc_requests;
-use irpc_iroh::IrohRemoteConnection;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use crate::connection::call::{CallError, Callee, call};
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::endpoint::reach::Reach;
@@ -267,16 +267,17 @@ async fn ask(
     let connected =
         connected.map_err(|_| format!("no connection within {} ms", connect_within.as_millis()))?;
     let connection = connected.map_err(|error| format!("no connection: {error:#}"))?;
-    let client = irpc::Client::<JoinProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
     let limit = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
-    let answer = match tokio::time::timeout(limit, client.rpc(request)).await {
-        Ok(Ok(answer)) => Ok(answer),
+    let answer =
+        call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
+    let answer = match answer.await {
+        Ok(answer) => Ok(answer),
+        Err(error @ CallError::TimedOut(_)) => Err(error.to_string().into()),
         // Release 9a7cb37 cannot decode the request, and closes the connection.
-        Ok(Err(_)) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
-        Ok(Err(error)) => {
-            Err(connection.close_reason().map_or_else(|| format!("{error:#}"), |why| why.to_string()).into())
+        Err(_) if legacy::explains_failure(endpoint, &connection).await => Err(NoAnswer::Legacy),
+        Err(error) => {
+            Err(connection.close_reason().map_or_else(|| error.to_string(), |why| why.to_string()).into())
         }
-        Err(_) => Err(format!("no answer within {} ms", limit.as_millis()).into()),
     };
     connection.close(VarInt::from_u32(0), b"answered");
     answer

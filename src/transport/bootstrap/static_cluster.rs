@@ -13,8 +13,8 @@ use aspen_model::{Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use iroh::endpoint::Connection;
-use irpc_iroh::IrohRemoteConnection;
 
+use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
@@ -53,7 +53,7 @@ impl StaticBootstrap {
     /// # Errors
     /// Why there is no answer.
     pub async fn ask_founding(&self, node_id: NodeId) -> Result<FoundingView, String> {
-        self.to_founder(node_id, async |client| client.rpc(AskFounding).await).await
+        self.to_founder(node_id, |client| async move { client.rpc(AskFounding).await }).await
     }
 
     /// Has another node agree to a founding.
@@ -62,27 +62,23 @@ impl StaticBootstrap {
     /// Why there is no answer, or why it does not.
     pub async fn propose_founding(&self, node_id: NodeId, founding: &Founding) -> Result<(), String> {
         let request = AgreeToFounding(founding.clone());
-        let answer = self.to_founder(node_id, async |client| client.rpc(request).await).await?;
+        let answer = self.to_founder(node_id, |client| async move { client.rpc(request).await }).await?;
         answer.map_err(|refusal| refusal.to_string())
     }
 
-    async fn to_founder<T>(
+    async fn to_founder<T, F: Future<Output = irpc::Result<T>>>(
         &self,
         node_id: NodeId,
-        ask: impl AsyncFnOnce(irpc::Client<RaftRpcProtocol>) -> Result<T, irpc::Error>,
+        ask: impl FnOnce(irpc::Client<RaftRpcProtocol>) -> F,
     ) -> Result<T, String> {
         let connection = self
             .dialer
             .connection(node_id, ConnectionClass::Control)
             .await
             .map_err(|error| error.to_string())?;
-        let client = irpc::Client::boxed(IrohRemoteConnection::new(connection));
         // It includes a write to the disk.
         let limit: Duration = self.dialer.endpoint.timeouts.stall;
-        match tokio::time::timeout(limit, ask(client)).await {
-            Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-            Err(_) => Err(format!("no answer within {} ms", limit.as_millis())),
-        }
+        call(Callee::Connected(&connection), limit, ask).await.map_err(|error| error.to_string())
     }
 
     /// Closes the connections to a founder: it learns of the cluster by the hello of the next one.

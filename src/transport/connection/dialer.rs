@@ -16,9 +16,9 @@ use aspen_raft::consensus::rpc_metrics::Traffic;
 use aspen_store::mvcc::error::StateError;
 use futures::FutureExt;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
-use irpc_iroh::IrohRemoteConnection;
 use tokio::sync::OwnedMutexGuard;
 
+use super::call::{CallError, Callee, call};
 use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
 use super::hello::{Hellos, OpenedStorage};
@@ -29,7 +29,7 @@ use crate::endpoint::allowlist::STRANGER;
 use crate::endpoint::observed::observe;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::REFUSED;
-use crate::wire::messages::{self, HelloProtocol, Refusal};
+use crate::wire::messages::{self, Refusal};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
 
 /// Time without an answer after which the members are asked for a node's address. A dial in one network takes
@@ -199,17 +199,20 @@ impl Dialer {
         target: NodeId,
     ) -> Result<NodeInfo, LinkError> {
         self.ensure_compatible(connection, target).await?;
-        let client = irpc::Client::<HelloProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
         let hello = self.hellos.hello(target);
         let own = hello.info.clone();
         let began = Instant::now();
-        let answer = match client.rpc(hello).await {
+        let limit = self.endpoint.timeouts.connect;
+        let answer =
+            call(Callee::Connected(connection), limit, |client| async move { client.rpc(hello).await });
+        let answer = match answer.await {
             Ok(answer) => answer,
+            Err(CallError::TimedOut(_)) => return Err(LinkError::ConnectTimeout(limit.as_millis())),
             Err(error) => {
                 // A stranger is let through the handshake on its own side and closed right after.
                 let closed = connection.close_reason();
                 self.links.note_end(target, closed.clone());
-                let reason = closed.as_ref().map_or_else(|| format!("{error:#}"), ToString::to_string);
+                let reason = closed.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
                 return Err(match closed {
                     Some(ConnectionError::ApplicationClosed(close))
                         if close.error_code == VarInt::from_u32(REFUSED) =>

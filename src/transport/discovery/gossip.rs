@@ -25,13 +25,12 @@ use aspen_store::types::StoredMembership;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use iroh::endpoint::{Connection, VarInt};
-use irpc_iroh::IrohRemoteConnection;
 
+use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
-use crate::connection::links::ConnectionClass;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::members::Members;
-use crate::wire::messages::{ALPN_RAFT, AskMembers, RaftRpcProtocol, TellMembers, VouchTo, connect};
+use crate::wire::messages::{ALPN_RAFT, AskMembers, TellMembers, VouchTo, connect};
 
 /// Asks and answers who belongs to the cluster.
 #[derive(Clone)]
@@ -81,15 +80,16 @@ impl Gossip {
         let members = members
             .filter(|node_id| self.dialer.endpoint.book.lookup(*node_id).is_some_and(|it| !is_lost(&it)));
         let answers = members.map(|node_id| async move {
-            match tokio::time::timeout(limit, self.ask_members_of(node_id)).await {
-                Ok(Some(members)) => {
+            let member = Callee::Node(&self.dialer, node_id);
+            match call(member, limit, |client| async move { client.rpc(AskMembers).await }).await {
+                Ok(members) => {
                     let places: Vec<NodeInfo> = members.nodes.values().cloned().collect();
                     self.dialer.endpoint.book.vouched(node_id, members);
                     for info in places {
                         self.dialer.endpoint.book.told_of(&info.public_key, info.addresses);
                     }
                 }
-                Ok(None) | Err(_) => {
+                Err(_) => {
                     tracing::debug!(peer = %node_id, "node {node_id} did not report its membership");
                 }
             }
@@ -97,22 +97,16 @@ impl Gossip {
         futures::future::join_all(answers).await;
     }
 
-    async fn ask_members_of(&self, node_id: NodeId) -> Option<Members> {
-        let connection = self.dialer.connection(node_id, ConnectionClass::Control).await.ok()?;
-        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-        client.rpc(AskMembers).await.ok()
-    }
     /// Has another member tell a new node, which turned this one away, who belongs to the cluster. Returns whether
     /// one did: the new node was given its ticket.
     pub(crate) async fn have_vouched_for_members(&self, newcomer: &Peer) -> bool {
         let others =
             self.dialer.endpoint.book.members().into_iter().filter(|node_id| *node_id != newcomer.node_id);
+        // This node may have to dial the member, which then dials the new node.
+        let limit = 2 * self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let told = others.map(|node_id| async move {
-            let Ok(connection) = self.dialer.connection(node_id, ConnectionClass::Control).await else {
-                return false;
-            };
-            let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-            client.rpc(VouchTo(newcomer.clone())).await.unwrap_or(false)
+            let (member, request) = (Callee::Node(&self.dialer, node_id), VouchTo(newcomer.clone()));
+            call(member, limit, |client| async move { client.rpc(request).await }).await.unwrap_or(false)
         });
         told.collect::<FuturesUnordered<_>>().any(async |told| told).await
     }
@@ -125,11 +119,9 @@ impl Gossip {
             let addr = endpoint_addr(&self.dialer.endpoint.dialable(&newcomer.info))?;
             let connection = connect(&self.dialer.endpoint.iroh, addr, ALPN_RAFT).await.ok()?;
             self.dialer.exchange_hellos(&connection, newcomer.node_id).await.ok()?;
-            let client =
-                irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
-            let told = client.rpc(TellMembers(members)).await;
+            let told = tell_members(&connection, limit, members).await;
             connection.close(VarInt::from_u32(0), b"told");
-            told.ok()
+            told
         });
         matches!(told.await, Ok(Some(())))
     }
@@ -140,9 +132,8 @@ impl Gossip {
         let (mut members, own) =
             (self.dialer.endpoint.book.logged_members(), self.dialer.endpoint.own_peer());
         members.nodes.insert(own.node_id, own.info);
-        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
         // If this fails, the node still learns the members from the log.
-        tokio::time::timeout(self.dialer.endpoint.timeouts.rpc, client.rpc(TellMembers(members))).await.ok();
+        tell_members(&connection, self.dialer.endpoint.timeouts.rpc, members).await;
     }
 
     /// Another node tells unasked who belongs to the cluster.
@@ -151,4 +142,9 @@ impl Gossip {
             self.dialer.endpoint.book.vouched(by, members);
         }
     }
+}
+
+async fn tell_members(connection: &Connection, timeout: Duration, members: Members) -> Option<()> {
+    let request = TellMembers(members);
+    call(Callee::Connected(connection), timeout, |client| async move { client.rpc(request).await }).await.ok()
 }

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, PublicKey};
 use iroh::endpoint::Connection;
-use irpc_iroh::IrohRemoteConnection;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::endpoint::observed::observe;
 use crate::ticket::node::public_key;
-use crate::wire::messages::{RaftRpcProtocol, TellObserved};
+use crate::wire::messages::TellObserved;
 
 /// Pause between two checks of the path to a member.
 const CHECK_INTERVAL_MS: u64 = 500;
@@ -84,7 +84,8 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         });
         if is_due {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
-            if !matches!(tokio::time::timeout(limit, report(&dialer, node_id, addr)).await, Ok(Some(()))) {
+            let (member, report) = (Callee::Node(&dialer, node_id), TellObserved(addr));
+            if call(member, limit, |client| async move { client.rpc(report).await }).await.is_err() {
                 tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");
             }
             sent = Some(Sent { addr, boot, at: Instant::now() });
@@ -96,12 +97,6 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
 fn observe_all(dialer: &Dialer, key: PublicKey) -> Option<(SocketAddr, u64)> {
     let connections = dialer.links.connections_of(key);
     connections.iter().filter_map(observe).reduce(|(addr, sum), (_, count)| (addr, sum + count))
-}
-
-async fn report(dialer: &Dialer, node_id: NodeId, addr: SocketAddr) -> Option<()> {
-    let connection = dialer.connection(node_id, ConnectionClass::Control).await.ok()?;
-    let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-    client.rpc(TellObserved(addr)).await.ok()
 }
 
 /// Takes the report of the node at the other end of a connection.

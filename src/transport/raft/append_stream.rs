@@ -6,13 +6,13 @@ use aspen_store::types::TypeConfig;
 use iroh::endpoint::Connection;
 use iroh::endpoint::VarInt;
 use irpc::channel::mpsc;
-use irpc_iroh::IrohRemoteConnection;
 use openraft::errors::RPCError;
 use openraft::errors::Unreachable;
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::StreamAppendResult;
 
-use crate::wire::messages::{AppendStream, RaftRpcProtocol};
+use crate::connection::call::{CallError, Callee, call};
+use crate::wire::messages::AppendStream;
 
 /// The code that a connection is closed with when its answers stop coming.
 pub(crate) const STALLED: u32 = 408;
@@ -28,15 +28,15 @@ pub(crate) async fn open_append_stream(
     connection: &Connection,
     patience: Duration,
 ) -> Result<(mpsc::Sender<AppendRequest>, mpsc::Receiver<AppendResult>), RpcError> {
-    let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
-    let opened =
-        client.bidi_streaming::<_, AppendRequest, AppendResult>(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH);
-    match tokio::time::timeout(patience, opened).await {
-        Ok(opened) => opened.map_err(|error| unreachable(&error)),
-        Err(_) => {
+    let opened = call(Callee::Connected(connection), patience, |client| {
+        client.bidi_streaming(AppendStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
+    });
+    match opened.await {
+        Err(CallError::TimedOut(_)) => {
             connection.close(VarInt::from_u32(STALLED), b"no stream");
             Err(broken("no stream could be opened in time"))
         }
+        opened => opened.map_err(|error| unreachable(&error)),
     }
 }
 

@@ -11,14 +11,14 @@ use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardReq
 use async_trait::async_trait;
 use futures::Stream;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
-use irpc_iroh::IrohRemoteConnection;
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::connection::call::{CallError, Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_rest};
-use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded, RaftRpcProtocol};
+use crate::wire::messages::{ForwardAnswer, ForwardStream, Forwarded};
 use crate::wire::mux::client::{Line, PIPELINE_DEPTH};
 use crate::wire::mux::server::serve as answer_all;
 use crate::wire::mux::{Numbered, Payload};
@@ -104,18 +104,16 @@ impl Forwarding {
         until: Instant,
     ) -> Result<ForwardAnswer, ForwardError> {
         let connection = self.forward_connection(leader, until).await?;
-        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-        match tokio::time::timeout_at(until, client.rpc(Forwarded(request))).await {
-            Ok(Ok(answer)) => Ok(answer),
-            // Without a stream nothing was sent.
-            Ok(Err(error @ irpc::Error::Request { .. })) => {
-                Err(ForwardError::Unreachable { node_id: leader, reason: format!("{error:#}") })
+        let (request, limit) = (Forwarded(request), until.saturating_duration_since(Instant::now()));
+        let answer =
+            call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });
+        answer.await.map_err(|error| match error {
+            CallError::NotSent(reason) => ForwardError::Unreachable { node_id: leader, reason },
+            CallError::Interrupted(reason) => ForwardError::NoAnswer { node_id: leader, reason },
+            CallError::TimedOut(_) => {
+                ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() }
             }
-            Ok(Err(error)) => Err(ForwardError::NoAnswer { node_id: leader, reason: format!("{error:#}") }),
-            Err(_) => {
-                Err(ForwardError::NoAnswer { node_id: leader, reason: "the request timed out".to_owned() })
-            }
-        }
+        })
     }
 
     async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
@@ -134,10 +132,12 @@ impl Forwarding {
 /// Opens a stream on a connection to a node, within `patience`.
 fn open_line(node_id: NodeId, connection: Connection, patience: Duration) -> ForwardLine {
     let opened = async move {
-        let client = irpc::Client::<RaftRpcProtocol>::boxed(IrohRemoteConnection::new(connection));
-        client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH).await
+        let opened = call(Callee::Connected(&connection), patience, |client| {
+            client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
+        });
+        opened.await
     };
-    Line::open(node_id, opened, patience)
+    Line::open(node_id, opened)
 }
 
 /// Answers what another node forwards on a stream.

@@ -18,7 +18,6 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use iroh::endpoint::{Connection, VarInt};
 use irpc::channel::mpsc;
-use irpc_iroh::IrohRemoteConnection;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -35,6 +34,7 @@ use super::append_stream::{
     AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
 };
 use super::heartbeat::HeartbeatLine;
+use crate::connection::call::{CallError, Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::connection::stall::stalled;
@@ -100,17 +100,10 @@ impl PeerClient {
         F: Future<Output = Result<Result<Res, String>, irpc::Error>>,
     {
         let attempt = Traffic::Rpc(rpc).begin();
-        let called = async {
-            let connection = self.connect(ConnectionClass::Control).await?;
-            let client = irpc::Client::boxed(IrohRemoteConnection::new(connection.clone()));
-            request(client).await.map_err(|error| unreachable(&error))
-        };
-        let answer = match tokio::time::timeout(option.soft_ttl(), called).await {
-            Ok(Ok(answer)) => {
-                answer.map_err(|reason| RpcError::Unreachable(Unreachable::from_string(reason)))
-            }
-            Ok(Err(error)) => Err(error),
-            Err(_) => {
+        let answer = match call(Callee::Node(&self.dialer, self.target), option.soft_ttl(), request).await {
+            Ok(answer) => answer.map_err(|reason| broken(&reason)),
+            Err(CallError::NotSent(reason) | CallError::Interrupted(reason)) => Err(broken(&reason)),
+            Err(CallError::TimedOut(_)) => {
                 let (kind, within_ms) = (rpc.name(), option.soft_ttl().as_millis());
                 let reason = format!("no answer to a {kind} within {within_ms} ms");
                 Err(RpcError::Unreachable(Unreachable::from_string(reason)))

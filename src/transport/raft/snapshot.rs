@@ -15,18 +15,18 @@ use aspen_store::types::{TypeConfig, Vote};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::{Stream, StreamExt};
+use iroh::endpoint::Connection;
 use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{ReplicationClosed, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 
+use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::handlers::Handlers;
-use crate::wire::messages::{
-    InstallSnapshot, OfferAnswer, OfferSnapshot, SnapshotRpcMessage, SnapshotRpcProtocol,
-};
+use crate::wire::messages::{InstallSnapshot, OfferAnswer, OfferSnapshot, SnapshotRpcMessage};
 
 /// Time for the next piece of a snapshot to arrive. The leader waits as long for a piece to be taken.
 const WIRE_SNAPSHOT_PIECE_TIMEOUT_MS: u64 = 15_000;
@@ -64,8 +64,7 @@ pub(crate) async fn send(
         // could rot while that is waited for.
         let checked = dialer.hellos.storage.reader.check_snapshot(&snapshot).await;
         checked.map_err(|damage| format!("it is corrupt: {damage}"))?;
-        let client = irpc::Client::boxed(irpc_iroh::IrohRemoteConnection::new(connection));
-        let transfer = Transfer { dialer, client, target, vote, snapshot };
+        let transfer = Transfer { dialer, connection, target, vote, snapshot };
         match transfer.offer().await? {
             Some(installed) => Ok(installed),
             None => transfer.send_all().await,
@@ -83,7 +82,7 @@ pub(crate) async fn send(
 /// One attempt to send a snapshot.
 struct Transfer<'d> {
     dialer: &'d Dialer,
-    client: irpc::Client<SnapshotRpcProtocol>,
+    connection: Connection,
     target: NodeId,
     vote: Vote,
     snapshot: Snapshot,
@@ -103,8 +102,10 @@ impl Transfer<'_> {
         let (data, len) = (&self.snapshot.snapshot, self.snapshot.snapshot.len());
         let checksum = data.checksum().await.map_err(|error| error.to_string())?;
         let offer = OfferSnapshot { header: self.header(), checksum };
-        let opened = self.client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1);
-        let (pieces, mut answers) = in_install_time(len, opened).await?;
+        let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| {
+            client.bidi_streaming::<_, Bytes, _>(offer, PIECES_QUEUED_MAX_COUNT, 1)
+        });
+        let (pieces, mut answers) = opened.await.map_err(|error| error.to_string())?;
         // The receiver may still be installing what the last attempt has sent.
         let offset = match in_install_time(len, answers.recv()).await? {
             None => return Ok(None),
@@ -124,8 +125,10 @@ impl Transfer<'_> {
     /// Sends the snapshot from its start, as release 7a7473f expects it.
     async fn send_all(&self) -> Installed {
         let len = self.snapshot.snapshot.len();
-        let opened = self.client.client_streaming::<_, Bytes, _>(self.header(), PIECES_QUEUED_MAX_COUNT);
-        let (pieces, installed) = in_install_time(len, opened).await?;
+        let opened = call(Callee::Connected(&self.connection), install_timeout(len), |client| async move {
+            client.client_streaming::<_, Bytes, _>(self.header(), PIECES_QUEUED_MAX_COUNT).await
+        });
+        let (pieces, installed) = opened.await.map_err(|error| error.to_string())?;
         self.send_from(0, pieces).await?;
         in_install_time(len, installed).await?
     }
@@ -151,12 +154,16 @@ impl Transfer<'_> {
     }
 }
 
+fn install_timeout(len: u64) -> Duration {
+    Duration::from_millis(INSTALL_TIMEOUT_MS) + Duration::from_secs(len / INSTALL_BYTES_PER_S)
+}
+
 /// Waits for as long as the installation of a snapshot of `len` bytes may take.
 async fn in_install_time<T, E: ToString>(
     len: u64,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
-    let timeout = Duration::from_millis(INSTALL_TIMEOUT_MS) + Duration::from_secs(len / INSTALL_BYTES_PER_S);
+    let timeout = install_timeout(len);
     let done = tokio::time::timeout(timeout, work).await;
     done.map_err(|_| format!("not installed within {} ms", timeout.as_millis()))?
         .map_err(|error| error.to_string())

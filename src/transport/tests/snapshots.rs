@@ -9,12 +9,12 @@ use futures::TryStreamExt;
 use iroh::endpoint::Connection;
 use irpc::WithChannels;
 use irpc::channel::mpsc;
-use irpc_iroh::IrohRemoteConnection;
 use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 
 use super::follower::Follower;
 use super::support::{Caller, PATIENCE, TestNode, nodes, say};
+use crate::connection::call::{Callee, call};
 use crate::raft::snapshot::send;
 use crate::wire::messages::{
     ALPN_SNAPSHOT, InstallSnapshot, OfferAnswer, OfferSnapshot, SnapshotRpcMessage, SnapshotRpcProtocol,
@@ -47,10 +47,10 @@ fn header(snapshot: &Snapshot) -> InstallSnapshot {
     InstallSnapshot { vote: vote(), meta: snapshot.meta.clone(), len: snapshot.snapshot.len() }
 }
 
-async fn connect(caller: &Caller, node: &TestNode) -> (Connection, irpc::Client<SnapshotRpcProtocol>) {
+async fn connect(caller: &Caller, node: &TestNode) -> Connection {
     let connection = caller.connect_for(node, ALPN_SNAPSHOT).await;
     say(&connection, caller.hello_to(node)).await.unwrap().unwrap();
-    (connection.clone(), irpc::Client::boxed(IrohRemoteConnection::new(connection)))
+    connection
 }
 
 async fn next(answers: &mut mpsc::Receiver<OfferAnswer>) -> OfferAnswer {
@@ -68,9 +68,12 @@ async fn transfer_continues_after_a_lost_connection_and_is_not_repeated_for_a_lo
     let node = TestNode::start(1).await;
     let (caller, checksum) = (Caller::known_to(&node).await, snapshot.snapshot.checksum().await.unwrap());
     let offer = async || {
-        let (connection, client) = connect(&caller, &node).await;
+        let connection = connect(&caller, &node).await;
         let offer = OfferSnapshot { header: header(&snapshot), checksum };
-        let (pieces, answers) = client.bidi_streaming::<_, Bytes, _>(offer, 1, 1).await.unwrap();
+        let opened = call(Callee::Connected(&connection), PATIENCE, |client| {
+            client.bidi_streaming::<_, Bytes, _>(offer, 1, 1)
+        });
+        let (pieces, answers) = opened.await.unwrap();
         (connection, pieces, answers)
     };
 
@@ -102,8 +105,11 @@ async fn snapshot_of_a_leader_that_makes_no_offer_is_installed() {
     let (snapshot, bytes) = snapshot_of(&TestNode::start(2).await).await;
     let node = TestNode::start(1).await;
     let caller = Caller::known_to(&node).await;
-    let (_connection, client) = connect(&caller, &node).await;
-    let (pieces, installed) = client.client_streaming::<_, Bytes, _>(header(&snapshot), 1).await.unwrap();
+    let connection = connect(&caller, &node).await;
+    let opened = call(Callee::Connected(&connection), PATIENCE, |client| async move {
+        client.client_streaming::<_, Bytes, _>(header(&snapshot), 1).await
+    });
+    let (pieces, installed) = opened.await.unwrap();
     pieces.send(bytes).await.unwrap();
     drop(pieces);
     tokio::time::timeout(PATIENCE, installed).await.unwrap().unwrap().unwrap();

@@ -32,7 +32,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use iroh::endpoint::{ConnectError, Connection, ConnectionError, PortmapperConfig, SendStream, presets};
 use iroh::{Endpoint, EndpointAddr, RelayMode, SecretKey};
-use irpc_iroh::IrohRemoteConnection;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::mpsc;
@@ -40,6 +39,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::address_book::AddressBook;
 use crate::bootstrap::static_cluster::StaticBootstrap;
+use crate::connection::call::{CallError, Callee, call};
 use crate::connection::control::ControlConnection;
 use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
@@ -48,7 +48,7 @@ use crate::raft::network::Network;
 use crate::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
-use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, Hello, HelloProtocol, Refusal, Welcome};
+use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, Hello, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 
 /// Far more than anything here takes: a test that waits as long has failed.
@@ -398,9 +398,8 @@ pub(super) fn process() -> Process {
 pub(super) async fn say(
     connection: &Connection,
     hello: Hello,
-) -> Result<Result<Welcome, Refusal>, irpc::Error> {
-    let client = irpc::Client::<HelloProtocol>::boxed(IrohRemoteConnection::new(connection.clone()));
-    client.rpc(hello).await
+) -> Result<Result<Welcome, Refusal>, CallError> {
+    call(Callee::Connected(connection), PATIENCE, |client| async move { client.rpc(hello).await }).await
 }
 
 /// Sends bytes on a new stream and says that no more come, and returns all that is answered.

@@ -11,9 +11,7 @@
 //!   may have been delivered.
 
 use std::collections::HashMap;
-use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::forward::ForwardError;
@@ -23,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
+use crate::connection::call::CallError;
 
 /// Messages of either direction that may wait for the stream.
 pub(crate) const PIPELINE_DEPTH: usize = 16;
@@ -50,19 +49,12 @@ struct Queued<Q, A> {
 type Opened<Q, A> = (wire::Sender<Numbered<Q>>, wire::Receiver<Numbered<A>>);
 
 impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
-    /// Takes requests for a stream to a node, which has to be open within `patience`.
-    pub(crate) fn open<E: Display>(
+    /// Takes requests for a stream to a node while it is still being opened.
+    pub(crate) fn open(
         node_id: NodeId,
-        opened: impl Future<Output = Result<Opened<Q, A>, E>> + Send + 'static,
-        patience: Duration,
+        opened: impl Future<Output = Result<Opened<Q, A>, CallError>> + Send + 'static,
     ) -> Self {
         let (requests, queue) = mpsc::channel(FORWARD_BATCH_MAX_COUNT);
-        let opened = async move {
-            match tokio::time::timeout(patience, opened).await {
-                Ok(opened) => opened.map_err(|error| format!("{error:#}")),
-                Err(_) => Err("no stream could be opened in time".to_owned()),
-            }
-        };
         tokio::spawn(run(node_id, opened, queue));
         Self { node_id, requests }
     }
@@ -107,7 +99,7 @@ impl<A> Waiting<A> {
 /// Serves the queue until the connection ends, and then tells all who wait.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     node_id: NodeId,
-    opened: impl Future<Output = Result<Opened<Q, A>, String>>,
+    opened: impl Future<Output = Result<Opened<Q, A>, CallError>>,
     mut queue: mpsc::Receiver<Queued<Q, A>>,
 ) {
     let (waiting, mut taken) = (Waiting(Mutex::default()), Vec::new());
@@ -116,7 +108,8 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
             reason = send_all(&mut queue, &mut taken, &requests, &waiting) => reason,
             reason = receive_all(answers, &waiting) => reason,
         },
-        Err(reason) => reason,
+        Err(CallError::TimedOut(_)) => "no stream could be opened in time".to_owned(),
+        Err(error) => error.to_string(),
     };
     queue.close();
     for (_, waiter) in waiting.lock().drain() {

@@ -1,0 +1,72 @@
+//! The one way to call a peer. irpc has no timeouts, and a lost peer just stops answering, so every call requires one.
+//!
+//! # Invariants
+//! A request counts as not sent only if no stream was opened for it. After any other failure, the peer may have run it.
+
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use futures::future::BoxFuture;
+use iroh::endpoint::Connection;
+use irpc_iroh::IrohRemoteConnection;
+
+use super::dialer::Dialer;
+use super::links::ConnectionClass;
+
+/// The peer that a call goes to.
+#[derive(Clone, Copy)]
+pub(crate) enum Callee<'a> {
+    /// The other end of a connection.
+    Connected(&'a Connection),
+    /// A node, over its control connection. The call's timeout includes the dial, if one is needed.
+    Node(&'a Dialer, NodeId),
+}
+
+/// Why a call has no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    /// There was no connection or no stream, so the peer has not seen the request.
+    #[error("{0}")]
+    NotSent(String),
+    /// The stream failed after it was opened.
+    #[error("{0}")]
+    Interrupted(String),
+    #[error("no answer within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+}
+
+/// Makes one request within `timeout`. If the request opens a stream, each later wait on that stream needs its own timeout.
+pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>>>(
+    callee: Callee<'_>,
+    timeout: Duration,
+    request: impl FnOnce(irpc::Client<S>) -> F,
+) -> Result<T, CallError> {
+    let called = async move {
+        let client = irpc::Client::boxed(callee.connect().await?);
+        request(client).await.map_err(CallError::from)
+    };
+    tokio::time::timeout(timeout, called).await.unwrap_or(Err(CallError::TimedOut(timeout)))
+}
+
+impl<'a> Callee<'a> {
+    /// The future is boxed, so that dialing is compiled once and not into every call.
+    fn connect(self) -> BoxFuture<'a, Result<IrohRemoteConnection, CallError>> {
+        Box::pin(async move {
+            let connection = match self {
+                Self::Connected(connection) => Ok(connection.clone()),
+                Self::Node(dialer, node_id) => dialer.connection(node_id, ConnectionClass::Control).await,
+            };
+            connection.map(IrohRemoteConnection::new).map_err(|error| CallError::NotSent(error.to_string()))
+        })
+    }
+}
+
+impl From<irpc::Error> for CallError {
+    fn from(error: irpc::Error) -> Self {
+        let reason = format!("{error:#}");
+        match error {
+            irpc::Error::Request { .. } => Self::NotSent(reason),
+            _ => Self::Interrupted(reason),
+        }
+    }
+}
