@@ -10,6 +10,7 @@
 
 pub mod rollback;
 pub mod roster;
+pub mod vouchers;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use self::rollback::Process;
 use self::roster::Roster;
+use self::vouchers::Voucher;
 use super::disk::{self, Disk, RealDisk};
 use crate::corruption::{Corruption, Place, what_to_do};
 use crate::db::{self, OpenDatabaseError, guarded};
@@ -75,6 +77,8 @@ const STARTS: &str = "starts";
 const BOOTS: &str = "boots";
 /// A list of `(PublicKey, Process)`: the last process of each other node, and how far it had got. Must stay stable.
 const PROCESSES: &str = "processes";
+/// A list of [`Voucher`]. Releases before 0.1.3 ignore it. Must stay stable.
+const VOUCHERS: &str = "vouchers";
 
 /// A [`Recovery`], while one is under way. Must stay stable.
 const RECOVERY: &str = "recovery";
@@ -216,6 +220,7 @@ struct Changing {
     starts: u64,
     boots: Vec<u64>,
     processes: Vec<(PublicKey, Process)>,
+    vouchers: Vec<Voucher>,
 }
 
 impl Metadata {
@@ -384,6 +389,7 @@ impl Metadata {
             self.starts() > 0,
             !self.boots().is_empty(),
             !self.processes().is_empty(),
+            !self.vouchers().is_empty(),
         ];
         ALWAYS_THERE + sometimes.into_iter().map(u64::from).sum::<u64>()
     }
@@ -459,6 +465,7 @@ impl Metadata {
             table.remove(CAME_IN)?;
             table.remove(ROSTER)?;
             table.remove(PROCESSES)?;
+            table.remove(VOUCHERS)?;
             Ok(())
         })?;
         let (cluster_id, recovery, starts, boots) =
@@ -676,6 +683,7 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
         starts,
         boots,
         processes,
+        vouchers: stored.optional(VOUCHERS)?.unwrap_or_default(),
     };
     let changing = Mutex::new(changing);
     Ok(Inner {

@@ -5,3 +5,4 @@ pub mod dns;
 pub mod gossip;
 pub mod nat;
 pub mod peers;
+pub mod vouchers;

@@ -16,6 +16,7 @@ use aspen_raft::fuzz as requests;
 use aspen_raft::leader_read::LeaderRead;
 use aspen_store::fuzz::{self, Seeds, a_cluster, comes_back, decoded, log_id, put};
 use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::mvcc::encoding::encode_request;
 use aspen_store::types::{Entry, Proposal, TypeConfig, Vote};
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use serde::de::DeserializeOwned;
 use super::tunnel::{self, ClientTicket, Report};
 use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
+use crate::discovery::vouchers::VOUCHERS_MAX_BYTES;
 use crate::raft::snapshot::take_in;
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{NodeTicket, endpoint_addr};
@@ -196,6 +198,8 @@ pub fn wire_join(input: &[u8]) -> bool {
         // The two sides of `aspen/name/1`.
         2 => further(&mut recv, by_name::NAME_REQUEST_MAX_BYTES, drop::<Proved<by_name::Request>>),
         3 => further(&mut recv, by_name::NAME_ANSWER_MAX_BYTES, drop::<Proved<Answer>>),
+        // The caller's side of `aspen/voucher/1`.
+        4 => further(&mut recv, VOUCHERS_MAX_BYTES, drop::<Vec<Voucher>>),
         _ => false,
     }
 }
@@ -417,7 +421,11 @@ pub fn join_seeds() -> Seeds {
         by_name::Request::Admit { name: "berlin:4601".to_owned(), replaces: vec![PublicKey([3; 32])] };
     let keys = [("berlin:4601".to_owned(), PublicKey([3; 32]))].into();
     let member = by_name::Standing::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
+    let signer = PublicKey([3; 32]);
+    let voucher =
+        Voucher { signer, log_id: log_id(7), members: [(NodeId(1), signer)].into(), signature: vec![5; 64] };
     vec![
+        ("vouchers", seed(4, &[message(&vec![voucher])])),
         ("admit", seed(2, &[message(&Proved { proof: [7; 32], message: admit })])),
         ("standing", seed(3, &[message(&Proved { proof: [7; 32], message: Answer::Standing(member) })])),
         ("request", seed(0, &[message(&JoinProtocol::Join(request))])),

@@ -35,6 +35,7 @@ use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
 use crate::discovery::announce::Announcer;
 use crate::discovery::gossip::Gossip;
+use crate::discovery::vouchers;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
 use crate::handlers::Handlers;
 use crate::rollback::RollbackWatch;
@@ -42,7 +43,9 @@ use crate::ticket::node::public_key;
 use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
-use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, HelloMessage, REFUSED, Refusal, protocol_of};
+use crate::wire::messages::{
+    ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, HelloMessage, REFUSED, Refusal, protocol_of,
+};
 
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +149,13 @@ impl Server {
         }
         if protocol_of(&connection) == ALPN_NAME {
             return self.serve_by_name(&connection, source, held).await;
+        }
+        if protocol_of(&connection) == ALPN_VOUCHER {
+            vouchers::serve(&self.dialer.endpoint, &connection).await;
+            return match self.dialer.book().admitted(&public_key(&connection.remote_id())) {
+                Some(_) => self.gate.note_admitted(source),
+                None => self.gate.note_stranger(source, Instant::now()),
+            };
         }
         if protocol_of(&connection) == ALPN_CLIENT {
             return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;

@@ -18,6 +18,7 @@ use aspen_transport::discovery::announce::Announcer;
 use aspen_transport::discovery::dns::resolve_host_names;
 use aspen_transport::discovery::gossip::Gossip;
 use aspen_transport::discovery::nat::report_observed_addresses;
+use aspen_transport::discovery::vouchers;
 use aspen_transport::rollback::RollbackWatch;
 
 use super::scrub_schedule::scrub;
@@ -139,6 +140,8 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
     let dir = resources.data_dir.path().to_owned();
 
     tasks.keep("gossip", dialer, |dialer| async move { Gossip::new(dialer).ask_members().await });
+    tasks.keep("collect-vouchers", dialer, vouchers::collect);
+    tasks.keep("show-vouchers", dialer, vouchers::show);
     tasks.keep("announce", dialer, |dialer| async move { Announcer::new(dialer).keep_in_touch().await });
     tasks.keep("host-names", dialer, resolve_host_names);
     tasks.keep("direct-paths", dialer, move_off_relay);

@@ -38,7 +38,7 @@ pub(crate) enum LinkError {
     Refused(String),
     /// A member that takes this one for a stranger.
     #[error(
-        "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
+        "it rejected this node: {reason}. If the other members do the same, this node was removed from the cluster. If node {target} has been away since before this node joined and this lasts, restart it with `--peer` and the ticket in this node's file `endpoint`. Otherwise, if only node {target} does, either `aspen-node recover` was run there, and this node can join it with an empty data directory, or node {target} {}",
         began_anew(.target)
     )]
     TurnedAway { target: NodeId, reason: String },

@@ -15,7 +15,7 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, REFUSED, protocol_of,
+    ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_of,
 };
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
@@ -137,8 +137,8 @@ impl EndpointHooks for HandshakeCheck {
         if !self.allowed_keys.knows(&key) {
             self.unknown_count.fetch_add(1, Ordering::Relaxed);
         }
-        // Unknown peers may use only these protocols, which ask them for a ticket or the cluster secret.
-        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME].contains(&protocol_of(connection)) {
+        // Unknown peers may use only these protocols, which ask them for a ticket, a voucher or the cluster secret.
+        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_VOUCHER].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.admits(&key, connection.alpn()) {

@@ -18,7 +18,7 @@ use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::dialer::Dialer;
 use crate::connection::stall::stalled;
 use crate::discovery::gossip::Gossip;
-use crate::discovery::nat;
+use crate::discovery::{nat, vouchers};
 use crate::handlers::Handlers;
 use crate::raft::forward;
 use crate::rollback::RollbackWatch;
@@ -113,6 +113,9 @@ impl RpcServer {
             }
             RaftRpcMessage::Members(WithChannels { tx, .. }) => {
                 tx.send(self.gossip.members_where_they_are(&observe::metrics(raft).membership_config)).await
+            }
+            RaftRpcMessage::Vouchers(WithChannels { tx, .. }) => {
+                tx.send(vouchers::issue(&self.dialer.endpoint)).await
             }
             RaftRpcMessage::AskFounding(WithChannels { tx, .. }) => {
                 tx.send(self.bootstrap.founding_view(raft).await).await

@@ -1,8 +1,8 @@
 //! Bounds the memory that unknown keys take.
 //!
 //! iroh keeps about 200 bytes for the key of each connection that it is given, until the process exits. After a number of
-//! unknown callers, a connection is therefore given to iroh only if its key is known. Any other caller may show a ticket or
-//! the cluster secret, which makes its key pass when it tries again.
+//! unknown callers, a connection is therefore given to iroh only if its key is known. Any other caller may show a ticket,
+//! vouchers or the cluster secret, which makes its key pass when it tries again.
 //!
 //! # Invariants
 //! Screening only refuses. A caller that passes meets all the usual checks.
@@ -17,13 +17,14 @@ use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
 
 use crate::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::bootstrap::join::{BUSY, JOIN_REQUEST_MAX_BYTES, JoinProtocol};
+use crate::discovery::vouchers;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::handlers::Handlers;
 use crate::ticket::node::public_key;
 use crate::tunnel::{HELLO_MAX_BYTES, Hello};
 use crate::wire::frame::read_first_within;
-use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, REFUSED, protocol_named};
+use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_named};
 
 /// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
@@ -74,6 +75,13 @@ impl Screening {
             ALPN_CLIENT => self.refusal_of_client(connection, &key).await,
             ALPN_NAME => {
                 by_name::refusal(names, connection).await.map(|(code, reason)| (code, reason.to_owned()))
+            }
+            ALPN_VOUCHER => {
+                if let Ok((_send, recv)) = connection.accept_bi().await {
+                    vouchers::receive(&self.endpoint, recv).await;
+                }
+                (!self.endpoint.allowed_keys.knows(&key))
+                    .then(|| (0, "no voucher proves that the key is a member's".to_owned()))
             }
             _ => {
                 // It may be a member that this node has not heard of yet.

@@ -11,7 +11,7 @@ use crate::bootstrap::join::{BUSY, JoinProtocol, JoinRequest};
 use crate::server::screening::UNSCREENED_MAX_COUNT;
 use crate::ticket::join::JoinSecret;
 use crate::wire::messages::{
-    ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, Forwarded, REFUSED, RaftRpcProtocol,
+    ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_VOUCHER, Forwarded, REFUSED, RaftRpcProtocol,
 };
 
 fn read_index() -> Vec<u8> {
@@ -23,7 +23,7 @@ async fn after_many_strangers_iroh_gets_only_known_keys() {
     let node = TestNode::start(1).await;
     let endpoint = &node.transport.endpoint;
     endpoint.unknown_count.store(UNSCREENED_MAX_COUNT - 1, Ordering::Relaxed);
-    let screened = [ALPN_RAFT, ALPN_JOIN, ALPN_CLIENT, ALPN_NAME].map(|alpn| (alpn, false));
+    let screened = [ALPN_RAFT, ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_VOUCHER].map(|alpn| (alpn, false));
     for (alpn, is_stored) in [(ALPN_RAFT, true)].into_iter().chain(screened) {
         let stranger = Caller::start(Identity::of(2)).await;
         let connection = stranger.connect_for(&node, alpn).await;

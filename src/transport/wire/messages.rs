@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::vouchers::Voucher;
 use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
 use bytes::Bytes;
 use iroh::endpoint::{ConnectError, ConnectOptions, Connection};
@@ -32,13 +33,15 @@ pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 /// Nodes that know a host name and the cluster secret.
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
+/// Members that show their vouchers to one that does not know them.
+pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
 /// Sessions between the node servers of members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
 /// Calls to agents, with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
-pub(crate) const ALPNS: [&[u8]; 7] =
-    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_ACTOR, ALPN_AGENT];
+pub(crate) const ALPNS: [&[u8]; 8] =
+    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, ALPN_ACTOR, ALPN_AGENT];
 
 /// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
 /// for other messages, which `legacy.rs` recognizes.
@@ -218,6 +221,9 @@ pub(crate) enum RaftRpcProtocol {
     /// The address under which the caller sees the callee.
     #[rpc(tx = oneshot::Sender<()>)]
     TellObserved(TellObserved),
+    /// The callee's voucher for its membership, and those that it keeps.
+    #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
+    Vouchers(AskVouchers),
 }
 
 /// Opens a stream of append-entries.
@@ -250,6 +256,10 @@ pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 /// A question who belongs to the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
+
+/// A request for vouchers.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AskVouchers;
 
 /// A question how a node stands to founding a cluster.
 #[derive(Debug, Serialize, Deserialize)]

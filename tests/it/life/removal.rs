@@ -228,6 +228,35 @@ async fn new_node_may_have_been_given_the_ticket_of_any_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_voters_that_have_never_met_serve_without_the_third() {
+    let mut three = Cluster::start(3, &[]).await;
+    let leader = three.leader().await;
+    let (old, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    three.nodes[away].wait_until_ready();
+    three.nodes[away].kill();
+
+    println!("phase: a voter is replaced while another is away");
+    let (peer, filter) = (three.nodes[leader].endpoint(), "info,aspen_transport::discovery::vouchers=debug");
+    let mut new =
+        Node::new(4, three.dir(), &["--bootstrap", "manual", "--peer", &peer, "--log-filter", filter]);
+    new.start();
+    let (old_id, ticket) = (three.nodes[old].id.to_string(), new.endpoint());
+    let replaced = aspen(&[&three.nodes[leader]], &["member", "replace", &old_id, "--with", &ticket]);
+    assert_eq!(replaced.status.code(), Some(0), "{replaced:?}");
+    three.nodes[leader].put("kept", "by the new member alone");
+    wait_for_log(&new, &["stored the vouchers"]);
+
+    println!("phase: all lose power, and only those two return");
+    three.nodes[old].kill();
+    three.nodes[leader].kill();
+    new.kill();
+    new.start();
+    three.nodes[away].start();
+    three.nodes[away].wait_until_writable();
+    assert_eq!(three.nodes[away].value("kept").as_deref(), Some("by the new member alone"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_replaced_while_it_runs_says_that_it_was_removed() {
     let three = Cluster::start(3, &[]).await;
     let leader = three.leader().await;

@@ -1,0 +1,42 @@
+//! Memberships that other members have signed. A node shows them to a member that does not know it yet.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{NodeId, PublicKey};
+use serde::{Deserialize, Serialize};
+
+use super::{Metadata, MetadataError, VOUCHERS};
+use crate::types::LogId;
+
+/// One member's signed statement of who belongs to the cluster. It is stored and sent, and must stay stable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voucher {
+    /// The key of that member.
+    pub signer: PublicKey,
+    /// The entry of the membership.
+    pub log_id: LogId,
+    /// The voters and learners.
+    pub members: BTreeMap<NodeId, PublicKey>,
+    /// An Ed25519 signature of the cluster ID, `log_id` and `members`.
+    pub signature: Vec<u8>,
+}
+
+impl Metadata {
+    /// The vouchers that were saved last.
+    pub fn vouchers(&self) -> Vec<Voucher> {
+        self.lock().vouchers.clone()
+    }
+
+    /// Replaces the vouchers. They are on disk when the call returns.
+    ///
+    /// # Errors
+    /// The write failed.
+    pub fn save_vouchers(&self, vouchers: Vec<Voucher>) -> Result<(), MetadataError> {
+        let _writing = self.lock_writing();
+        if vouchers != self.vouchers() {
+            self.save(VOUCHERS, &vouchers)?;
+            self.lock().vouchers = vouchers;
+        }
+        Ok(())
+    }
+}
