@@ -2,11 +2,11 @@
 # Runs a long scenario on sites whose links have delay and loss. Add --help after a scenario for its options.
 #
 #   tests/e2e/across-sites/run.sh changing-paths   an hour with 2 % loss and jitter, in which single links change between
-#                                            direct and relayed paths; it fails on an election or a lost write
+#                                                  direct and relayed paths; it fails on an election or a lost write
 #   tests/e2e/across-sites/run.sh catch-up         a new member receives 1 GiB over 20 Mbit/s while writes go on, and its
-#                                            links are cut once; about ten minutes
+#                                                  links are cut once; about ten minutes
 #   tests/e2e/across-sites/run.sh leaders          a Kubernetes controller manager and Patroni keep their leadership while
-#                                            the other sites die in turn; about five minutes
+#                                                  the other sites die in turn; about five minutes
 #
 # Needs root or user namespaces, and /dev/net/tun; on Debian, as root, it installs what is missing. ASPEN_BINARIES is a
 # directory with aspen-node and aspen, and TESTBED_BINARIES one with the programs of benches/compare-etcd/sites; without

@@ -3,7 +3,7 @@
 #
 #   tests/e2e/etcd-clients/run.sh             all suites at once, in about two minutes
 #   tests/e2e/etcd-clients/run.sh SUITE...    only these: etcd-client (Rust, gRPC), aetcd (Python, gRPC), etcd3gw and tooz
-#                                       (Python, JSON)
+#                                             (Python, JSON)
 #   tests/e2e/etcd-clients/run.sh --prepare   only installs and builds the suites
 #
 # The authors of the clients wrote the suites. They come from crates.io and PyPI, in fixed versions, and the first run

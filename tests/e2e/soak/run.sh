@@ -4,7 +4,7 @@
 # if a voter exits, misses an acknowledged write, or uses more in the last quarter than in the second.
 #
 #   tests/e2e/soak/run.sh [--minutes N] [--samples FILE] [--logs DIRECTORY] [--flood PROGRAM]    --help lists the rates too
-#   python3 tests/e2e/soak/report.py FILE                                                      prints the tables of a run
+#   python3 tests/e2e/soak/report.py FILE                                                        prints the tables of a run
 #
 # Ctrl-C, or SIGINT to the process group, ends the run early and prints the tables.
 #
