@@ -17,6 +17,7 @@ use std::time::Duration;
 use aspen_access::AccessList;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::Metadata;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use iroh::address_lookup::MemoryLookup;
 use iroh::{Endpoint, RelayUrl, SecretKey, Watcher};
@@ -100,67 +101,70 @@ impl NodeEndpoint {
     ///
     /// # Errors
     /// [`BindError`] if the address is taken or not this machine's.
-    pub async fn bind(
+    pub fn bind(
         settings: EndpointSettings,
         metadata: Metadata,
         book: AddressBook,
-    ) -> Result<Arc<Self>, BindError> {
-        crypto_provider::choose_provider();
-        let reach = settings.reach;
-        let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
-        if let Relay::Url(own) = &reach.relay
-            && RelayMux::is_for(own)
-        {
-            let pass = reach.pass.as_ref().map(|pass| pass.as_str().to_owned());
-            let mux = RelayMux::start(settings.secret_key.clone(), pass).await.map_err(BindError::Relays)?;
-            let following = tokio::spawn(follow_relays(mux.clone(), own.clone(), book.clone()));
-            (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
-            (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
-        }
-        let lookup = MemoryLookup::new();
-        book.publish_to(lookup.clone(), relays.as_ref().map(|mux| mux.url().to_string()));
-        let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
-        let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
-        let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
-        let endpoint = for_iroh
-            .builder(settings.secret_key)
-            .map_err(refused)?
-            .alpns(wire::messages::accepted_alpns())
-            .address_lookup(lookup)
-            .hooks(HandshakeCheck::new(
-                allowed_keys.clone(),
-                stranger_log.clone(),
-                unknown_count.clone(),
-                metadata.clone(),
-            ))
-            .transport_config(quic(&settings.timeouts))
-            .bind()
-            .await
-            .map_err(|error| refused(format!("{error:#}")))?;
-        let observed = ObservedAddresses::new(endpoint.clone());
-        let (announced, announcing) =
-            announced::start(endpoint.clone(), reach.bind_addr, observed.subscribe()).await;
-        let mdns = settings.mdns.then(|| mdns::start(endpoint.id(), book.clone(), announced.clone()));
-        Ok(Arc::new(Self {
-            boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
-            observed,
-            announced,
-            iroh: endpoint,
-            metadata,
-            book,
-            allowed_keys,
-            access: settings.access,
-            timeouts: settings.timeouts,
-            reach,
-            http_addr: settings.http_addr,
-            stranger_log,
-            unknown_count,
-            relay_metrics: settings.serves_relay.then(Arc::default),
-            relays,
-            _mdns: mdns,
-            _announcing: announcing,
-            _following_relays: following_relays,
-        }))
+    ) -> BoxFuture<'static, Result<Arc<Self>, BindError>> {
+        Box::pin(async move {
+            crypto_provider::choose_provider();
+            let reach = settings.reach;
+            let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
+            if let Relay::Url(own) = &reach.relay
+                && RelayMux::is_for(own)
+            {
+                let pass = reach.pass.as_ref().map(|pass| pass.as_str().to_owned());
+                let mux =
+                    RelayMux::start(settings.secret_key.clone(), pass).await.map_err(BindError::Relays)?;
+                let following = tokio::spawn(follow_relays(mux.clone(), own.clone(), book.clone()));
+                (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
+                (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
+            }
+            let lookup = MemoryLookup::new();
+            book.publish_to(lookup.clone(), relays.as_ref().map(|mux| mux.url().to_string()));
+            let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
+            let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
+            let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
+            let endpoint = for_iroh
+                .builder(settings.secret_key)
+                .map_err(refused)?
+                .alpns(wire::messages::accepted_alpns())
+                .address_lookup(lookup)
+                .hooks(HandshakeCheck::new(
+                    allowed_keys.clone(),
+                    stranger_log.clone(),
+                    unknown_count.clone(),
+                    metadata.clone(),
+                ))
+                .transport_config(quic(&settings.timeouts))
+                .bind()
+                .await
+                .map_err(|error| refused(format!("{error:#}")))?;
+            let observed = ObservedAddresses::new(endpoint.clone());
+            let (announced, announcing) =
+                announced::start(endpoint.clone(), reach.bind_addr, observed.subscribe()).await;
+            let mdns = settings.mdns.then(|| mdns::start(endpoint.id(), book.clone(), announced.clone()));
+            Ok(Arc::new(Self {
+                boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
+                observed,
+                announced,
+                iroh: endpoint,
+                metadata,
+                book,
+                allowed_keys,
+                access: settings.access,
+                timeouts: settings.timeouts,
+                reach,
+                http_addr: settings.http_addr,
+                stranger_log,
+                unknown_count,
+                relay_metrics: settings.serves_relay.then(Arc::default),
+                relays,
+                _mdns: mdns,
+                _announcing: announcing,
+                _following_relays: following_relays,
+            }))
+        })
     }
 
     /// This node's id.
@@ -238,8 +242,10 @@ impl NodeEndpoint {
     }
 
     /// Says goodbye to all peers and closes the endpoint, within a second.
-    pub async fn close(&self) {
-        close_endpoint(&self.iroh).await;
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            close_endpoint(&self.iroh).await;
+        })
     }
 }
 

@@ -17,6 +17,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_store::metadata::rollback::{Process, Reached};
 use aspen_store::types::TypeConfig;
+use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::SetOnce;
@@ -96,45 +97,47 @@ impl RollbackWatch {
     ///
     /// # Errors
     /// [`SetBack`].
-    pub async fn keep_progress_known(&self) -> Result<Infallible, SetBack> {
-        let mut ticks = tokio::time::interval(Duration::from_millis(REACHED_TELL_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // With the process that was told: another one may have forgotten it.
-        let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
-        let (mut saved, mut saved_at) = (self.dialer.endpoint.metadata.processes(), Instant::now());
-        loop {
-            ticks.tick().await;
-            let reached = self.dialer.hellos.storage.log.reached();
-            let members = self.dialer.endpoint.book.members().into_iter().filter_map(|node_id| {
-                let key = self.dialer.endpoint.book.lookup(node_id)?.info.public_key;
-                let boot = self.dialer.endpoint.book.process_of(&key)?.boot;
-                // A member that is away hears it when it is back.
-                let is_due = told.get(&node_id) != Some(&(boot, reached))
-                    && !self.dialer.connections_of(key).is_empty();
-                is_due.then_some((node_id, boot))
-            });
-            let answers = members.map(|(node_id, boot)| async move {
-                (node_id, boot, self.tell_reached(node_id, reached).await)
-            });
-            for (by, boot, answer) in futures::future::join_all(answers).await {
-                match answer {
-                    // It is compared with what is on disk now: what was told may have been on its way for long, and a hello
-                    // may have overtaken it. A power cut may take back how far the log says it is committed, so its end
-                    // counts.
-                    Some(heard) if self.dialer.hellos.process().reached.lacks(&heard) => {
-                        return Err(SetBack { node_id: self.dialer.endpoint.node_id(), by });
+    pub fn keep_progress_known(&self) -> BoxFuture<'_, Result<Infallible, SetBack>> {
+        Box::pin(async move {
+            let mut ticks = tokio::time::interval(Duration::from_millis(REACHED_TELL_INTERVAL_MS));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            // With the process that was told: another one may have forgotten it.
+            let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
+            let (mut saved, mut saved_at) = (self.dialer.endpoint.metadata.processes(), Instant::now());
+            loop {
+                ticks.tick().await;
+                let reached = self.dialer.hellos.storage.log.reached();
+                let members = self.dialer.endpoint.book.members().into_iter().filter_map(|node_id| {
+                    let key = self.dialer.endpoint.book.lookup(node_id)?.info.public_key;
+                    let boot = self.dialer.endpoint.book.process_of(&key)?.boot;
+                    // A member that is away hears it when it is back.
+                    let is_due = told.get(&node_id) != Some(&(boot, reached))
+                        && !self.dialer.connections_of(key).is_empty();
+                    is_due.then_some((node_id, boot))
+                });
+                let answers = members.map(|(node_id, boot)| async move {
+                    (node_id, boot, self.tell_reached(node_id, reached).await)
+                });
+                for (by, boot, answer) in futures::future::join_all(answers).await {
+                    match answer {
+                        // It is compared with what is on disk now: what was told may have been on its way for long, and a hello
+                        // may have overtaken it. A power cut may take back how far the log says it is committed, so its end
+                        // counts.
+                        Some(heard) if self.dialer.hellos.process().reached.lacks(&heard) => {
+                            return Err(SetBack { node_id: self.dialer.endpoint.node_id(), by });
+                        }
+                        Some(_) => drop(told.insert(by, (boot, reached))),
+                        None => {}
                     }
-                    Some(_) => drop(told.insert(by, (boot, reached))),
-                    None => {}
+                }
+                let known = self.dialer.endpoint.book.processes();
+                let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
+                if known != saved && (is_old || boots(&known) != boots(&saved)) {
+                    self.save_processes(known.clone()).await;
+                    (saved, saved_at) = (known, Instant::now());
                 }
             }
-            let known = self.dialer.endpoint.book.processes();
-            let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
-            if known != saved && (is_old || boots(&known) != boots(&saved)) {
-                self.save_processes(known.clone()).await;
-                (saved, saved_at) = (known, Instant::now());
-            }
-        }
+        })
     }
 
     /// Returns the furthest that a member has heard of this process; nothing if it did not answer.

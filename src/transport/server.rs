@@ -16,6 +16,7 @@ use aspen_access::connection_limit::{Place, Source};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::NodeId;
 use aspen_model::PublicKey;
+use futures::future::BoxFuture;
 use iroh::endpoint::ServerConfig;
 use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, VarInt};
 use irpc::WithChannels;
@@ -111,21 +112,23 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`] if the endpoint dies.
-    pub async fn run(self, stop: CancellationToken) -> Result<(), ServeError> {
-        let (server, mut connections) = (Arc::new(self), JoinSet::new());
-        loop {
-            let incoming = tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                    log_panic(ended);
-                    continue;
-                }
-                incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
-            };
-            let source = source_of(&incoming.remote_addr());
-            let Some((incoming, held)) = server.let_enter(incoming, source) else { continue };
-            connections.spawn(server.clone().serve(incoming, source, held));
-        }
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
+        Box::pin(async move {
+            let (server, mut connections) = (Arc::new(self), JoinSet::new());
+            loop {
+                let incoming = tokio::select! {
+                    () = stop.cancelled() => return Ok(()),
+                    Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                        log_panic(ended);
+                        continue;
+                    }
+                    incoming = server.dialer.endpoint.iroh.accept() => incoming.ok_or_else(|| server.why_closed())?,
+                };
+                let source = source_of(&incoming.remote_addr());
+                let Some((incoming, held)) = server.let_enter(incoming, source) else { continue };
+                connections.spawn(server.clone().serve(incoming, source, held));
+            }
+        })
     }
 
     fn why_closed(&self) -> ServeError {

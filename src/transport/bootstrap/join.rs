@@ -14,6 +14,7 @@ use aspen_model::{
     ClusterError, ClusterId, ClusterVersion, JoinCall, JoinRefusal, Joiner, NodeId, NodeInfo, Peer,
     PublicKey, limits,
 };
+use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};
 use iroh::{Endpoint, SecretKey};
 use irpc::WithChannels;
@@ -196,16 +197,18 @@ impl JoinServer {
 ///
 /// # Errors
 /// [`JoinError`], of the last one that was asked.
-pub async fn ask_to_join(
-    endpoint: &NodeEndpoint,
-    members: &[Peer],
+pub fn ask_to_join<'a>(
+    endpoint: &'a NodeEndpoint,
+    members: &'a [Peer],
     request: JoinRequest,
-) -> Result<Welcomed, JoinError> {
-    let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
-    let own = endpoint.node_id();
-    let dialable = |peer: &Peer| Peer { node_id: peer.node_id, info: endpoint.dialable(&peer.info) };
-    let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).map(dialable).collect();
-    ask_in_turn(&endpoint.iroh, &others, &request, endpoint.timeouts.connect).await
+) -> BoxFuture<'a, Result<Welcomed, JoinError>> {
+    Box::pin(async move {
+        let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
+        let own = endpoint.node_id();
+        let dialable = |peer: &Peer| Peer { node_id: peer.node_id, info: endpoint.dialable(&peer.info) };
+        let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).map(dialable).collect();
+        ask_in_turn(&endpoint.iroh, &others, &request, endpoint.timeouts.connect).await
+    })
 }
 
 /// Takes a ticket to the members that it names, before the node has an id: from an endpoint of its own, at
@@ -213,21 +216,23 @@ pub async fn ask_to_join(
 ///
 /// # Errors
 /// [`JoinError`], of the last one that was asked.
-pub async fn redeem(
+pub fn redeem<'a>(
     secret_key: SecretKey,
-    reach: &Reach,
-    ticket: &JoinTicket,
-    request: &JoinRequest,
-) -> Result<Welcomed, JoinError> {
-    let failed = |reason: String| JoinError::NotYet(format!("no iroh endpoint: {reason}"));
-    let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
-    let builder = reach.builder(secret_key).map_err(failed)?;
-    let endpoint = builder.bind().await.map_err(|error| failed(format!("{error:#}")))?;
-    let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-    let answer = ask_in_turn(&endpoint, &ticket.members, request, patience).await;
-    // A second is enough to say goodbye: members must not send to this port once the node has another.
-    tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.ok();
-    answer
+    reach: &'a Reach,
+    ticket: &'a JoinTicket,
+    request: &'a JoinRequest,
+) -> BoxFuture<'a, Result<Welcomed, JoinError>> {
+    Box::pin(async move {
+        let failed = |reason: String| JoinError::NotYet(format!("no iroh endpoint: {reason}"));
+        let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
+        let builder = reach.builder(secret_key).map_err(failed)?;
+        let endpoint = builder.bind().await.map_err(|error| failed(format!("{error:#}")))?;
+        let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
+        let answer = ask_in_turn(&endpoint, &ticket.members, request, patience).await;
+        // A second is enough to say goodbye: members must not send to this port once the node has another.
+        tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.ok();
+        answer
+    })
 }
 
 async fn ask_in_turn(

@@ -12,6 +12,7 @@ use aspen_model::Founders;
 use aspen_model::{Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
+use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 
 use crate::connection::call::{Callee, call};
@@ -52,18 +53,26 @@ impl StaticBootstrap {
     ///
     /// # Errors
     /// Why there is no answer.
-    pub async fn ask_founding(&self, node_id: NodeId) -> Result<FoundingView, String> {
-        self.to_founder(node_id, |client| async move { client.rpc(AskFounding).await }).await
+    pub fn ask_founding(&self, node_id: NodeId) -> BoxFuture<'_, Result<FoundingView, String>> {
+        Box::pin(async move {
+            self.to_founder(node_id, |client| async move { client.rpc(AskFounding).await }).await
+        })
     }
 
     /// Has another node agree to a founding.
     ///
     /// # Errors
     /// Why there is no answer, or why it does not.
-    pub async fn propose_founding(&self, node_id: NodeId, founding: &Founding) -> Result<(), String> {
-        let request = AgreeToFounding(founding.clone());
-        let answer = self.to_founder(node_id, |client| async move { client.rpc(request).await }).await?;
-        answer.map_err(|refusal| refusal.to_string())
+    pub fn propose_founding<'a>(
+        &'a self,
+        node_id: NodeId,
+        founding: &'a Founding,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let request = AgreeToFounding(founding.clone());
+            let answer = self.to_founder(node_id, |client| async move { client.rpc(request).await }).await?;
+            answer.map_err(|refusal| refusal.to_string())
+        })
     }
 
     async fn to_founder<T, F: Future<Output = irpc::Result<T>>>(

@@ -5,6 +5,7 @@
 //! - Their failures never count as a lost member, and close no other connection.
 
 use aspen_model::NodeId;
+use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};
 use tokio::sync::mpsc;
 
@@ -50,13 +51,19 @@ impl ControlConnection {
     ///
     /// # Errors
     /// Why there is no connection.
-    pub async fn dial(dialer: &Dialer, peer: NodeId, protocol: ControlProtocol) -> Result<Self, String> {
-        let lane = match protocol {
-            ControlProtocol::Actors => ConnectionClass::Actor,
-            ControlProtocol::Legacy => ConnectionClass::Agent,
-        };
-        let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
-        Ok(ControlConnection { peer, protocol, connection })
+    pub fn dial(
+        dialer: &Dialer,
+        peer: NodeId,
+        protocol: ControlProtocol,
+    ) -> BoxFuture<'_, Result<Self, String>> {
+        Box::pin(async move {
+            let lane = match protocol {
+                ControlProtocol::Actors => ConnectionClass::Actor,
+                ControlProtocol::Legacy => ConnectionClass::Agent,
+            };
+            let connection = dialer.connection(peer, lane).await.map_err(|error| error.to_string())?;
+            Ok(ControlConnection { peer, protocol, connection })
+        })
     }
 
     /// Hands an accepted connection over. If the queue is full it is closed, and the member dials again.

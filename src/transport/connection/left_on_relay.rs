@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant};
 
 use aspen_model::Peer;
+use futures::future::BoxFuture;
 
 use super::dialer::Dialer;
 use super::links::ConnectionClass;
@@ -18,23 +19,25 @@ use super::worn_out::Draining;
 const CHECK_INTERVAL_MS: u64 = 5_000;
 
 /// Opens a short-lived connection to each node that has both direct and relayed connections. It never ends.
-pub async fn move_off_relay(dialer: Dialer) {
-    let mut draining = Draining::default();
-    loop {
-        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-        draining.close_drained(Instant::now());
-        for peer in dialer.endpoint.book.all() {
-            draining.replace_worn_out(&dialer, &peer).await;
-            let Peer { node_id, info } = peer;
-            let connections = dialer.connections_of(info.public_key);
-            let is_relayed = connections.iter().any(|connection| connection.is_relayed);
-            let is_direct =
-                connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
-            if is_relayed && is_direct {
-                tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
-                // If this dial is not answered, it closes the connections. The next check repeats one that fails otherwise.
-                dialer.dial_within_bound(node_id, ConnectionClass::Control).await.ok();
+pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut draining = Draining::default();
+        loop {
+            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            draining.close_drained(Instant::now());
+            for peer in dialer.endpoint.book.all() {
+                draining.replace_worn_out(&dialer, &peer).await;
+                let Peer { node_id, info } = peer;
+                let connections = dialer.connections_of(info.public_key);
+                let is_relayed = connections.iter().any(|connection| connection.is_relayed);
+                let is_direct =
+                    connections.iter().any(|connection| connection.path.is_some() && !connection.is_relayed);
+                if is_relayed && is_direct {
+                    tracing::debug!(peer = %node_id, "a connection to node {node_id} was left on the relay");
+                    // If this dial is not answered, it closes the connections. The next check repeats one that fails otherwise.
+                    dialer.dial_within_bound(node_id, ConnectionClass::Control).await.ok();
+                }
             }
         }
-    }
+    })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
+use futures::future::BoxFuture;
 
 use super::dialer::Dialer;
 use super::links::ConnectionClass;
@@ -18,20 +19,27 @@ const CLASSES: [ConnectionClass; 3] =
     [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Forward];
 
 /// Dials the other voters while this node is one. It never ends.
-pub async fn keep_open(raft: RaftHandle, dialer: Dialer) {
-    let own = dialer.node_id();
-    loop {
-        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-        let voters: Vec<_> = observe::look(&raft, |metrics| metrics.membership_config.voter_ids().collect());
-        if !voters.contains(&own) {
-            continue;
+pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let own = dialer.node_id();
+        loop {
+            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            let voters: Vec<_> =
+                observe::look(&raft, |metrics| metrics.membership_config.voter_ids().collect());
+            if !voters.contains(&own) {
+                continue;
+            }
+            // Other tasks look for a voter that is lost, and report it.
+            let peers = voters
+                .into_iter()
+                .filter(|voter| *voter != own)
+                .filter_map(|voter| dialer.book().lookup(voter));
+            let reachable =
+                peers.filter(|peer| !dialer.links.connections_of(peer.info.public_key).is_empty());
+            let dials =
+                reachable.flat_map(|peer| CLASSES.map(|class| dialer.connection(peer.node_id, class)));
+            // Each dial has a timeout, and the next check repeats one that fails.
+            futures::future::join_all(dials).await;
         }
-        // Other tasks look for a voter that is lost, and report it.
-        let peers =
-            voters.into_iter().filter(|voter| *voter != own).filter_map(|voter| dialer.book().lookup(voter));
-        let reachable = peers.filter(|peer| !dialer.links.connections_of(peer.info.public_key).is_empty());
-        let dials = reachable.flat_map(|peer| CLASSES.map(|class| dialer.connection(peer.node_id, class)));
-        // Each dial has a timeout, and the next check repeats one that fails.
-        futures::future::join_all(dials).await;
-    }
+    })
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{NodeId, NodeInfo, Peer};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -50,46 +51,48 @@ impl Announcer {
 
     /// Keeps all known nodes told where this one is, and says so when none of them can be found. It never
     /// ends.
-    pub async fn keep_in_touch(&self) {
-        let mut changes = self.dialer.endpoint.book.changes();
-        let mut ticks = tokio::time::interval(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
-        let (mut trouble, mut unseen) = (None, LogThrottle::default());
-        let mut pause = Duration::ZERO;
-        loop {
-            let known: Vec<NodeId> =
-                self.dialer.endpoint.book.all().into_iter().map(|peer| peer.node_id).collect();
-            told.retain(|node_id, _| known.contains(node_id));
-            for node_id in known {
-                told.entry(node_id).or_insert_with(|| {
-                    let announcer = self.clone();
-                    AbortOnDropHandle::new(tokio::spawn(async move {
-                        tokio::time::sleep(pause).await;
-                        announcer.keep_told(node_id).await;
-                    }))
-                });
-            }
-            // A node that joins is known here a moment before it knows this one.
-            pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
-            tokio::select! {
-                _ = changes.changed() => {}
-                _ = ticks.tick() => {
-                    if let Err(error) = self.left_by_its_address()
-                        && unseen.note(Instant::now()).is_some()
-                    {
-                        tracing::warn!("cannot check whether the machine still has the address in iroh_addr, because no socket can be opened: {error}");
+    pub fn keep_in_touch(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut changes = self.dialer.endpoint.book.changes();
+            let mut ticks = tokio::time::interval(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+            let (mut trouble, mut unseen) = (None, LogThrottle::default());
+            let mut pause = Duration::ZERO;
+            loop {
+                let known: Vec<NodeId> =
+                    self.dialer.endpoint.book.all().into_iter().map(|peer| peer.node_id).collect();
+                told.retain(|node_id, _| known.contains(node_id));
+                for node_id in known {
+                    told.entry(node_id).or_insert_with(|| {
+                        let announcer = self.clone();
+                        AbortOnDropHandle::new(tokio::spawn(async move {
+                            tokio::time::sleep(pause).await;
+                            announcer.keep_told(node_id).await;
+                        }))
+                    });
+                }
+                // A node that joins is known here a moment before it knows this one.
+                pause = Duration::from_millis(HELLO_RETRY_INTERVAL_MS);
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    _ = ticks.tick() => {
+                        if let Err(error) = self.left_by_its_address()
+                            && unseen.note(Instant::now()).is_some()
+                        {
+                            tracing::warn!("cannot check whether the machine still has the address in iroh_addr, because no socket can be opened: {error}");
+                        }
+                        let now = self.what_keeps_it_from_all_others();
+                        match &now {
+                            Some(sentence) if trouble.is_none() => tracing::warn!("{sentence}"),
+                            None if trouble.is_some() => tracing::info!("other nodes can be reached again"),
+                            _ => {}
+                        }
+                        trouble = now;
                     }
-                    let now = self.what_keeps_it_from_all_others();
-                    match &now {
-                        Some(sentence) if trouble.is_none() => tracing::warn!("{sentence}"),
-                        None if trouble.is_some() => tracing::info!("other nodes can be reached again"),
-                        _ => {}
-                    }
-                    trouble = now;
                 }
             }
-        }
+        })
     }
 
     async fn keep_told(&self, node_id: NodeId) {

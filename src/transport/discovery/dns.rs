@@ -11,6 +11,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use aspen_model::PublicKey;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -30,19 +31,21 @@ const RETRY_MAX_MS: u64 = 8_000;
 pub(crate) type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
 
 /// Keeps the addresses of all host names in the address book. It never ends.
-pub async fn resolve_host_names(dialer: Dialer) {
-    let mut changes = dialer.book().changes();
-    let mut tasks: BTreeMap<(PublicKey, HostName), AbortOnDropHandle<()>> = BTreeMap::new();
-    loop {
-        let names = dialer.book().host_names();
-        tasks.retain(|name, _| names.contains(name));
-        for entry in names {
-            tasks.entry(entry).or_insert_with_key(|(key, name)| {
-                AbortOnDropHandle::new(tokio::spawn(keep_resolved(dialer.clone(), *key, name.clone())))
-            });
+pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = dialer.book().changes();
+        let mut tasks: BTreeMap<(PublicKey, HostName), AbortOnDropHandle<()>> = BTreeMap::new();
+        loop {
+            let names = dialer.book().host_names();
+            tasks.retain(|name, _| names.contains(name));
+            for entry in names {
+                tasks.entry(entry).or_insert_with_key(|(key, name)| {
+                    AbortOnDropHandle::new(tokio::spawn(keep_resolved(dialer.clone(), *key, name.clone())))
+                });
+            }
+            changes.changed().await.expect("the dialer holds the book");
         }
-        changes.changed().await.expect("the dialer holds the book");
-    }
+    })
 }
 
 async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {

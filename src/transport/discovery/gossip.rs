@@ -20,9 +20,10 @@
 
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeInfo, Peer, limits};
+use aspen_model::{NodeInfo, Peer, limits};
 use aspen_store::types::StoredMembership;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use iroh::endpoint::{Connection, VarInt};
 
@@ -45,12 +46,14 @@ impl Gossip {
     }
 
     /// Asks whenever there is a reason to. It never ends.
-    pub async fn ask_members(&self) {
-        loop {
-            self.dialer.endpoint.book.members_are_to_be_asked().await;
-            self.ask_who_belongs().await;
-            tokio::time::sleep(Duration::from_millis(limits::VOUCHING_INTERVAL_MS)).await;
-        }
+    pub fn ask_members(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                self.dialer.endpoint.book.members_are_to_be_asked().await;
+                self.ask_who_belongs().await;
+                tokio::time::sleep(Duration::from_millis(limits::VOUCHING_INTERVAL_MS)).await;
+            }
+        })
     }
 
     /// A membership with what its nodes have said since about where they are.

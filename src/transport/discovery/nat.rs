@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, PublicKey};
+use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -41,18 +42,20 @@ struct Sent {
 }
 
 /// Reports to all members. It never ends.
-pub async fn report_observed_addresses(dialer: Dialer) {
-    let mut changes = dialer.book().changes();
-    let mut tasks: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
-    loop {
-        let members = dialer.book().members();
-        tasks.retain(|node_id, _| members.contains(node_id));
-        for node_id in members {
-            let start = || AbortOnDropHandle::new(tokio::spawn(keep_reporting(dialer.clone(), node_id)));
-            tasks.entry(node_id).or_insert_with(start);
+pub fn report_observed_addresses(dialer: Dialer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = dialer.book().changes();
+        let mut tasks: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+        loop {
+            let members = dialer.book().members();
+            tasks.retain(|node_id, _| members.contains(node_id));
+            for node_id in members {
+                let start = || AbortOnDropHandle::new(tokio::spawn(keep_reporting(dialer.clone(), node_id)));
+                tasks.entry(node_id).or_insert_with(start);
+            }
+            changes.changed().await.expect("the dialer holds the book");
         }
-        changes.changed().await.expect("the dialer holds the book");
-    }
+    })
 }
 
 async fn keep_reporting(dialer: Dialer, node_id: NodeId) {

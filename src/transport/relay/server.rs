@@ -20,6 +20,7 @@ use std::time::Duration;
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
 use aspen_model::clock::now_ms;
 use aspen_store::state::StateReader;
+use futures::future::BoxFuture;
 use hyper::HeaderMap;
 use iroh::EndpointId;
 use iroh_relay::KeyCache;
@@ -55,22 +56,24 @@ pub struct RelayServer {
 
 impl RelayServer {
     /// Serves a relay until `stop`. It ends with all connections to it.
-    pub async fn run(self, stop: CancellationToken) {
-        let Self { endpoint, reader, listener } = self;
-        let figures = endpoint.relay_metrics.clone().unwrap_or_default();
-        let access = Arc::new(RelayAccess { endpoint, reader, clients: Mutex::default() });
-        let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
-        let service =
-            RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = relay_listener::accept(listener, &service, &figures) => {}
-            () = access.keep_watch(&service) => {}
-        }
-        let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
-        if tokio::time::timeout(limit, service.shutdown()).await.is_err() {
-            tracing::debug!("the relay stopped without waiting for all connections");
-        }
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Self { endpoint, reader, listener } = self;
+            let figures = endpoint.relay_metrics.clone().unwrap_or_default();
+            let access = Arc::new(RelayAccess { endpoint, reader, clients: Mutex::default() });
+            let keys = KeyCache::new(RELAY_CLIENTS_MAX_COUNT);
+            let service =
+                RelayService::new(handlers(), HeaderMap::new(), None, keys, access.clone(), figures.clone());
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = relay_listener::accept(listener, &service, &figures) => {}
+                () = access.keep_watch(&service) => {}
+            }
+            let limit = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
+            if tokio::time::timeout(limit, service.shutdown()).await.is_err() {
+                tracing::debug!("the relay stopped without waiting for all connections");
+            }
+        })
     }
 }
 

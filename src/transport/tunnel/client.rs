@@ -12,6 +12,7 @@ use aspen_access::connection_limit::ACCEPT_RETRY_MS;
 use aspen_model::NodeId;
 use futures::StreamExt;
 use futures::future::OptionFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use iroh::SecretKey;
 use iroh::endpoint::Connection;
@@ -87,55 +88,66 @@ impl Tunnel {
     ///
     /// # Errors
     /// [`TunnelError::Socket`].
-    pub async fn open(
+    pub fn open(
         secret_key: SecretKey,
         ticket: ClientTicket,
         listener: TcpListener,
-    ) -> Result<Self, TunnelError> {
-        let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
-        let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
-        let (current, used) = watch::channel(None);
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
-        let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
-        let observed = Arc::new(ObservedAddresses::new(endpoint.iroh.clone()));
-        Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
+    ) -> BoxFuture<'static, Result<Self, TunnelError>> {
+        Box::pin(async move {
+            let listen = listener.local_addr().map_err(|error| TunnelError::Socket(error.to_string()))?;
+            let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
+            let (current, used) = watch::channel(None);
+            let places = Arc::new(Semaphore::new(CONNECTIONS_MAX_COUNT));
+            let _accepting = AbortOnDropHandle::new(tokio::spawn(accept(listener, places.clone(), used)));
+            let observed = Arc::new(ObservedAddresses::new(endpoint.iroh.clone()));
+            Ok(Self { endpoint, observed, ticket, listen, current, places, _accepting })
+        })
     }
 
     /// Keeps a member connected until the cluster refuses the key. Only the first connection has a time limit.
-    pub async fn run(&mut self, first_within: Duration, tell: &mut dyn FnMut(TunnelEvent)) -> TunnelError {
-        let mut member = match self.find_first(first_within).await {
-            Ok(member) => member,
-            Err(error) => return error,
-        };
-        loop {
-            self.current.send_replace(Some(member.connection.clone()));
-            self.learn_members(&member, tell);
-            tell(TunnelEvent::Connected(member.node_id));
-            let (endpoint, observed, hello) = (self.endpoint.clone(), self.observed.clone(), self.hello());
-            let trouble = tokio::select! {
-                trouble = self.await_trouble(&member, tell) => trouble,
-                never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
-            };
-            match trouble {
-                Trouble::Refused(reason) if self.ticket.secret.is_some() => {
-                    return TunnelError::Refused(reason);
-                }
-                // Such a member still answers stale reads, and says what is wrong.
-                trouble @ Trouble::NoLeader => tell(TunnelEvent::Lost(member.node_id, trouble.to_string())),
-                trouble => {
-                    self.current.send_replace(None);
-                    tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
-                }
-            }
-            let next = tokio::select! {
-                () = recovery(&member) => continue,
-                next = self.find_better(&member, tell) => next,
-            };
-            match next {
-                Ok(next) => leave(std::mem::replace(&mut member, next)),
+    pub fn run<'a>(
+        &'a mut self,
+        first_within: Duration,
+        tell: &'a mut dyn FnMut(TunnelEvent),
+    ) -> LocalBoxFuture<'a, TunnelError> {
+        Box::pin(async move {
+            let mut member = match self.find_first(first_within).await {
+                Ok(member) => member,
                 Err(error) => return error,
+            };
+            loop {
+                self.current.send_replace(Some(member.connection.clone()));
+                self.learn_members(&member, tell);
+                tell(TunnelEvent::Connected(member.node_id));
+                let (endpoint, observed, hello) =
+                    (self.endpoint.clone(), self.observed.clone(), self.hello());
+                let trouble = tokio::select! {
+                    trouble = self.await_trouble(&member, tell) => trouble,
+                    never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
+                };
+                match trouble {
+                    Trouble::Refused(reason) if self.ticket.secret.is_some() => {
+                        return TunnelError::Refused(reason);
+                    }
+                    // Such a member still answers stale reads, and says what is wrong.
+                    trouble @ Trouble::NoLeader => {
+                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                    }
+                    trouble => {
+                        self.current.send_replace(None);
+                        tell(TunnelEvent::Lost(member.node_id, trouble.to_string()));
+                    }
+                }
+                let next = tokio::select! {
+                    () = recovery(&member) => continue,
+                    next = self.find_better(&member, tell) => next,
+                };
+                match next {
+                    Ok(next) => leave(std::mem::replace(&mut member, next)),
+                    Err(error) => return error,
+                }
             }
-        }
+        })
     }
 
     /// Tells the member that this client is gone.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use aspen_model::{ClusterId, NodeId, Peer, PublicKey, limits};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode, header};
@@ -66,28 +67,32 @@ impl DirectEndpoint {
     ///
     /// # Errors
     /// [`TunnelError::Socket`].
-    pub async fn open(secret_key: SecretKey, members: Vec<Peer>) -> Result<Self, TunnelError> {
-        let ticket = ClientTicket { cluster_id: None, members, secret: None };
-        let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
-        Ok(Self { endpoint, slots: Arc::default() })
+    pub fn open(secret_key: SecretKey, members: Vec<Peer>) -> BoxFuture<'static, Result<Self, TunnelError>> {
+        Box::pin(async move {
+            let ticket = ClientTicket { cluster_id: None, members, secret: None };
+            let endpoint = ClientEndpoint::bind(secret_key, &ticket).await?;
+            Ok(Self { endpoint, slots: Arc::default() })
+        })
     }
 
     /// Returns the open connection to a node, or dials it.
     ///
     /// # Errors
     /// [`TunnelError::Refused`] and [`TunnelError::Unreachable`].
-    pub async fn connect(&self, peer: &Peer) -> Result<DirectConnection, TunnelError> {
-        let slot = self.slot(peer.info.public_key);
-        let mut slot = slot.lock().await;
-        let member = match slot.upgrade().filter(|member| member.connection.close_reason().is_none()) {
-            Some(open) => open,
-            None => Arc::new(Box::pin(self.dial(peer)).await.map_err(|trouble| match trouble {
-                Trouble::Refused(reason) => TunnelError::Refused(reason),
-                other => TunnelError::Unreachable(other.to_string()),
-            })?),
-        };
-        *slot = Arc::downgrade(&member);
-        Ok(DirectConnection { member, _endpoint: self.endpoint.clone() })
+    pub fn connect<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<DirectConnection, TunnelError>> {
+        Box::pin(async move {
+            let slot = self.slot(peer.info.public_key);
+            let mut slot = slot.lock().await;
+            let member = match slot.upgrade().filter(|member| member.connection.close_reason().is_none()) {
+                Some(open) => open,
+                None => Arc::new(Box::pin(self.dial(peer)).await.map_err(|trouble| match trouble {
+                    Trouble::Refused(reason) => TunnelError::Refused(reason),
+                    other => TunnelError::Unreachable(other.to_string()),
+                })?),
+            };
+            *slot = Arc::downgrade(&member);
+            Ok(DirectConnection { member, _endpoint: self.endpoint.clone() })
+        })
     }
 
     /// Closes all connections and the endpoint, within a second.
@@ -133,22 +138,28 @@ impl DirectConnection {
     ///
     /// # Errors
     /// [`PostError`].
-    pub async fn post(&self, path: &'static str, json: Bytes) -> Result<(StatusCode, Bytes), PostError> {
-        let limit_ms = limits::CLIENT_ATTEMPT_TIMEOUT_MS;
-        let deadline = Instant::now() + Duration::from_millis(limit_ms);
-        let timed_out = || format!("timed out after {limit_ms} ms");
-        let stream = timeout_at(deadline, self.member.connection.open_bi()).await;
-        let stream = stream.map_err(|_| PostError::NotSent(timed_out()))?;
-        let stream = stream.map_err(|error| PostError::NotSent(error.to_string()))?;
-        let request = Request::post(path)
-            .header(header::HOST, "localhost")
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(json))
-            .expect("the path and the headers are valid");
-        let reply = timeout_at(deadline, Box::pin(exchange(stream, request))).await;
-        reply.map_err(|_| PostError::NoReply(timed_out()))?.map_err(|error| {
-            let closed = self.member.connection.close_reason();
-            PostError::NoReply(closed.map_or_else(|| error.to_string(), |closed| closed.to_string()))
+    pub fn post(
+        &self,
+        path: &'static str,
+        json: Bytes,
+    ) -> BoxFuture<'_, Result<(StatusCode, Bytes), PostError>> {
+        Box::pin(async move {
+            let limit_ms = limits::CLIENT_ATTEMPT_TIMEOUT_MS;
+            let deadline = Instant::now() + Duration::from_millis(limit_ms);
+            let timed_out = || format!("timed out after {limit_ms} ms");
+            let stream = timeout_at(deadline, self.member.connection.open_bi()).await;
+            let stream = stream.map_err(|_| PostError::NotSent(timed_out()))?;
+            let stream = stream.map_err(|error| PostError::NotSent(error.to_string()))?;
+            let request = Request::post(path)
+                .header(header::HOST, "localhost")
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(Full::new(json))
+                .expect("the path and the headers are valid");
+            let reply = timeout_at(deadline, Box::pin(exchange(stream, request))).await;
+            reply.map_err(|_| PostError::NoReply(timed_out()))?.map_err(|error| {
+                let closed = self.member.connection.close_reason();
+                PostError::NoReply(closed.map_or_else(|| error.to_string(), |closed| closed.to_string()))
+            })
         })
     }
 }

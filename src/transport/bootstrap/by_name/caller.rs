@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::{NodeInfo, PublicKey, limits};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
@@ -58,63 +59,71 @@ impl Caller {
     ///
     /// # Errors
     /// Why none answers, as a phrase that follows the name.
-    pub async fn find(&self, polled: &mut PolledName) -> Result<Vec<NodeInfo>, String> {
-        let resolved = resolve(&polled.name, &mut polled.lookup).await;
-        let mut addresses = resolved.map_err(|error| format!("does not resolve ({error})"))?;
-        // The endpoint has one socket, which reaches one address family.
-        addresses.retain(|addr| addr.is_ipv4() == self.bind_addr.is_ipv4());
-        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
-        if addresses.is_empty() {
-            return Err(format!("has no address of the same IP version as iroh_addr ({})", self.bind_addr));
-        }
-        let scans = join_all(addresses.iter().map(|addr| scan(*addr, self.connect_timeout))).await;
-        let (mut nodes, mut failures) = (Vec::<NodeInfo>::new(), Vec::new());
-        for (addr, scanned) in addresses.into_iter().zip(scans) {
-            match scanned {
-                Err(reason) => failures.push(format!("UDP {addr}: {reason}")),
-                Ok(key) => match nodes.iter_mut().find(|node| node.public_key == key) {
-                    Some(node) => node.addresses.push(addr),
-                    None => {
-                        nodes.push(NodeInfo {
-                            public_key: key,
-                            addresses: vec![addr],
-                            ..NodeInfo::default()
-                        });
-                    }
-                },
+    pub fn find<'a>(&'a self, polled: &'a mut PolledName) -> BoxFuture<'a, Result<Vec<NodeInfo>, String>> {
+        Box::pin(async move {
+            let resolved = resolve(&polled.name, &mut polled.lookup).await;
+            let mut addresses = resolved.map_err(|error| format!("does not resolve ({error})"))?;
+            // The endpoint has one socket, which reaches one address family.
+            addresses.retain(|addr| addr.is_ipv4() == self.bind_addr.is_ipv4());
+            addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+            if addresses.is_empty() {
+                return Err(format!(
+                    "has no address of the same IP version as iroh_addr ({})",
+                    self.bind_addr
+                ));
             }
-        }
-        if nodes.is_empty() {
-            return Err(format!("is not reachable ({})", failures.join(", ")));
-        }
-        Ok(nodes)
+            let scans = join_all(addresses.iter().map(|addr| scan(*addr, self.connect_timeout))).await;
+            let (mut nodes, mut failures) = (Vec::<NodeInfo>::new(), Vec::new());
+            for (addr, scanned) in addresses.into_iter().zip(scans) {
+                match scanned {
+                    Err(reason) => failures.push(format!("UDP {addr}: {reason}")),
+                    Ok(key) => match nodes.iter_mut().find(|node| node.public_key == key) {
+                        Some(node) => node.addresses.push(addr),
+                        None => {
+                            nodes.push(NodeInfo {
+                                public_key: key,
+                                addresses: vec![addr],
+                                ..NodeInfo::default()
+                            });
+                        }
+                    },
+                }
+            }
+            if nodes.is_empty() {
+                return Err(format!("is not reachable ({})", failures.join(", ")));
+            }
+            Ok(nodes)
+        })
     }
 
     /// Sends one request, and returns the answer of a node that has proved the secret.
     ///
     /// # Errors
     /// Why there is no such answer, as a phrase that follows the node's name.
-    pub async fn call(&self, node: &NodeInfo, request: Request) -> Result<Answer, String> {
-        let addr = endpoint_addr(node).ok_or("presents an invalid key")?;
-        let connected = timeout(self.connect_timeout, messages::connect(&self.iroh, addr, ALPN_NAME)).await;
-        let connected = connected.map_err(|_| "is not reachable (the handshake timed out)")?;
-        let connection = connected.map_err(|error| format!("is not reachable ({error:#})"))?;
-        let limit = match request {
-            Request::Standing { .. } => self.connect_timeout,
-            Request::Admit { .. } => Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS),
-        };
-        let binding = Binding::of(&connection);
-        let request = Proved { proof: self.secret.prove(Role::Caller, &binding), message: request };
-        let answer = match timeout(limit, exchange(&connection, &request)).await {
-            Ok(Ok(answer)) if self.secret.accepts(&answer.proof, Role::Callee, &binding) => {
-                Ok(answer.message)
-            }
-            Ok(Ok(_)) => Err(OTHER_SECRET.to_owned()),
-            Ok(Err(error)) => Err(explain(&connection, &error)),
-            Err(_) => Err(format!("did not answer within {} ms", limit.as_millis())),
-        };
-        connection.close(VarInt::from_u32(0), b"answered");
-        answer
+    pub fn call<'a>(&'a self, node: &'a NodeInfo, request: Request) -> BoxFuture<'a, Result<Answer, String>> {
+        Box::pin(async move {
+            let addr = endpoint_addr(node).ok_or("presents an invalid key")?;
+            let connected =
+                timeout(self.connect_timeout, messages::connect(&self.iroh, addr, ALPN_NAME)).await;
+            let connected = connected.map_err(|_| "is not reachable (the handshake timed out)")?;
+            let connection = connected.map_err(|error| format!("is not reachable ({error:#})"))?;
+            let limit = match request {
+                Request::Standing { .. } => self.connect_timeout,
+                Request::Admit { .. } => Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS),
+            };
+            let binding = Binding::of(&connection);
+            let request = Proved { proof: self.secret.prove(Role::Caller, &binding), message: request };
+            let answer = match timeout(limit, exchange(&connection, &request)).await {
+                Ok(Ok(answer)) if self.secret.accepts(&answer.proof, Role::Callee, &binding) => {
+                    Ok(answer.message)
+                }
+                Ok(Ok(_)) => Err(OTHER_SECRET.to_owned()),
+                Ok(Err(error)) => Err(explain(&connection, &error)),
+                Err(_) => Err(format!("did not answer within {} ms", limit.as_millis())),
+            };
+            connection.close(VarInt::from_u32(0), b"answered");
+            answer
+        })
     }
 }
 

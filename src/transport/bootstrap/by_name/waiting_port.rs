@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aspen_access::connection_limit::Place;
+use futures::future::BoxFuture;
 use iroh::SecretKey;
 use iroh::endpoint::Incoming;
 use tokio::task::JoinSet;
@@ -37,34 +38,43 @@ impl WaitingPort {
     ///
     /// # Errors
     /// [`BindError`] if the address is taken or not this machine's.
-    pub async fn bind(
+    pub fn bind(
         key: SecretKey,
         bind_addr: std::net::SocketAddr,
         timeouts: &LinkTimeouts,
         secret: ClusterSecret,
-    ) -> Result<Self, BindError> {
-        crypto_provider::choose_provider();
-        let refused = |reason: String| BindError::Socket { addr: bind_addr, reason };
-        let reach = Reach { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None };
-        let builder = reach.builder(key).map_err(refused)?;
-        let builder = builder.alpns(vec![ALPN_NAME.to_vec()]).transport_config(quic_of_unknown(timeouts));
-        let iroh = builder.bind().await.map_err(|error| refused(format!("{error:#}")))?;
-        Ok(Self { caller: Caller { iroh, bind_addr, connect_timeout: timeouts.connect, secret } })
+    ) -> BoxFuture<'_, Result<Self, BindError>> {
+        Box::pin(async move {
+            crypto_provider::choose_provider();
+            let refused = |reason: String| BindError::Socket { addr: bind_addr, reason };
+            let reach = Reach { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None };
+            let builder = reach.builder(key).map_err(refused)?;
+            let builder = builder.alpns(vec![ALPN_NAME.to_vec()]).transport_config(quic_of_unknown(timeouts));
+            let iroh = builder.bind().await.map_err(|error| refused(format!("{error:#}")))?;
+            Ok(Self { caller: Caller { iroh, bind_addr, connect_timeout: timeouts.connect, secret } })
+        })
     }
 
     /// Answers callers until it is dropped, or until iroh closes the endpoint.
-    pub async fn serve(&self, server: NameServer) {
-        let (shared, mut connections) = (Arc::new((server, RateLimit::new())), JoinSet::new());
-        while let Some(incoming) = self.caller.iroh.accept().await {
-            while connections.try_join_next().is_some() {}
-            let (source, is_proven) = (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());
-            match shared.1.knock(source, is_proven, Instant::now(), || false) {
-                Entry::Granted(slot) => drop(connections.spawn(serve_one(shared.clone(), incoming, slot))),
-                Entry::Unproven => incoming.retry().unwrap_or_else(|error| error.into_incoming().ignore()),
-                Entry::Refused => incoming.refuse(),
-                Entry::Full => incoming.ignore(),
+    pub fn serve(&self, server: NameServer) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (shared, mut connections) = (Arc::new((server, RateLimit::new())), JoinSet::new());
+            while let Some(incoming) = self.caller.iroh.accept().await {
+                while connections.try_join_next().is_some() {}
+                let (source, is_proven) =
+                    (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());
+                match shared.1.knock(source, is_proven, Instant::now(), || false) {
+                    Entry::Granted(slot) => {
+                        drop(connections.spawn(serve_one(shared.clone(), incoming, slot)));
+                    }
+                    Entry::Unproven => {
+                        incoming.retry().unwrap_or_else(|error| error.into_incoming().ignore());
+                    }
+                    Entry::Refused => incoming.refuse(),
+                    Entry::Full => incoming.ignore(),
+                }
             }
-        }
+        })
     }
 
     /// Closes the port, and waits until the node can bind its address again.
