@@ -55,6 +55,9 @@ coverage *ARGS:
 api *RELEASE:
     @scripts/check/api.sh "$@"
 
+# Rewrite the reference and the snapshot of messages, as a new setting requires.
+generate: reference messages
+
 # Rewrite the snapshot of help, errors and log lines.
 messages:
     @scripts/check/messages.py --write
