@@ -25,6 +25,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
   src = import ./source.nix { inherit lib; };
   cargoLock.lockFile = ../Cargo.lock;
 
+  buildType = "packages";
   buildFeatures = features;
   cargoBuildFlags = [
     "--package=aspen"

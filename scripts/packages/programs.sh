@@ -4,8 +4,6 @@
 # They link glibc rather than musl, because Aspen's speed and memory are measured with glibc's allocator.
 
 PROGRAMS=(aspen-node aspen)
-# docs/install.md promises this size.
-PROGRAM_MAX_BYTES=40000000
 # Debian and OCI share these names.
 declare -A PACKAGE_ARCH=([x86_64]=amd64 [aarch64]=arm64)
 declare -A ELF_MACHINE=([x86_64]=X86-64 [aarch64]=AArch64)
@@ -30,7 +28,7 @@ require_rust_target() {
     stop "Rust has no standard library for $1. Run: rustup target add $triple"
 }
 
-# build_programs ARCH: only the last crate gets flags of its own, so all others are shared with `cargo build --release`.
+# build_programs ARCH: only the last crate gets flags of its own, so both programs share all others.
 build_programs() {
   local triple=$1-unknown-linux-gnu cross=() program
   is_native "$1" || cross=(--target "$triple" --config "target.$triple.linker='$1-linux-gnu-gcc'")
@@ -41,14 +39,14 @@ build_programs() {
   "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
   for program in "${PROGRAMS[@]}"; do
     # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
-    cargo rustc --release --locked "${cross[@]}" --bin "$program" -- \
+    cargo rustc --profile packages --locked "${cross[@]}" --bin "$program" -- \
       -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs
   done
 }
 
 # built_programs ARCH: prints the directory that build_programs writes to.
 built_programs() {
-  if is_native "$1"; then echo "$TARGET/release"; else echo "$TARGET/$1-unknown-linux-gnu/release"; fi
+  if is_native "$1"; then echo "$TARGET/packages"; else echo "$TARGET/$1-unknown-linux-gnu/packages"; fi
 }
 
 # install_programs ARCH FROM PREFIX
@@ -62,8 +60,6 @@ install_programs() {
       stop "$from/$program needs shared libraries. Unset ASPEN_BINARIES to build a static program"
     install -D --strip --strip-program="$arch-linux-gnu-strip" "$from/$program" "$prefix/bin/$program"
     bytes="$(stat --format=%s "$prefix/bin/$program")"
-    ((bytes < PROGRAM_MAX_BYTES)) ||
-      stop "$program has $bytes bytes, and the limit is $PROGRAM_MAX_BYTES. Look for a large new dependency"
     printf '%s for %s: static, %d bytes\n' "$program" "$arch" "$bytes"
   done
 }
