@@ -46,6 +46,7 @@ def failures_are_explained(person, node, second, third):
     second.kill()
     person.see("Writes need a majority of the voters")
     person.see("1 of 3")
+    person.see_match(r"(?i)Leader\s*None", ".figures")
     person.photograph("no-quorum")
     person.open(node.url, "#keys?prefix=features/")
     person.see("May be out of date")
