@@ -8,8 +8,8 @@
 //! # Invariants
 //!
 //! A file is at most `CONFIG_FILE_MAX_BYTES` long. In a loaded [`Config`] heartbeats fit twice into the
-//! shortest election timeout, HTTP beyond loopback has a token, and every number is within the bounds of
-//! `validate.rs`.
+//! shortest election timeout, HTTP beyond loopback has a token, and every number is within its range in
+//! `keys.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -34,12 +34,14 @@ pub(crate) mod fuzz;
 mod hiqlite;
 mod home;
 mod initial_cluster;
+mod key;
 mod keys;
 mod layers;
 mod listen_addr;
 mod peer;
 mod print;
 mod schema;
+mod setting_flags;
 #[cfg(test)]
 mod tests;
 mod text_or;
@@ -57,7 +59,8 @@ pub use peer::PeerSetting;
 use secret_file::{Secret, SecretFileError};
 
 pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
-pub use self::keys::{KEYS, Key};
+pub use self::key::Key;
+pub use self::keys::KEYS;
 
 /// Largest configuration file. A thousand peers fit. A path to some other file by mistake does not fill the
 /// memory.
@@ -300,7 +303,7 @@ impl Config {
 
         let mut config: Config = figment.extract().map_err(|error| bad_value(&figment, &error))?;
         config.credentials_dir = environment.credentials_dir;
-        config.join = sources.flags.join.as_deref().and_then(Secret::new);
+        config.join = sources.flags.settings.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
         if let Some(reason) =
             sources.flags.etcd.contradiction(config.tls_cert.is_some(), config.client_ca.is_some())
@@ -312,6 +315,23 @@ impl Config {
         home::expand(&mut loaded, &sources.environment)?;
         validate::check(&loaded, sources.validate_peer)?;
         Ok(loaded)
+    }
+
+    /// The paths that are set, each with its key.
+    fn paths_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
+        let paths = [
+            ("data_dir", Some(&mut self.data_dir)),
+            ("http_token_file", self.http_token_file.as_mut()),
+            ("tls_cert", self.tls_cert.as_mut()),
+            ("tls_key", self.tls_key.as_mut()),
+            ("client_ca", self.client_ca.as_mut()),
+            ("secret_key_file", self.secret_key_file.as_mut()),
+            ("join_ticket_file", self.join_ticket_file.as_mut()),
+            ("cluster_secret_file", self.cluster_secret_file.as_mut()),
+            ("hiqlite.secret_raft_file", self.hiqlite.secret_raft_file.as_mut()),
+            ("hiqlite.secret_api_file", self.hiqlite.secret_api_file.as_mut()),
+        ];
+        paths.into_iter().filter_map(|(key, path)| Some((key, path?)))
     }
 
     /// Whether a new node without a join ticket creates a cluster of one.
@@ -425,7 +445,7 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         value: print::short(&value),
         origin,
         reason: lookalike.map_or_else(|| reason(&error.kind), |found| format!("it has {found}")),
-        allowed: key.allowed,
+        allowed: key.allowed().into(),
     }
 }
 

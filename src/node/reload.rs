@@ -14,13 +14,10 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_transport::Dialer;
 use tokio::sync::Notify;
 
-use crate::config::Loaded;
+use crate::config::{KEYS, Loaded};
 use crate::logging::LogControl;
 use crate::os::systemd;
 use crate::startup::resources::{apply_peers, configured_access};
-
-/// The settings that take effect without a restart.
-const RELOADED: [&str; 5] = ["log_filter", "leader_priority", "peers", "client_keys", "http_token_file"];
 
 /// Reads all settings from where they came.
 pub type LoadSettings = Arc<dyn Fn() -> Result<Loaded, anyhow::Error> + Send + Sync>;
@@ -92,7 +89,8 @@ impl Reload {
                 "{gone} peers were removed from the configuration, but stay known until the next restart; `aspen member remove ID` disconnects a member immediately"
             );
         }
-        let later: Vec<&str> = changed.iter().copied().filter(|key| !RELOADED.contains(key)).collect();
+        let fixed = KEYS.iter().filter(|key| !key.reloadable).map(|key| key.name);
+        let later: Vec<&str> = fixed.filter(|name| changed.contains(name)).collect();
         if later.is_empty() {
             tracing::info!("reloaded the configuration");
         } else {

@@ -155,7 +155,7 @@ pub enum ConfigError {
         /// What is wrong with it.
         reason: String,
         /// What is allowed.
-        allowed: &'static str,
+        allowed: Box<str>,
     },
     /// A value in the place of a table of keys.
     #[error(

@@ -12,23 +12,23 @@ const ALL_REVISIONS: &str = "1000000000";
 #[command(next_help_heading = "Flags of etcd")]
 pub struct EtcdFlags {
     /// Sets --http-addr from a URL with an IP address or localhost; https requires --cert-file
-    #[arg(long, value_name = "URL", conflicts_with = "http_addr", value_parser = ListenUrl::parse)]
+    #[arg(long, value_name = "URL", conflicts_with = "http-addr", value_parser = ListenUrl::parse)]
     pub listen_client_urls: Option<ListenUrl>,
 
     /// Sets --metrics-addr from an http URL
-    #[arg(long, value_name = "URL", conflicts_with = "metrics_addr", value_parser = ListenUrl::parse_plain)]
+    #[arg(long, value_name = "URL", conflicts_with = "metrics-addr", value_parser = ListenUrl::parse_plain)]
     pub listen_metrics_urls: Option<ListenUrl>,
 
     /// The same as --tls-cert
-    #[arg(long, value_name = "FILE", conflicts_with = "tls_cert")]
+    #[arg(long, value_name = "FILE", conflicts_with = "tls-cert")]
     pub cert_file: Option<String>,
 
     /// The same as --tls-key
-    #[arg(long, value_name = "FILE", conflicts_with = "tls_key")]
+    #[arg(long, value_name = "FILE", conflicts_with = "tls-key")]
     pub key_file: Option<String>,
 
     /// The same as --client-ca
-    #[arg(long, value_name = "FILE", conflicts_with = "client_ca")]
+    #[arg(long, value_name = "FILE", conflicts_with = "client-ca")]
     pub trusted_ca_file: Option<String>,
 
     /// Requires --trusted-ca-file, which by itself makes client certificates mandatory
@@ -36,7 +36,7 @@ pub struct EtcdFlags {
     pub client_cert_auth: Option<bool>,
 
     /// The same as --allowed-hosts
-    #[arg(long, value_name = "NAME,...", conflicts_with = "allowed_hosts")]
+    #[arg(long, value_name = "NAME,...", conflicts_with = "allowed-hosts")]
     pub host_whitelist: Option<String>,
 
     /// Whether --auto-compaction-retention is a time or a number of revisions [default: periodic]
@@ -61,7 +61,7 @@ pub struct EtcdFlags {
     pub election_timeout: Option<u32>,
 
     /// Sets --log-filter to one level for Aspen
-    #[arg(long, value_name = "LEVEL", conflicts_with = "log_filter")]
+    #[arg(long, value_name = "LEVEL", conflicts_with = "log-filter")]
     #[arg(value_parser = ["debug", "info", "warn", "error", "panic", "fatal"])]
     pub log_level: Option<String>,
 }

@@ -13,7 +13,7 @@ use super::{Config, ConfigError, Loaded};
 pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) -> Result<(), ConfigError> {
     let home = environment.iter().find(|(name, value)| name == "HOME" && !value.is_empty());
     let mut config = loaded.config.clone();
-    for (key, path) in paths(&mut config) {
+    for (key, path) in config.paths_mut() {
         let Ok(rest) = path.strip_prefix("~") else { continue };
         if is_in_use(path) {
             continue;
@@ -33,7 +33,7 @@ pub(super) fn expand(loaded: &mut Loaded, environment: &[(OsString, OsString)]) 
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut config = config.clone();
     let literal =
-        paths(&mut config).filter(|(_, path)| path.as_os_str().as_encoded_bytes().starts_with(b"~"));
+        config.paths_mut().filter(|(_, path)| path.as_os_str().as_encoded_bytes().starts_with(b"~"));
     let warning = |(key, path): (&str, &mut PathBuf)| {
         let full = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         format!(
@@ -43,20 +43,4 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         )
     };
     literal.map(warning).collect()
-}
-
-fn paths(config: &mut Config) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
-    let paths = [
-        ("data_dir", Some(&mut config.data_dir)),
-        ("http_token_file", config.http_token_file.as_mut()),
-        ("tls_cert", config.tls_cert.as_mut()),
-        ("tls_key", config.tls_key.as_mut()),
-        ("client_ca", config.client_ca.as_mut()),
-        ("secret_key_file", config.secret_key_file.as_mut()),
-        ("join_ticket_file", config.join_ticket_file.as_mut()),
-        ("cluster_secret_file", config.cluster_secret_file.as_mut()),
-        ("hiqlite.secret_raft_file", config.hiqlite.secret_raft_file.as_mut()),
-        ("hiqlite.secret_api_file", config.hiqlite.secret_api_file.as_mut()),
-    ];
-    paths.into_iter().filter_map(|(key, path)| Some((key, path?)))
 }

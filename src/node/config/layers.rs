@@ -14,7 +14,8 @@ use figment::{Metadata, Profile, Provider};
 use super::error::{ConfigError, Origin};
 use super::etcd::advice;
 use super::flags::Flags;
-use super::keys::{Default, KEYS, Key, Kind};
+use super::key::{Default, Key, Kind};
+use super::keys::KEYS;
 use super::{CONFIG_FILE_MAX_BYTES, NetworkProfile, schema};
 
 /// What the names of all variables begin with.
@@ -59,7 +60,7 @@ impl Layer {
             (PROFILE_WAN, _) => Origin::Profile(NetworkProfile::Wan),
             (ENVIRONMENT, _) => Origin::Environment(key.variable()),
             (FILE, Some(figment::Source::File(path))) => Origin::File(path.clone()),
-            (FLAGS, _) => Origin::Flag(Flags::name_of(key.name)),
+            (FLAGS, _) => Origin::Flag(key.flag_names().join(" or ")),
             (flag, _) if flag.starts_with("--") => Origin::Flag(flag.to_owned()),
             _ => Origin::Default,
         }
@@ -161,8 +162,8 @@ fn nearest_variable(variable: &str) -> Option<String> {
 fn typed(key: &Key, text: &str) -> Value {
     match key.kind {
         Kind::Text => Value::from(text),
-        Kind::Number => text.parse::<u64>().map_or_else(|_| Value::from(text), Value::from),
-        Kind::Flag => text.parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
+        Kind::Number(_) => text.parse::<u64>().map_or_else(|_| Value::from(text), Value::from),
+        Kind::Bool => text.parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
         Kind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             Value::from(items.map(Value::from).collect::<Vec<_>>())
@@ -251,12 +252,13 @@ pub(super) fn etcd_flags(flags: &Flags) -> impl Iterator<Item = Layer> {
 /// What the command line says.
 pub(super) fn flags(flags: &Flags) -> Layer {
     let mut layer = Layer::new(FLAGS);
-    for (name, text) in flags.settings() {
-        let key = schema::find(name).expect("every flag sets a key");
-        layer.set(name, typed(key, text));
-    }
-    for (name, pieces) in flags.lists().filter(|(_, pieces)| !pieces.is_empty()) {
-        layer.set(name, pieces.into_iter().map(Value::from).collect::<Vec<_>>());
+    for (key, values) in &flags.settings.values {
+        let items: Vec<_> = values.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).collect();
+        match (&key.kind, values.first()) {
+            (Kind::List, _) if !items.is_empty() => layer.set(key.name, items),
+            (Kind::List, _) | (_, None) => {}
+            (_, Some(text)) => layer.set(key.name, typed(key, text)),
+        }
     }
     layer
 }

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_transport::address_book::host_names::{HostName, ParseHostNameError};
+use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use serde::{Deserialize, Deserializer};
 
 use super::text_or::TextOr;
@@ -53,6 +54,8 @@ impl TryFrom<Table> for PeerSetting {
                 Err(_) => names.push(address.parse()?),
             }
         }
+        addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
+        names.truncate(PEER_ADDRESSES_MAX_COUNT);
         // The node tells its HTTP address itself, when it is met.
         let info = NodeInfo { public_key, addresses, relay_url, http_addr: None };
         Ok(Self::Node(Peer { node_id, info }, names))

@@ -1,6 +1,7 @@
 //! Finds settings by name, and suggests the nearest one for a name that is unknown.
 
-use super::keys::{KEYS, Key};
+use super::key::Key;
+use super::keys::KEYS;
 
 /// Names of the environment that begin with `ASPEN_` and are no settings: the file of settings, and
 /// what the command line client reads.
@@ -52,40 +53,6 @@ mod tests {
         assert_eq!(nearest("http_adr", &names).as_deref(), Some("http_addr"));
         assert_eq!(nearest("data-dir", &names).as_deref(), Some("data_dir"));
         assert_eq!(nearest("zzz", &names), None);
-    }
-
-    #[test]
-    fn what_is_said_to_be_allowed_follows_the_bounds() {
-        use aspen_model::limits::{REQUEST_CEILING_BYTES, TXN_OPS_CEILING_COUNT};
-        use aspen_raft::consensus::start::REPLICATION_LAG_MAX_ENTRIES;
-
-        use crate::config::validate::*;
-        for (name, bounds) in [
-            ("raft.heartbeat_interval_ms", [HEARTBEAT_MIN_INTERVAL_MS, HEARTBEAT_MIN_INTERVAL_MS]),
-            ("raft.election_timeout_max_ms", [ELECTION_MAX_TIMEOUT_MS, ELECTION_MAX_TIMEOUT_MS]),
-            ("raft.version_raised_after_ms", [0, VERSION_RAISED_AFTER_MAX_MS]),
-            ("raft.snapshot_every_entries", [1, REPLICATION_LAG_MAX_ENTRIES - 1]),
-            ("raft.snapshot_every_bytes", [SNAPSHOT_EVERY_MIN_BYTES, SNAPSHOT_EVERY_MAX_BYTES]),
-            ("storage_options.cache_bytes", [CACHE_MIN_BYTES, CACHE_MAX_BYTES]),
-            (
-                "storage_options.checkpoint_interval_ms",
-                [CHECKPOINT_MIN_INTERVAL_MS, CHECKPOINT_MAX_INTERVAL_MS],
-            ),
-            ("storage_options.disk_reserve_bytes", [DISK_RESERVE_MIN_BYTES, DISK_RESERVE_MAX_BYTES]),
-            ("storage_options.scrub_interval_s", [SCRUB_MIN_INTERVAL_S, SCRUB_MAX_INTERVAL_S]),
-            ("leader_priority", [0, LEADER_PRIORITY_MAX]),
-            ("threads", [1, THREADS_MAX_COUNT]),
-            ("kv.history_revisions", [1, HISTORY_MAX_REVISIONS]),
-            ("kv.history_min_age_s", [1, HISTORY_MAX_AGE_S]),
-            ("kv.restore_idle_timeout_s", [1, RESTORE_IDLE_MAX_S]),
-            ("initial_cluster", [2, aspen_transport::bootstrap::by_name::INITIAL_CLUSTER_MAX_COUNT as u64]),
-            ("kv.max_txn_ops", [1, TXN_OPS_CEILING_COUNT as u64]),
-            ("kv.max_request_bytes", [REQUEST_MIN_BYTES, REQUEST_CEILING_BYTES as u64]),
-            ("advertise_client_urls", [CLIENT_URLS_MAX_COUNT as u64; 2]),
-        ] {
-            let allowed = find(name).unwrap().allowed;
-            assert!(bounds.iter().all(|bound| allowed.contains(&bound.to_string())), "{name}: {allowed}");
-        }
     }
 
     #[test]

@@ -156,7 +156,7 @@ fn peers_of_one_layer_replace_those_of_the_layer_below() {
     let given = Given::file("peers = ['ticket3']").and_env("ASPEN_PEERS", "ticket1");
     assert_eq!(named(given), tickets(&["ticket3"]));
     let given =
-        Given::file("peers = ['ticket3']").and_flags(&["--peer", "ticket4", "--peers", "ticket5,ticket6"]);
+        Given::file("peers = ['ticket3']").and_flags(&["--peers", "ticket5,ticket6,", "--peer", "ticket4"]);
     assert_eq!(named(given), tickets(&["ticket4", "ticket5", "ticket6"]));
 }
 
@@ -196,8 +196,13 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
     let no_point = "02".to_owned() + &"00".repeat(31);
     peers(format!("{{ node_id = 3, public_key = '{no_point}' }}"))
         .refused(&["0200", "node 3, is not a valid public key"]);
-    let many = vec!["'10.0.0.1:1'"; aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT + 1].join(", ");
-    peers(format!("{{ {entry}, addresses = [{many}] }}")).refused(&["node 3 has", "more than the limit"]);
+
+    let many: String = (1..=300).map(|port| format!("'10.0.0.1:{port}', 'node3:{port}', ")).collect();
+    let config = peers(format!("{{ {entry}, addresses = [{many}] }}")).config();
+    let [PeerSetting::Node(peer, names)] = &config.peers[..] else { panic!("{config:?}") };
+    assert!(peer.info.addresses.iter().map(SocketAddr::port).eq(1..=16));
+    assert_eq!(names.len(), 16);
+    peers(format!("{{ {entry}, addresses = [{many} 'node3'] }}")).refused(&["'node3' is not an IP address"]);
 }
 
 #[test]
@@ -589,3 +594,4 @@ fn every_key_can_be_set_by_the_environment() {
 
 mod etcd;
 mod initial_cluster;
+mod keys;

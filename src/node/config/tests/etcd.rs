@@ -29,7 +29,7 @@ fn the_retention_is_a_time_or_a_number_of_revisions() {
         ("2", (None, 7_200)),
         ("1h30m5s --auto-compaction-mode periodic", (None, 5_405)),
         ("1000 --auto-compaction-mode revision", (Some(1_000), 900)),
-        ("0", (Some(validate::HISTORY_MAX_REVISIONS), 900)),
+        ("0", (Some(1_000_000_000), 900)),
     ] {
         let kv = given(&format!("--auto-compaction-retention {retention}")).config().kv;
         assert_eq!((kv.history_revisions, kv.history_min_age_s), expected, "{retention}");

@@ -1,0 +1,139 @@
+//! The declaration of one setting.
+
+use std::ops::RangeInclusive;
+
+pub(super) const KIB: u64 = 1 << 10;
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const GIB: u64 = 1 << 30;
+pub(super) const TIB: u64 = 1 << 40;
+pub(super) const DAY_S: u64 = 24 * 60 * 60;
+
+/// A setting.
+#[derive(Debug)]
+pub struct Key {
+    /// Its name; keys of a table are written `table.key`.
+    pub name: &'static str,
+    /// Its type, and the range of a number.
+    pub(super) kind: Kind,
+    /// Its value if no layer sets it.
+    pub(super) default: Default,
+    /// Its valid values, as a phrase that follows "Allowed:". It may use `{min}` and `{max}`.
+    pub(super) allowed: &'static str,
+    /// What it does, in sentences of Markdown.
+    pub description: &'static str,
+    /// The flags that set it. Every key outside of tables has one, and a list may have a second for single items.
+    pub(super) flags: [Option<Flag>; 2],
+    /// Whether a change takes effect on SIGHUP, without a restart.
+    pub reloadable: bool,
+}
+
+/// A flag that sets a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flag {
+    /// `--name VALUE`, `--name VALUE,...` for comma-separated items, or `--name` to set `true`.
+    pub usage: &'static str,
+    /// Its text in `--help`. It may use `{default}`, `{min}` and `{max}`.
+    pub help: &'static str,
+}
+
+/// The type of a key's value.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Text,
+    Number(RangeInclusive<u64>),
+    List,
+    Bool,
+}
+
+/// The value of a key that no layer sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Default {
+    /// There is none. The example is a value in TOML.
+    Unset {
+        example: &'static str,
+    },
+    Text(&'static str),
+    Number(u64),
+    EmptyList,
+    No,
+    /// It depends on `network_profile`.
+    Profile,
+}
+
+impl Key {
+    pub(super) const fn new(name: &'static str, kind: Kind, default: Default) -> Self {
+        Self { name, kind, default, allowed: "", description: "", flags: [None; 2], reloadable: false }
+    }
+
+    pub(super) const fn allows(self, allowed: &'static str) -> Self {
+        Self { allowed, ..self }
+    }
+
+    pub(super) const fn description(self, description: &'static str) -> Self {
+        Self { description, ..self }
+    }
+
+    pub(super) const fn flag(self, usage: &'static str, help: &'static str) -> Self {
+        assert!(self.flags[0].is_none(), "a key has at most two flags");
+        Self { flags: [self.flags[1], Some(Flag { usage, help })], ..self }
+    }
+
+    pub(super) const fn reloadable(self) -> Self {
+        Self { reloadable: true, ..self }
+    }
+
+    /// The name of the environment variable that sets the key.
+    pub fn variable(&self) -> String {
+        format!("ASPEN_{}", self.name.replace('.', "__").to_uppercase())
+    }
+
+    /// A value in TOML, if the key has no default.
+    pub fn example(&self) -> Option<&'static str> {
+        match self.default {
+            Default::Unset { example } => Some(example),
+            _ => None,
+        }
+    }
+
+    /// Its valid values, as a phrase that follows "Allowed:".
+    pub fn allowed(&self) -> String {
+        self.fill(self.allowed)
+    }
+
+    /// Its flags, such as `--data-dir`.
+    pub fn flag_names(&self) -> Vec<String> {
+        self.flags.iter().flatten().map(|flag| format!("--{}", flag.long())).collect()
+    }
+
+    /// Replaces `{default}`, `{min}` and `{max}`.
+    pub(super) fn fill(&self, text: &str) -> String {
+        let text = match self.default {
+            Default::Text(default) => text.replace("{default}", default),
+            Default::Number(default) => text.replace("{default}", &default.to_string()),
+            _ => text.to_owned(),
+        };
+        let Kind::Number(range) = &self.kind else { return text };
+        text.replace("{min}", &self.show(*range.start())).replace("{max}", &self.show(*range.end()))
+    }
+
+    /// Repeats a number in a larger unit if one divides it, as in `1024 (1 KiB)`. The key's name ends with its unit.
+    fn show(&self, number: u64) -> String {
+        let units: &[(u64, &str)] = match self.name.rsplit('_').next() {
+            Some("bytes") => &[(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")],
+            Some("s") if number > DAY_S => &[(DAY_S, "days")],
+            Some("ms") if number > DAY_S * 1_000 => &[(DAY_S * 1_000, "days")],
+            _ => &[],
+        };
+        match units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size)) {
+            Some((size, unit)) => format!("{number} ({} {unit})", number / size),
+            None => number.to_string(),
+        }
+    }
+}
+
+impl Flag {
+    /// The name without its dashes.
+    pub fn long(&self) -> &'static str {
+        self.usage.split_once(' ').map_or(self.usage, |(name, _)| name).trim_start_matches('-')
+    }
+}
