@@ -5,6 +5,7 @@
 //! be filled in silently, because an empty log is a node that forgot its votes.
 
 pub(crate) mod checksummed_file;
+mod header;
 mod page_checksums;
 pub(crate) mod read_only;
 mod unsynced;
@@ -19,7 +20,9 @@ use tracing::{debug, info};
 
 use self::checksummed_file::ChecksummedFile;
 use super::disk::{self, Disk};
-use crate::corruption::{Corruption, CorruptionAlarm, Place, is_io_failure_kind, panic_message, what_to_do};
+use crate::corruption::{
+    Corruption, CorruptionAlarm, Kind, Place, is_io_failure_kind, panic_message, what_to_do,
+};
 
 /// Why a database file could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +52,9 @@ pub enum OpenDatabaseError {
         /// What is wrong.
         problem: String,
     },
+    /// The file, or a page of it, has a format that this build does not know.
+    #[error(transparent)]
+    UnknownFormat(Box<Corruption>),
 }
 
 impl OpenDatabaseError {
@@ -208,6 +214,12 @@ fn builder(path: &Path, cache_bytes: usize) -> Builder {
 
 /// An error of the database library in terms of the file.
 pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
+    if let redb::Error::Io(source) = &error
+        && let Some(found) = source.get_ref().and_then(|inner| inner.downcast_ref::<Corruption>())
+        && found.kind == Kind::Newer
+    {
+        return OpenDatabaseError::UnknownFormat(Box::new(found.clone()));
+    }
     let path = path.to_owned();
     match error {
         redb::Error::DatabaseAlreadyOpen => OpenDatabaseError::InUse { path },
@@ -220,11 +232,18 @@ pub(super) fn explain(path: &Path, error: redb::Error) -> OpenDatabaseError {
 }
 
 impl Corruption {
+    /// The error with which a read of the database fails. Only corruption is `InvalidData`.
+    fn into_read_error(self) -> io::Error {
+        let kind = if self.is_damage() { io::ErrorKind::InvalidData } else { io::ErrorKind::Unsupported };
+        io::Error::new(kind, self)
+    }
+
     /// What the refusal to open a database tells of.
     pub(super) fn of_opening(file: &Path, place: Place, error: OpenDatabaseError) -> Self {
         match error {
             OpenDatabaseError::Damaged { problem, .. } => Self::new(file, place, problem),
             OpenDatabaseError::Io { source, .. } => Self::failure(file, place, source),
+            OpenDatabaseError::UnknownFormat(found) => *found,
             in_use @ OpenDatabaseError::InUse { .. } => Self::failure(file, Place::File, in_use),
         }
     }

@@ -24,7 +24,7 @@ use self::rollback::Process;
 use self::roster::Roster;
 use self::vouchers::Voucher;
 use super::disk::{self, Disk, RealDisk};
-use crate::corruption::{Corruption, Place, what_to_do};
+use crate::corruption::{Corruption, Kind, Place, what_to_do};
 use crate::db::{self, OpenDatabaseError, guarded};
 use crate::disk::METADATA_FILE;
 use crate::format::record::{self, SealError};
@@ -307,9 +307,9 @@ impl Metadata {
         if !path.exists() {
             return Ok(None);
         }
-        let database = crate::db::read_only::open(&path).map_err(|damage| OpenDatabaseError::Damaged {
-            path: path.clone(),
-            problem: damage.to_string(),
+        let database = crate::db::read_only::open(&path).map_err(|found| match found.kind {
+            Kind::Newer => OpenDatabaseError::UnknownFormat(Box::new(found)),
+            _ => OpenDatabaseError::Damaged { path: path.clone(), problem: found.to_string() },
         })?;
         Self::inspect(&path, database).map(Some)
     }

@@ -21,9 +21,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockRea
 
 use redb::StorageBackend;
 
+use super::header;
 use super::page_checksums::{PageChecksums, Verdict};
 use super::unsynced::Unsynced;
-use crate::corruption::{Corruption, CorruptionAlarm, Place};
+use crate::corruption::{Corruption, CorruptionAlarm, Kind, Place};
 use crate::disk::Disk;
 use crate::disk::locks::locks_of;
 use crate::durability::fsync_monitor::SyncedFile;
@@ -198,12 +199,17 @@ impl Checked {
         let Some(pages) = self.pages.get().filter(|_| offset > 0 && before.contains(&UNKNOWN)) else {
             return Ok(());
         };
-        let problem = match pages.verify(offset, page) {
+        let (kind, problem) = match pages.verify(offset, page) {
             Verdict::Intact => return Ok(()),
-            Verdict::Corrupt => "the page does not have the checksum that its parent has for it",
-            Verdict::Unknown => "no verified page points to the page",
+            Verdict::Corrupt => {
+                (Kind::Damaged, "the page does not have the checksum that its parent has for it")
+            }
+            Verdict::Unknown => (
+                Kind::Newer,
+                "the page has an unknown format, so it cannot be verified. Start the version of Aspen that last wrote the file",
+            ),
         };
-        Err(self.raise(Corruption::new(&self.path, Place::Offset(offset), problem)))
+        Err(self.raise(Corruption { kind, ..Corruption::new(&self.path, Place::Offset(offset), problem) }))
     }
 
     /// Remembers blocks that were read and had not been known. Only the database's own reads may be
@@ -315,7 +321,8 @@ impl StorageBackend for ChecksummedFile {
             self.0.learn(offset, out, &before);
             self.0.compare(offset, out, &before)
         });
-        self.0.noted(compared.map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage)))
+        self.0.noted(compared.map_err(Corruption::into_read_error))?;
+        self.0.noted(header::check_read(&self.0.path, offset, out))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -5,12 +5,14 @@
 //! file format 3 as that takes (`docs/design.md` in redb).
 //!
 //! # Invariants
-//! - Pointers are taken only from the header, whose commits redb verifies, and from pages that have passed.
+//! - Pointers are taken only from an intact commit of that format, and from pages that have passed.
 //! - It takes five bytes of memory for each block of the file.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use twox_hash::XxHash3_128;
+
+use super::header::{COMMIT_OFFSETS, FORMAT_VERSION, intact_commit};
 
 /// The size of the smallest page, and of the header's.
 const BLOCK_BYTES: u64 = 4096;
@@ -22,6 +24,7 @@ const BRANCH: u8 = 2;
 const SECOND_COMMIT_IS_PRIMARY: u8 = 1;
 const NEEDS_RECOVERY: u8 = 2;
 const WAS_TWO_PHASE: u8 = 4;
+const KNOWN_STATE: u8 = SECOND_COMMIT_IS_PRIMARY | NEEDS_RECOVERY | WAS_TWO_PHASE;
 
 /// The type of a table that has one value for each key.
 const PLAIN_TABLE: u8 = 3;
@@ -67,15 +70,19 @@ struct Expected {
 pub(super) enum Verdict {
     Intact,
     Corrupt,
-    /// No pointer to it was read.
+    /// No known kind of pointer leads to it, or it has the right checksum and cannot be parsed.
     Unknown,
 }
 
 impl PageChecksums {
-    /// Begins at the last commit in a file's header. Returns `None` if redb will refuse the file or verify all of it.
+    /// Begins at the last commit in a file's header. Returns `None` if redb must verify the whole file: it needs
+    /// recovery, or its header is corrupt or of an unknown format.
     pub(super) fn of_header(header: &[u8], file_bytes: u64) -> Option<Self> {
         let state = *header.get(9)?;
-        if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY {
+        if state & (NEEDS_RECOVERY | WAS_TWO_PHASE) == NEEDS_RECOVERY
+            || state & !KNOWN_STATE != 0
+            || u64::from(u32_at(header, 12)?) != BLOCK_BYTES
+        {
             return None;
         }
         let region_header_blocks = u64::from(u32_at(header, 16)?);
@@ -85,7 +92,8 @@ impl PageChecksums {
             file_blocks: file_bytes / BLOCK_BYTES,
             expected: Mutex::default(),
         };
-        let commit = header.get(if state & SECOND_COMMIT_IS_PRIMARY == 0 { 64 } else { 192 }..)?;
+        let primary = COMMIT_OFFSETS[usize::from(state & SECOND_COMMIT_IS_PRIMARY)];
+        let commit = intact_commit(header, primary).filter(|commit| commit[0] == FORMAT_VERSION)?;
         // The tables of the user, and redb's own.
         for (is_present_at, root_at) in [(1, 8), (2, 40)] {
             if *commit.get(is_present_at)? != 0 {
@@ -100,13 +108,10 @@ impl PageChecksums {
         let Some((checksum, tree)) = self.expected_at(offset) else { return Verdict::Unknown };
         let used = used_bytes(page, tree).and_then(|end| page.get(..end));
         let intact = used.filter(|used| XxHash3_128::oneshot(used) & u128::from(u32::MAX) == checksum.into());
-        match intact.and_then(|used| pointers(used, tree)) {
-            Some(pointers) => {
-                self.expect(pointers);
-                Verdict::Intact
-            }
-            None => Verdict::Corrupt,
-        }
+        let Some(used) = intact else { return Verdict::Corrupt };
+        let Some(pointers) = pointers(used, tree) else { return Verdict::Unknown };
+        self.expect(pointers);
+        Verdict::Intact
     }
 
     fn expected_at(&self, offset: u64) -> Option<(u32, Tree)> {

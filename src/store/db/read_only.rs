@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::{BackendError, Builder, Database, StorageBackend};
 
-use super::guarded;
+use super::{guarded, header};
 use crate::corruption::{Corruption, Place};
 use crate::disk::{Disk, DiskFile, RealDisk};
 
@@ -28,6 +28,7 @@ struct Overlay(Arc<Layers>);
 
 #[derive(Debug)]
 struct Layers {
+    path: PathBuf,
     file: Arc<dyn DiskFile>,
     last_read: AtomicU64,
     above: Mutex<Above>,
@@ -60,7 +61,9 @@ pub(crate) fn open_on(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Resul
         return Err(Corruption::new(path, Place::File, "the file is empty"));
     }
     let above = Above { length, visible: length, blocks: BTreeMap::new() };
-    let overlay = Overlay(Arc::new(Layers { file, last_read: AtomicU64::new(0), above: Mutex::new(above) }));
+    let layers =
+        Layers { path: path.to_owned(), file, last_read: AtomicU64::new(0), above: Mutex::new(above) };
+    let overlay = Overlay(Arc::new(layers));
     let opened = guarded(path, || {
         let mut builder = Builder::new();
         builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
@@ -127,7 +130,7 @@ impl StorageBackend for Overlay {
             let (from, to) = overlap(*number, offset, length);
             out[to].copy_from_slice(&block[from]);
         }
-        Ok(())
+        header::check_read(&self.0.path, offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -212,6 +215,7 @@ mod tests {
             std::fs::write(file.path(), &original).unwrap();
             let above = Above { length: 10_000, visible: 10_000, blocks: BTreeMap::new() };
             let layers = Layers {
+                path: file.path().to_owned(),
                 file: RealDisk.open(file.path()).unwrap(),
                 last_read: AtomicU64::new(0),
                 above: Mutex::new(above),

@@ -109,6 +109,37 @@ fn an_intact_page_in_the_place_of_another_fails() {
     }
 }
 
+#[test]
+fn a_page_with_the_right_checksum_that_cannot_be_parsed_is_not_corrupt() {
+    let checksums = PageChecksums {
+        region_header_blocks: 0,
+        region_blocks: 8,
+        file_blocks: 8,
+        expected: Mutex::default(),
+    };
+    // One table, named "t", whose definition is a single byte.
+    let page = [LEAF, 0, 1, 0, 13, 0, 0, 0, 14, 0, 0, 0, b't', PLAIN_TABLE];
+    let checksum = u32_at(&XxHash3_128::oneshot(&page).to_le_bytes(), 0).unwrap();
+    checksums.expect([Pointer { page: 0, checksum, tree: Tree::Tables }]);
+    assert_eq!(checksums.verify(BLOCK_BYTES, &page), Verdict::Unknown);
+}
+
+#[test]
+fn an_unknown_header_selects_the_full_check() {
+    let (file, mut header) = (Recording::default(), [0; 320]);
+    drop(Builder::new().create_with_backend(file.clone()).unwrap());
+    file.read(0, &mut header).unwrap();
+    assert!(PageChecksums::of_header(&header, 1 << 20).is_some());
+    let commit = COMMIT_OFFSETS[usize::from(header[9] & SECOND_COMMIT_IS_PRIMARY)];
+    for (what, at) in [("state", 9), ("page size", 13), ("format version", commit)] {
+        let mut header = header;
+        header[at] ^= 8;
+        let checksum = XxHash3_128::oneshot(&header[commit..][..112]);
+        header[commit + 112..][..16].copy_from_slice(&checksum.to_le_bytes());
+        assert!(PageChecksums::of_header(&header, 1 << 20).is_none(), "another {what}");
+    }
+}
+
 proptest! {
     #[test]
     fn no_bytes_cause_a_panic(
