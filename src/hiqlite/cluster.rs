@@ -386,3 +386,27 @@ fn state(link: &Link, view: &Result<View, String>) -> (NodeState, String) {
         Stage::Waiting { reason } | Stage::Connecting { reason } => (NodeState::NoLeader, reason),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::management::said;
+
+    /// Passes a refusal through Hiqlite's own error type, whose JSON is the body of its responses.
+    fn refused(change: &Value) -> ClusterError {
+        let error = json!({ "ClientWriteError": { "APIError": { "ChangeMembershipError": change } } });
+        let error: hiqlite::Error = serde_json::from_value(error).expect("Hiqlite has this error");
+        let reason = said(&serde_json::to_string(&error).unwrap());
+        failed(NodeId(2), &CallError::Refused { addr: "a:1".to_owned(), status: 500, reason })
+    }
+
+    #[test]
+    fn a_change_in_progress_is_recognized_in_the_error_of_hiqlite() {
+        let busy = refused(&json!({ "InProgress": { "committed": null, "membership_log_id": null } }));
+        assert!(matches!(busy, ClusterError::ChangeInProgress), "{busy}");
+        let other = refused(&json!({ "LearnerNotFound": { "node_id": 2 } }));
+        assert!(matches!(other, ClusterError::Unreachable { .. }), "{other}");
+    }
+}

@@ -265,7 +265,7 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rus
 }
 
 /// Hiqlite's errors are objects of one field.
-fn said(text: &str) -> String {
+pub(super) fn said(text: &str) -> String {
     match serde_json::from_str(text) {
         Ok(Value::Object(fields)) if fields.len() == 1 => {
             fields.into_iter().map(|(name, value)| format!("{name}: {value}")).collect()

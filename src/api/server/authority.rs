@@ -2,7 +2,8 @@
 //!
 //! gRPC clients put their whole target there, such as `#initially=[http://a:1]` or `/run/etcd.sock`. etcd ignores the
 //! value, h2 resets the stream. h2 accepts a request without the field, so the field is removed and nothing is put in its
-//! place: no request gets a host that its client did not send.
+//! place: no request gets a host that its client did not send. The upstream report is
+//! <https://github.com/hyperium/h2/pull/487>.
 //!
 //! A block is HPACK (RFC 7541). A field either refers to a table entry by its index, or is a literal, which may become the
 //! newest entry (index 62). A removed literal never enters h2's table, so the indices of older entries are lowered:

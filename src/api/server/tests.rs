@@ -27,6 +27,7 @@ use super::frames::{
 };
 use super::http2::{self, Reader, UNAUTHENTICATED_BURST_BYTES, UNAUTHENTICATED_PAUSE_MS};
 
+const RST_STREAM: u8 = 0x3;
 const SETTINGS: u8 = 0x4;
 const GOAWAY: u8 = 0x7;
 
@@ -304,6 +305,40 @@ proptest! {
             prop_assert!(filtered(&input, input.len()).len() <= input.len());
         }
     }
+}
+
+/// The kind of frame with which h2, without the reader in front of it, answers a request.
+async fn answer_of_plain_h2(authority: &str, empty_frames: usize) -> u8 {
+    let (mut client, server) = tokio::io::duplex(1 << 16);
+    let service = service_fn(|request: Request<Incoming>| async {
+        request.into_body().collect().await.map(|_| Response::new(Empty::<Bytes>::new()))
+    });
+    tokio::spawn(http2::builder().serve_connection(TokioIo::new(server), service));
+    let block = [&POST[..], &[0x41, u8::try_from(authority.len()).unwrap()], authority.as_bytes()].concat();
+    let input = [
+        connection_start(),
+        frame(HEADERS, END_HEADERS, 1, &block),
+        frame(DATA, 0, 1, b"").repeat(empty_frames),
+        frame(DATA, END_STREAM, 1, b"body"),
+    ];
+    client.write_all(&input.concat()).await.unwrap();
+    loop {
+        let mut head = [0; 9];
+        tokio::time::timeout(Duration::from_secs(1), client.read_exact(&mut head)).await.unwrap().unwrap();
+        if matches!(head[3], HEADERS | RST_STREAM | GOAWAY) {
+            return head[3];
+        }
+        client.read_exact(&mut vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plain_h2_still_refuses_what_the_filter_removes() {
+    assert_eq!(answer_of_plain_h2("a:1", 0).await, HEADERS);
+    for authority in ["/run/etcd.sock", "#initially=[http://a:1]"] {
+        assert_eq!(answer_of_plain_h2(authority, 0).await, RST_STREAM, "{authority}");
+    }
+    assert_eq!(answer_of_plain_h2("a:1", 200).await, GOAWAY);
 }
 
 #[test]

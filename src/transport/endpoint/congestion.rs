@@ -65,6 +65,8 @@ impl PathController {
     }
 }
 
+// A callback that noq adds has a default that does nothing, so it would never reach the inner controller.
+#[deny(clippy::missing_trait_methods)]
 impl Controller for PathController {
     fn on_ack(
         &mut self,
@@ -160,28 +162,4 @@ impl Controller for PathController {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Whether any loss is heeded when one of so many packets is lost.
-    fn heeds_loss(round_trip_ms: u64, one_of: u64) -> bool {
-        let (now, mut heeds) = (Instant::now(), false);
-        let mut path = PathController::new(now, 1_200);
-        for packet in 1..=10_000 {
-            if packet % one_of == 0 {
-                path.on_packet_lost(1_200, packet, now);
-                heeds |= path.heeds_loss();
-            } else {
-                path.note_delivery(now, Duration::from_millis(round_trip_ms));
-            }
-        }
-        heeds
-    }
-
-    #[test]
-    fn rare_loss_slows_a_path_down_only_on_one_network() {
-        assert!(!heeds_loss(80, 200));
-        assert!(heeds_loss(80, 20));
-        assert!(heeds_loss(1, 200));
-    }
-}
+mod tests;

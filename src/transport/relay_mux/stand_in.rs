@@ -134,3 +134,58 @@ impl Sink<Bytes> for Frames {
         Poll::Ready(Ok(()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::{SinkExt, StreamExt};
+    use iroh::SecretKey;
+    use iroh_relay::protos::relay::{ClientToRelayMsg, RelayToClientMsg, Status};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::relay_mux::RelayMux;
+
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    #[tokio::test]
+    async fn datagrams_and_batches_pass_between_a_stand_in_and_the_client_of_iroh() {
+        let mux = RelayMux::start(SecretKey::from_bytes(&[1; 32]), None).await.unwrap();
+        let peer = SecretKey::from_bytes(&[2; 32]).public();
+        let (sender, mut received) = mpsc::unbounded_channel();
+        let send = move |datagrams| sender.send(datagrams).unwrap();
+        let stand_in = StandIn::register(&mux.service, mux.metrics.clone(), peer, send);
+        let mut client = Box::pin((mux.client)(mux.url.clone()).connect()).await.unwrap();
+        for segment_size in [None, NonZeroU16::new(258)] {
+            let sent = Datagrams { ecn: None, segment_size, contents: (0..=255).cycle().take(600).collect() };
+            let message = ClientToRelayMsg::Datagrams { dst_endpoint_id: peer, datagrams: sent.clone() };
+            client.send(message).await.unwrap();
+            assert_eq!(timeout(TIMEOUT, received.recv()).await.unwrap().unwrap(), sent);
+
+            stand_in.deliver(mux.own, &sent);
+            let message = timeout(TIMEOUT, client.next()).await.unwrap().unwrap().unwrap();
+            assert_eq!(message, RelayToClientMsg::Datagrams { remote_endpoint_id: peer, datagrams: sent });
+        }
+    }
+
+    #[tokio::test]
+    async fn a_ping_of_the_relay_is_answered_and_its_notices_are_ignored() {
+        let (queue, queued) = mpsc::channel(QUEUE_MAX_COUNT);
+        let send = Box::new(|datagrams: Datagrams| panic!("no datagram was sent: {datagrams:?}"));
+        let mut relay =
+            RelayedStream::new(Frames { queued, queue: queue.downgrade(), send }, KeyCache::new(1));
+        for message in [
+            RelayToClientMsg::EndpointGone(SecretKey::from_bytes(&[2; 32]).public()),
+            RelayToClientMsg::Restarting { reconnect_in: TIMEOUT, try_for: TIMEOUT },
+            RelayToClientMsg::Status(Status::Healthy),
+            RelayToClientMsg::Pong([0; 8]),
+            RelayToClientMsg::Ping(*b"12345678"),
+        ] {
+            relay.send(message).await.unwrap();
+        }
+        drop(queue);
+        let answers: Vec<_> = relay.map(Result::unwrap).collect().await;
+        assert_eq!(answers, [ClientToRelayMsg::Pong(*b"12345678")]);
+    }
+}
