@@ -1,6 +1,7 @@
 //! Holds the documents to what is there: every file that one names, every place that one links to, and every
 //! command of the programs that one shows.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -256,4 +257,53 @@ fn readme_links_to_every_page() {
     pages.retain(|page| page.starts_with(root.join("docs")) && !page.starts_with(root.join("docs/adr")));
     pages.retain(|page| !linked.contains(page));
     assert!(pages.is_empty(), "README.md does not link to {pages:?}");
+}
+
+/// The contents of all files below `dir` whose paths have this ending.
+fn contents_below(dir: &Path, ending: &str) -> String {
+    let mut files = Vec::new();
+    files_below(dir, &mut files);
+    files.retain(|file| file.to_string_lossy().ends_with(ending));
+    files.iter().map(|file| fs::read_to_string(file).expect("sources are text")).collect()
+}
+
+#[test]
+fn the_page_on_dependencies_names_exactly_the_pinned_versions() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/internals/dependencies.md")).unwrap();
+    let headings = page.lines().filter_map(|line| line.strip_prefix("## `"));
+    let listed: BTreeSet<_> =
+        headings.flat_map(|line| line.split(", `")).filter_map(|name| name.split_once("` ")).collect();
+    let manifests = fs::read_to_string(root.join("Cargo.toml")).unwrap()
+        + &contents_below(&root.join("src"), "Cargo.toml");
+    let pinned: BTreeSet<_> = manifests
+        .lines()
+        .filter(|line| !line.starts_with("aspen-"))
+        .filter_map(|line| Some((line.split_once(' ')?.0, line.split_once("\"=")?.1.split_once('"')?.0)))
+        .collect();
+    assert_eq!(listed, pinned, "the headings of docs/internals/dependencies.md differ from the pins");
+}
+
+#[test]
+fn every_workaround_on_the_page_on_dependencies_has_guards_that_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/internals/dependencies.md")).unwrap();
+    let code = ["src", "tests"].map(|dir| contents_below(&root.join(dir), ".rs")).concat();
+    let functions: BTreeSet<_> = code.split("fn ").filter_map(|rest| rest.split('(').next()).collect();
+    let simulations = contents_below(&root.join("tests/sim/src"), ".rs");
+    let rows = page.lines().filter(|line| line.starts_with("| `"));
+    for guard in rows.flat_map(|row| row.split(" | ").nth(2).unwrap().split(", ")) {
+        let words: Vec<_> = guard.split(' ').map(|word| word.trim_matches('`')).collect();
+        let exists = match words.as_slice() {
+            ["simulation", name] => simulations.contains(&format!("\"{name}\"")),
+            ["just", "e2e", suite, arguments @ ..] => {
+                fs::read_to_string(root.join(format!("tests/e2e/{suite}/run.sh")))
+                    .is_ok_and(|script| arguments.iter().all(|argument| script.contains(argument)))
+            }
+            [lint] if lint.starts_with("clippy::") => code.contains(&format!("#[deny({lint})]")),
+            [test] => functions.contains(test),
+            _ => false,
+        };
+        assert!(exists, "docs/internals/dependencies.md names the guard {guard}, which does not exist");
+    }
 }
