@@ -23,7 +23,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::SetOnce;
 use tokio::time::MissedTickBehavior;
 
-use crate::connection::call::{Callee, call};
+use crate::connection::call::call;
 use crate::connection::dialer::Dialer;
 use crate::ticket::node::public_key;
 use crate::wire::messages::TellReached;
@@ -143,7 +143,7 @@ impl RollbackWatch {
     /// Returns the furthest that a member has heard of this process; nothing if it did not answer.
     async fn tell_reached(&self, node_id: NodeId, reached: Reached) -> Option<Reached> {
         let request = TellReached { boot: self.dialer.endpoint.boot(), reached };
-        let (member, limit) = (Callee::Node(&self.dialer, node_id), self.dialer.endpoint.timeouts.rpc);
+        let (member, limit) = (self.dialer.callee(node_id), self.dialer.endpoint.timeouts.rpc);
         call(member, limit, |client| async move { client.rpc(request).await }).await.ok()
     }
 

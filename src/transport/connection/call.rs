@@ -5,21 +5,18 @@
 
 use std::time::Duration;
 
-use aspen_model::NodeId;
 use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use irpc_iroh::IrohRemoteConnection;
 
-use super::dialer::Dialer;
-use super::links::ConnectionClass;
+use super::errors::LinkError;
 
 /// The peer that a call goes to.
-#[derive(Clone, Copy)]
 pub(crate) enum Callee<'a> {
     /// The other end of a connection.
     Connected(&'a Connection),
-    /// A node, over its control connection. The call's timeout includes the dial, if one is needed.
-    Node(&'a Dialer, NodeId),
+    /// A node that may have to be dialed first, within the call's timeout.
+    Dialing(BoxFuture<'a, Result<Connection, LinkError>>),
 }
 
 /// Why a call has no answer.
@@ -49,12 +46,12 @@ pub(crate) async fn call<S: irpc::Service, T, F: Future<Output = irpc::Result<T>
 }
 
 impl<'a> Callee<'a> {
-    /// The future is boxed, so that dialing is compiled once and not into every call.
+    /// The future is boxed, so that it is compiled once and not into every call.
     fn connect(self) -> BoxFuture<'a, Result<IrohRemoteConnection, CallError>> {
         Box::pin(async move {
             let connection = match self {
                 Self::Connected(connection) => Ok(connection.clone()),
-                Self::Node(dialer, node_id) => dialer.connection(node_id, ConnectionClass::Control).await,
+                Self::Dialing(dialing) => dialing.await,
             };
             connection.map(IrohRemoteConnection::new).map_err(|error| CallError::NotSent(error.to_string()))
         })

@@ -108,6 +108,11 @@ impl Dialer {
         self.dial_into(slot, target, lane).await
     }
 
+    /// A node, for a call over its control connection.
+    pub(crate) fn callee(&self, target: NodeId) -> Callee<'_> {
+        Callee::Dialing(Box::pin(self.connection(target, ConnectionClass::Control)))
+    }
+
     /// Says hello to a node on a new connection, unless it has been told meanwhile where this node is.
     pub(crate) async fn say_hello(&self, peer: &Peer) -> Result<(), LinkError> {
         let slot = self.links.slot(peer.node_id, ConnectionClass::Control).lock_owned().await;

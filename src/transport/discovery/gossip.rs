@@ -83,7 +83,7 @@ impl Gossip {
         let members = members
             .filter(|node_id| self.dialer.endpoint.book.lookup(*node_id).is_some_and(|it| !is_lost(&it)));
         let answers = members.map(|node_id| async move {
-            let member = Callee::Node(&self.dialer, node_id);
+            let member = self.dialer.callee(node_id);
             match call(member, limit, |client| async move { client.rpc(AskMembers).await }).await {
                 Ok(members) => {
                     let places: Vec<NodeInfo> = members.nodes.values().cloned().collect();
@@ -108,7 +108,7 @@ impl Gossip {
         // This node may have to dial the member, which then dials the new node.
         let limit = 2 * self.dialer.endpoint.timeouts.connect + self.dialer.endpoint.timeouts.rpc;
         let told = others.map(|node_id| async move {
-            let (member, request) = (Callee::Node(&self.dialer, node_id), VouchTo(newcomer.clone()));
+            let (member, request) = (self.dialer.callee(node_id), VouchTo(newcomer.clone()));
             call(member, limit, |client| async move { client.rpc(request).await }).await.unwrap_or(false)
         });
         told.collect::<FuturesUnordered<_>>().any(async |told| told).await

@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::connection::call::{Callee, call};
+use crate::connection::call::call;
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::endpoint::observed::observe;
@@ -87,7 +87,7 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
         });
         if is_due {
             let limit = dialer.endpoint.timeouts.connect + dialer.endpoint.timeouts.rpc;
-            let (member, report) = (Callee::Node(&dialer, node_id), TellObserved(addr));
+            let (member, report) = (dialer.callee(node_id), TellObserved(addr));
             if call(member, limit, |client| async move { client.rpc(report).await }).await.is_err() {
                 tracing::debug!(peer = %node_id, "node {node_id} did not acknowledge that it is seen at {addr}");
             }

@@ -21,7 +21,7 @@ use iroh::{SecretKey, Signature};
 use tokio::time::{sleep, timeout};
 
 use crate::address_book::AddressBook;
-use crate::connection::call::{Callee, call};
+use crate::connection::call::call;
 use crate::connection::dialer::Dialer;
 use crate::endpoint::NodeEndpoint;
 use crate::ticket::node::{endpoint_addr, endpoint_id, public_key};
@@ -72,7 +72,7 @@ pub fn collect(dialer: Dialer) -> BoxFuture<'static, ()> {
 
 async fn ask(dialer: &Dialer, member: NodeId) -> Vec<Voucher> {
     let ask = |client: irpc::Client<RaftRpcProtocol>| async move { client.rpc(AskVouchers).await };
-    call(Callee::Node(dialer, member), dialer.endpoint.timeouts.connect, ask).await.unwrap_or_default()
+    call(dialer.callee(member), dialer.endpoint.timeouts.connect, ask).await.unwrap_or_default()
 }
 
 async fn save(dialer: &Dialer, vouchers: Vec<Voucher>) {

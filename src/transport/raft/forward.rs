@@ -135,7 +135,10 @@ fn open_line(node_id: NodeId, connection: Connection, patience: Duration) -> For
         let opened = call(Callee::Connected(&connection), patience, |client| {
             client.bidi_streaming(ForwardStream, PIPELINE_DEPTH, PIPELINE_DEPTH)
         });
-        opened.await
+        opened.await.map_err(|error| match error {
+            CallError::TimedOut(_) => "no stream could be opened in time".to_owned(),
+            CallError::NotSent(reason) | CallError::Interrupted(reason) => reason,
+        })
     };
     Line::open(node_id, opened)
 }

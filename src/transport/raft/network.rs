@@ -34,7 +34,7 @@ use super::append_stream::{
     AppendRequest, AppendResult, RpcError, STALLED, broken, open_append_stream, unreachable,
 };
 use super::heartbeat::HeartbeatLine;
-use crate::connection::call::{CallError, Callee, call};
+use crate::connection::call::{CallError, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::connection::stall::stalled;
@@ -100,7 +100,7 @@ impl PeerClient {
         F: Future<Output = Result<Result<Res, String>, irpc::Error>>,
     {
         let attempt = Traffic::Rpc(rpc).begin();
-        let answer = match call(Callee::Node(&self.dialer, self.target), option.soft_ttl(), request).await {
+        let answer = match call(self.dialer.callee(self.target), option.soft_ttl(), request).await {
             Ok(answer) => answer.map_err(|reason| broken(&reason)),
             Err(CallError::NotSent(reason) | CallError::Interrupted(reason)) => Err(broken(&reason)),
             Err(CallError::TimedOut(_)) => {

@@ -19,20 +19,20 @@ async fn a_request_counts_as_not_sent_only_if_it_had_no_stream() {
     let follower = Follower::start().await;
     let dialer = &follower.node.transport;
     // The follower accepts no connection yet, so the timeout has to end the wait for the dial.
-    let error = failure(Callee::Node(dialer, NodeId(2)), Duration::from_millis(20)).await;
+    let error = failure(dialer.callee(NodeId(2)), Duration::from_millis(20)).await;
     assert!(matches!(error, CallError::TimedOut(_)), "{error:?}");
 
     let (dialed, accepted) =
         tokio::join!(dialer.connection(NodeId(2), ConnectionClass::Control), follower.welcome());
     let connection = dialed.unwrap();
-    let callee = Callee::Connected(&connection);
+    let callee = || Callee::Connected(&connection);
     let drop_request = async { drop(accepted.accept_bi().await.unwrap()) };
-    let (error, ()) = tokio::join!(failure(callee, PATIENCE), drop_request);
+    let (error, ()) = tokio::join!(failure(callee(), PATIENCE), drop_request);
     assert!(matches!(error, CallError::Interrupted(_)), "{error:?}");
 
-    assert_eq!(failure(callee, Duration::from_millis(20)).await.to_string(), "no answer within 20 ms");
+    assert_eq!(failure(callee(), Duration::from_millis(20)).await.to_string(), "no answer within 20 ms");
 
     connection.close(0_u32.into(), b"done");
-    let error = failure(callee, PATIENCE).await;
+    let error = failure(callee(), PATIENCE).await;
     assert!(matches!(error, CallError::NotSent(_)), "{error:?}");
 }

@@ -21,7 +21,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{FORWARD_BATCH_MAX_BYTES, FORWARD_BATCH_MAX_COUNT, Numbered, Payload};
-use crate::connection::call::CallError;
 
 /// Messages of either direction that may wait for the stream.
 pub(crate) const PIPELINE_DEPTH: usize = 16;
@@ -52,7 +51,7 @@ impl<Q: RpcMessage + Payload, A: RpcMessage> Line<Q, A> {
     /// Takes requests for a stream to a node while it is still being opened.
     pub(crate) fn open(
         node_id: NodeId,
-        opened: impl Future<Output = Result<Opened<Q, A>, CallError>> + Send + 'static,
+        opened: impl Future<Output = Result<Opened<Q, A>, String>> + Send + 'static,
     ) -> Self {
         let (requests, queue) = mpsc::channel(FORWARD_BATCH_MAX_COUNT);
         tokio::spawn(run(node_id, opened, queue));
@@ -99,7 +98,7 @@ impl<A> Waiting<A> {
 /// Serves the queue until the connection ends, and then tells all who wait.
 async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
     node_id: NodeId,
-    opened: impl Future<Output = Result<Opened<Q, A>, CallError>>,
+    opened: impl Future<Output = Result<Opened<Q, A>, String>>,
     mut queue: mpsc::Receiver<Queued<Q, A>>,
 ) {
     let (waiting, mut taken) = (Waiting(Mutex::default()), Vec::new());
@@ -108,8 +107,7 @@ async fn run<Q: RpcMessage + Payload, A: RpcMessage>(
             reason = send_all(&mut queue, &mut taken, &requests, &waiting) => reason,
             reason = receive_all(answers, &waiting) => reason,
         },
-        Err(CallError::TimedOut(_)) => "no stream could be opened in time".to_owned(),
-        Err(error) => error.to_string(),
+        Err(reason) => reason,
     };
     queue.close();
     for (_, waiter) in waiting.lock().drain() {
