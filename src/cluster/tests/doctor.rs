@@ -178,6 +178,7 @@ fn a_relay_fails_with_its_voter_unless_another_running_member_serves_one() {
     let mut with_old_voter = behind_nat(1).serving(4, "192.0.2.4:4602");
     with_old_voter.members[3].relay_url = two_relays.members[3].relay_url.clone();
     report(with_old_voter.view(3)).vitals = None;
+    report(with_old_voter.view(3)).version = "0.1.0".to_owned();
     with_old_voter.expect(&["1"], &["relay_on_member", "relayed_path", "versions_differ"]);
 }
 
