@@ -11,7 +11,7 @@ verify:
 
 # Run the unit tests of a crate in src, or the scenarios of `router`, whose names contain FILTER.
 unit CRATE *FILTER:
-    @cargo test --package "aspen-$1" --tests -- "${@:2}"
+    @crate=$1 && shift && cargo test --package "aspen-$crate" --tests -- "$@"
 
 # Format, and apply clippy's suggestions.
 fix:
