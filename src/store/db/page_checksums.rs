@@ -105,7 +105,10 @@ impl PageChecksums {
 
     /// Verifies a page that was read, and notes the checksums that it has for others.
     pub(super) fn verify(&self, offset: u64, page: &[u8]) -> Verdict {
-        let Some((checksum, tree)) = self.expected_at(offset) else { return Verdict::Unknown };
+        let Some((checksum, tree)) = self.expected_at(offset) else {
+            // A page past the end of the file was lost by a truncation.
+            return if offset / BLOCK_BYTES < self.file_blocks { Verdict::Unknown } else { Verdict::Corrupt };
+        };
         let used = used_bytes(page, tree).and_then(|end| page.get(..end));
         let intact = used.filter(|used| XxHash3_128::oneshot(used) & u128::from(u32::MAX) == checksum.into());
         let Some(used) = intact else { return Verdict::Corrupt };

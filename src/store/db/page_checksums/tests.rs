@@ -122,6 +122,7 @@ fn a_page_with_the_right_checksum_that_cannot_be_parsed_is_not_corrupt() {
     let checksum = u32_at(&XxHash3_128::oneshot(&page).to_le_bytes(), 0).unwrap();
     checksums.expect([Pointer { page: 0, checksum, tree: Tree::Tables }]);
     assert_eq!(checksums.verify(BLOCK_BYTES, &page), Verdict::Unknown);
+    assert_eq!(checksums.verify(8 * BLOCK_BYTES, &page), Verdict::Corrupt, "past the end of the file");
 }
 
 #[test]
