@@ -71,11 +71,16 @@ LOGS="$(mktemp -d)"
 # The process groups that run in the background.
 lanes=()
 finish() {
-  local lane
+  local lane until=$((SECONDS + 10))
   # As with Ctrl-C: Python removes its hosts on SIGINT, and the first process of a namespace ignores SIGTERM.
   for lane in "${lanes[@]}"; do
     kill -TERM "$lane" || true
     kill -INT -- "-$lane" || true
+  done 2>/dev/null
+  # A script that was started in the background ignores SIGINT, and so do its children.
+  for lane in "${lanes[@]}"; do
+    while ((SECONDS < until)) && kill -0 -- "-$lane"; do sleep 0.1; done
+    kill -TERM -- "-$lane" || true
   done 2>/dev/null
   rm -rf "$LOGS"
 }
@@ -365,6 +370,8 @@ suite_worker() {
   for suite in "${SUITES[@]}"; do
     mkdir "$LOGS/$suite.taken" 2>/dev/null || continue
     case $suite in
+      # A run that cannot check the API must not pass.
+      openapi) step openapi tests/e2e/openapi/run.sh ;;
       nix) step nix scripts/check/nix.sh ;;
       # One after the other, because both choose from one range of ports.
       smoke) for name in aspen-{cluster,hiqlite}-smoke; do step "$name" in_tested_build "scripts/$name.sh"; done ;;
