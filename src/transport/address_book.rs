@@ -56,6 +56,8 @@ struct State {
     members: Members,
     /// As a member told, if that is newer.
     vouched: Members,
+    /// Keys that an earlier report admitted and a newer one does not. The next membership in the log cuts them off.
+    lapsed: BTreeSet<PublicKey>,
     /// What a node said last about its own addresses.
     heard: BTreeMap<NodeId, NodeInfo>,
     /// The address on the last direct path to the owner of each key.
@@ -191,6 +193,7 @@ impl AddressBook {
         let is_member = members.nodes.remove(&self.0.own.0).is_some_and(|own| own.public_key == self.0.own.1);
         let mut state = self.lock();
         let mut before = state.keys_of_members();
+        before.append(&mut state.lapsed);
         if members.log_id.is_some() {
             let declared = state.declared.values().map(|info| info.public_key);
             before.extend(declared.filter(|key| state.once_members.contains(key)));
@@ -248,7 +251,10 @@ impl AddressBook {
             return;
         }
         tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
+        let before = state.keys_of_members();
         state.vouched = members;
+        let mut lapsed = &before - &state.keys_of_members();
+        state.lapsed.append(&mut lapsed);
         state.forget_what_strangers_said();
         state.publish_members();
         drop(state);

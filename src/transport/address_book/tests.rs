@@ -303,3 +303,13 @@ fn no_list_is_too_long_to_be_stored() {
     assert!(matches!(book.configure(list.collect()).ignored[0].reason, DeclareError::TooMany(_)));
     assert!(book.to_keep().len() < PEERS_MAX_COUNT);
 }
+
+#[test]
+fn a_node_that_only_an_outdated_report_admitted_is_cut_off() {
+    let (book, gone) = (book(), PublicKey([3; 32]));
+    book.set_members(members(10, [peer(2, 2, 1)]));
+    book.vouched(NodeId(2), members(20, [peer(2, 2, 1), peer(3, 3, 1)]));
+    book.vouched(NodeId(2), members(30, [peer(2, 2, 1)]));
+    assert_eq!(book.admitted(&gone), None);
+    assert_eq!(book.set_members(members(30, [peer(2, 2, 1)])), [gone]);
+}

@@ -5,16 +5,19 @@
 //! all to a member that rejects it.
 //!
 //! # Invariants
-//! - A voucher counts exactly as its signer's gossip would: only if the signer is a member here, and the membership is
-//!   newer than the one that is known. So it cannot bring back a node whose removal is known.
+//! - A voucher counts only if its signer is a member here, and its membership includes this node and is newer than the
+//!   one that is known. So it cannot bring back a node whose removal is known, or that left before this one joined.
 //! - An unknown caller sends at most `VOUCHERS_MAX_BYTES`, and its first wrong signature ends the check.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
+use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, NodeInfo, PublicKey};
+use aspen_store::metadata::Metadata;
 use aspen_store::metadata::vouchers::Voucher;
+use aspen_store::types::LogId;
 use futures::future::{BoxFuture, join_all};
 use iroh::endpoint::{Connection, RecvStream, VarInt};
 use iroh::{SecretKey, Signature};
@@ -44,28 +47,35 @@ const SHOW_PAUSE: Duration = Duration::from_secs(2);
 /// Sets these signatures apart from all others by the same key. Must stay stable.
 const CONTEXT: &str = "aspen voucher 1";
 
-/// Gets a voucher from each member. Runs until it is dropped.
+/// Gets a voucher from each member after each change of the membership. Runs until it is dropped.
 pub fn collect(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut changes = dialer.book().changes();
-        let own = dialer.endpoint.metadata.public_key();
-        let mut vouchers = dialer.endpoint.metadata.vouchers();
-        let mut signers: BTreeSet<PublicKey> = signers_for(own, &vouchers).collect();
+        let (mut changes, metadata) = (dialer.book().changes(), &dialer.endpoint.metadata);
+        // `recover` of an earlier release keeps the vouchers of the lost cluster.
+        let is_valid = |voucher: &Voucher| metadata.cluster_id().is_some_and(|id| is_genuine(id, voucher));
+        let mut received = metadata.vouchers();
+        // The newest membership that each member has signed, also if its voucher did not fit.
+        let mut signed: BTreeMap<PublicKey, LogId> = BTreeMap::new();
+        let (mut kept, mut failures) = (Vec::new(), LogThrottle::default());
         loop {
-            let members = dialer.book().logged_members().nodes.into_iter();
-            let due = members.filter(|(node_id, NodeInfo { public_key, .. })| {
-                !signers.contains(public_key)
+            for voucher in received {
+                if signed.get(&voucher.signer) < Some(&voucher.log_id) && is_valid(&voucher) {
+                    signed.insert(voucher.signer, voucher.log_id);
+                    kept.push(voucher);
+                }
+            }
+            kept = newest(kept);
+            if kept != metadata.vouchers() {
+                save(metadata.clone(), kept.clone(), &mut failures).await;
+            }
+            timeout(CHECK_INTERVAL, changes.changed()).await.ok();
+            let Members { log_id, nodes } = dialer.book().logged_members();
+            let due = nodes.into_iter().filter(|(node_id, NodeInfo { public_key, .. })| {
+                signed.get(public_key) < log_id.as_ref()
                     && dialer.version_supported_by(*node_id) >= Some(ClusterVersion::FOURTH)
                     && !dialer.links.connections_of(*public_key).is_empty()
             });
-            let answers = join_all(due.map(|(node_id, _)| ask(&dialer, node_id))).await.concat();
-            let known_count = signers.len();
-            signers.extend(signers_for(own, &answers));
-            if signers.len() > known_count {
-                vouchers = newest([vouchers, answers].concat());
-                save(&dialer, vouchers.clone()).await;
-            }
-            timeout(CHECK_INTERVAL, changes.changed()).await.ok();
+            received = join_all(due.map(|(node_id, _)| ask(&dialer, node_id))).await.concat();
         }
     })
 }
@@ -75,21 +85,15 @@ async fn ask(dialer: &Dialer, member: NodeId) -> Vec<Voucher> {
     call(dialer.callee(member), dialer.endpoint.timeouts.connect, ask).await.unwrap_or_default()
 }
 
-async fn save(dialer: &Dialer, vouchers: Vec<Voucher>) {
-    let (metadata, count) = (dialer.endpoint.metadata.clone(), vouchers.len());
+async fn save(metadata: Metadata, vouchers: Vec<Voucher>, failures: &mut LogThrottle) {
+    let count = vouchers.len();
     match aspen_store::runtime::blocking(move || metadata.save_vouchers(vouchers)).await {
         Ok(Ok(())) => tracing::debug!("stored the vouchers of {count} members"),
-        Ok(Err(error)) => tracing::warn!(
-            "could not store the other members' vouchers for this node: {error}. It collects them again at its next start"
-        ),
-        // The runtime is shutting down.
-        Err(_) => {}
+        Ok(Err(error)) if failures.note(Instant::now()).is_some() => {
+            tracing::warn!("could not store the other members' vouchers for this node, retrying: {error}");
+        }
+        _ => {}
     }
-}
-
-fn signers_for(member: PublicKey, vouchers: &[Voucher]) -> impl Iterator<Item = PublicKey> {
-    let naming = vouchers.iter().filter(move |voucher| voucher.members.values().any(|key| *key == member));
-    naming.map(|voucher| voucher.signer)
 }
 
 /// The newest voucher of each signer, within the limits. The newest of all comes first.
@@ -176,11 +180,12 @@ pub(crate) async fn receive(endpoint: &NodeEndpoint, mut recv: RecvStream) {
     if let Some(cluster_id) = endpoint.metadata.cluster_id()
         && let Ok(vouchers) = read_first_within(&mut recv, VOUCHERS_MAX_BYTES).await
     {
-        accept(&endpoint.book, cluster_id, vouchers);
+        accept(&endpoint.book, endpoint.node_id(), cluster_id, vouchers);
     }
 }
 
-fn accept(book: &AddressBook, cluster_id: ClusterId, vouchers: Vec<Voucher>) {
+fn accept(book: &AddressBook, own: NodeId, cluster_id: ClusterId, mut vouchers: Vec<Voucher>) {
+    vouchers.retain(|voucher| voucher.members.contains_key(&own));
     // An older voucher may introduce the signer of a newer one.
     for voucher in newest(vouchers).into_iter().rev() {
         let Some(signer) = book.admitted(&voucher.signer) else { continue };
@@ -221,7 +226,7 @@ mod tests {
     fn admit(cluster_id: ClusterId, vouchers: &[Voucher]) -> bool {
         let book = AddressBook::new(NodeId(3), key(3));
         book.set_members(members(10, &[1, 2, 3]));
-        accept(&book, cluster_id, vouchers.to_vec());
+        accept(&book, NodeId(3), cluster_id, vouchers.to_vec());
         book.admitted(&key(6)).is_some()
     }
 
@@ -238,7 +243,14 @@ mod tests {
         let altered = Voucher { members: genuine.members.clone(), ..voucher(1, 20, &[1, 3]) };
         let redated = Voucher { log_id: genuine.log_id, ..voucher(1, 9, &[1, 3, 6]) };
         let unsigned = Voucher { signature: Vec::new(), ..genuine.clone() };
-        for bad in [voucher(1, 9, &[1, 3, 6]), voucher(6, 20, &[3, 6]), altered, redated, unsigned] {
+        for bad in [
+            voucher(1, 9, &[1, 3, 6]),
+            voucher(6, 20, &[3, 6]),
+            voucher(1, 20, &[1, 6]),
+            altered,
+            redated,
+            unsigned,
+        ] {
             assert!(!admit(a_cluster(), std::slice::from_ref(&bad)), "{bad:?}");
         }
         assert!(!admit(ClusterId::random(), std::slice::from_ref(&genuine)));
