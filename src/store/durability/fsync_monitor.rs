@@ -121,6 +121,8 @@ impl Syncs {
         let began = self.running(Instant::now());
         let synced = self.watch(file, sync);
         let took = self.running(Instant::now()).saturating_sub(began);
+        // Of a write that has reported progress, only the last sync counts.
+        let took = self.under_way_to(file, Instant::now()).map_or(took, |last| took.min(last));
         metrics::histogram!("aspen_storage_fsync_seconds", "file" => file.name()).record(took);
         if file == SyncedFile::Log {
             let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -315,6 +317,17 @@ mod tests {
         (1..=3).for_each(|count| syncs.note_progress(LOG, after(count)));
         assert!(!syncs.is_stalled(after(4)));
         assert!(syncs.hangs(after(5)));
+    }
+
+    #[test]
+    fn the_average_leaves_out_the_syncs_that_began_a_segment() {
+        let syncs = Syncs::default();
+        let _write = UnderWay::begin(&syncs, LOG);
+        syncs.time(LOG, || {
+            syncs.clock().running += Duration::from_secs(3_600);
+            syncs.note_progress(LOG, Instant::now());
+        });
+        assert!(syncs.log_average_us().unwrap() < 3_600_000_000);
     }
 
     #[test]
