@@ -58,7 +58,7 @@ fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
         let action = if topology.has_running_quorum() {
             "resolve the other findings. Enough voters are running, so the cluster will then serve again"
         } else {
-            "ask another member with --addr, in case only this one is cut off. If a majority is permanently lost, see `aspen-node recover --help`"
+            "ask another member with --addr, in case only this one is cut off or was removed. If a majority is permanently lost, see `aspen-node recover --help`"
         };
         return Some(finding(Severity::Critical, "no_quorum", message, action));
     }
