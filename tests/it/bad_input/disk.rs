@@ -86,7 +86,9 @@ fn fill_up_and_make_room(size: &str) {
         assert_eq!(status.code(), Some(FAILED), "{}", node.last_log());
         assert_says(&node.last_log(), &["the node exits", "No space left on device"]);
         assert!(!node.last_log().contains("is corrupt"), "{}", node.last_log());
-        disk.empty();
+        if !is_refused {
+            disk.empty();
+        }
         node.start_serving();
     }
     for index in 0..acknowledged {
