@@ -66,7 +66,10 @@ fn fill_up_and_make_room(size: &str) {
             }
         }
     });
-    let has_ended = |node: &Node| node.last_log().contains("the node exits");
+    // After a failed checkpoint, the node still answers for a moment before it exits.
+    let has_ended = |node: &Node| {
+        ["cannot be read or written", "the node exits"].iter().any(|line| node.last_log().contains(line))
+    };
     let is_refused = matches!(&refusal, Ok(answer) if answer.status == 507);
     println!("{size}: after {acknowledged} writes: {refusal:?}");
     if is_refused {
