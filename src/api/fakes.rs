@@ -146,6 +146,7 @@ pub(crate) fn status(state: NodeState) -> ClusterStatus {
         matched_index: None,
         last_heard_ms: None,
         supports_version: Some(ClusterVersion::FIRST),
+        name: None,
     };
     ClusterStatus {
         node_id: NodeId(1),

@@ -3,7 +3,8 @@
 #![deny(missing_docs)]
 
 use std::io::Write;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{self, ExitCode};
 use std::sync::Arc;
 
 use aspen_access::open_files;
@@ -13,7 +14,7 @@ use aspen_node::config::etcd::advice;
 use aspen_node::config::flags::{Command, Flags};
 use aspen_node::config::{Config, Loaded, Sources};
 use aspen_node::data_dir::DataDirError;
-use aspen_node::os::malloc;
+use aspen_node::os::{malloc, systemd};
 use aspen_node::{
     Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
@@ -31,6 +32,9 @@ const FAILED: u8 = 1;
 
 /// Flags or configuration were refused, or the data directory is gone: the node is not to be started again by itself.
 const REFUSED: u8 = 2;
+
+/// Carries a failure to the next execution of this program, which then examines the data directory.
+const FAILURE_VARIABLE: &str = "_ASPEN_FAILURE";
 
 fn main() -> ExitCode {
     let refusals = advice::refusals(std::env::args_os().skip(1));
@@ -137,18 +141,42 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     open_files::raise_limit();
     let figures = metrics::install()?;
     let runtime = runtime(config.threads)?;
+    // A package may replace the file while the node runs.
+    let (program, stop) = (std::env::current_exe(), CancellationToken::new());
     let result = runtime.block_on(async {
-        let stop = CancellationToken::new();
         stop_on_signals(stop.clone())?;
         let source = SettingsSource { load: Arc::new(move || load(&flags)), asked: reload_on_signal()? };
-        let around = ProcessContext { figures, logs, settings, source };
-        aspen_node::run(around, stop, announce).await?;
+        let around =
+            ProcessContext { figures, logs, settings, source, failure: std::env::var(FAILURE_VARIABLE).ok() };
+        aspen_node::run(around, stop.clone(), announce).await?;
         tracing::info!("the node has stopped");
         anyhow::Ok(())
     });
     // Everything that matters has stopped; a task that hangs must not keep the process.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
+    let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+        Some(NodeError::Restart(_)) if stop.is_cancelled() => return Ok(()),
+        Some(NodeError::Restart(reason)) => {
+            tracing::info!("{reason}, so it starts again");
+            None
+        }
+        Some(NodeError::Examine(failure)) if !stop.is_cancelled() => Some(failure),
+        _ => return result,
+    };
+    let error = program.map_or_else(|error| error, |program| execute_again(&program, failure));
+    tracing::warn!("cannot execute this program again: {error}");
     result
+}
+
+/// Replaces this process, which keeps its ID. Returns only if that fails.
+fn execute_again(program: &std::path::Path, failure: Option<&String>) -> std::io::Error {
+    // Until the node is ready again, systemd sends no SIGHUP, which would end a program that has no handler yet.
+    systemd::reloading();
+    logging::flush();
+    let mut arguments = std::env::args_os();
+    let mut command = process::Command::new(program);
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(FAILURE_VARIABLE);
+    command.envs(failure.map(|failure| (FAILURE_VARIABLE, failure))).exec()
 }
 
 fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {

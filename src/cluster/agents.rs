@@ -8,10 +8,13 @@ use std::time::Instant;
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport, NodeState, NodeView,
+    AgentError, AgentReply, AgentRequest, ClusterStatus, Declaration, Diagnosis, NodeId, NodeReport,
+    NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::doctor::{self, ClockOffset};
+use aspen_raft::service::membership::reconciler::Poll;
+use aspen_raft::service::replica::Replica;
 use async_trait::async_trait;
 
 use super::control_plane::ActorCluster;
@@ -29,12 +32,24 @@ const _: () = assert!(LOG_FILTER_MAX_BYTES * 8 <= REQUEST_MAX_BYTES);
 pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
+    replica: Arc<Replica>,
 }
 
 impl Agents {
     /// Calls the agents through the control actors of their nodes.
-    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>) -> Self {
-        Self { actors, cluster }
+    pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, replica: Arc<Replica>) -> Self {
+        Self { actors, cluster, replica }
+    }
+
+    /// The reconciler's way to the members.
+    pub fn declarations(self: Arc<Self>) -> Poll {
+        Arc::new(move || {
+            let agents = self.clone();
+            Box::pin(async move {
+                let views = agents.overview().await.into_iter();
+                views.filter_map(|view| Some((view.node_id, declaration_of(&view)?))).collect()
+            })
+        })
     }
 
     async fn call(&self, node_id: NodeId, request: AgentRequest) -> AgentAnswer {
@@ -68,6 +83,8 @@ impl Agents {
                 "it no longer admits this node".clone_into(reason);
             }
         }
+        let declared: Vec<_> = views.iter().map(|(view, _)| (view.node_id, declaration_of(view))).collect();
+        self.replica.declarations.note(declared.iter().map(|(node_id, said)| (*node_id, said.as_ref())));
         let committed = views.iter().filter_map(|(view, _)| view.report.as_ref()?.committed_index).max();
         for report in views.iter_mut().filter_map(|(view, _)| view.report.as_mut()) {
             NodeReport::count_lag_from(report, committed);
@@ -80,6 +97,18 @@ impl Agents {
         node_id == self.actors.own.node_id()
             || self.cluster.status().members.iter().any(|member| member.node_id == node_id)
     }
+}
+
+/// What a member has declared in its report. An older version declares nothing.
+fn declaration_of(view: &NodeView) -> Option<Declaration> {
+    Some(
+        view.report
+            .as_ref()?
+            .vitals
+            .as_ref()
+            .and_then(|vitals| vitals.declaration.clone())
+            .unwrap_or_default(),
+    )
 }
 
 /// A member by the answer of its agent. Where there is none, `lost` says since when; this node itself is never lost.

@@ -268,8 +268,9 @@ async fn lead(
     let LeaderCall { from, request } = call.map_err(unknown)?;
     let what = describe(&request).ok_or_else(|| unknown("it is not a control call".to_owned()))?;
     let _permit = permits.try_acquire().map_err(|_| KvError::Overloaded { in_work: CALLS_MAX_COUNT })?;
-    // A node that does not lead refuses the call, and its caller retries many times a second.
-    if handler.is_leader() {
+    // A node that does not lead refuses the call, and its caller retries many times a second. A machine that waits
+    // keeps applying, and the reconciler logs why.
+    if handler.is_leader() && !matches!(request, ForwardRequest::Apply(_)) {
         let from =
             from.map_or_else(|| "a member of an older version".to_owned(), |from| format!("node {from}"));
         tracing::info!("the control actor takes a call from {from}: {what}");
@@ -283,7 +284,8 @@ fn describe(request: &ForwardRequest) -> Option<String> {
         ForwardRequest::AddLearner(peer) | ForwardRequest::AddSuccessor { new: peer, .. } => {
             format!("add learner {}", peer.node_id)
         }
-        ForwardRequest::ChangeMembership(change) => change.to_string(),
+        ForwardRequest::ChangeMembership(change) | ForwardRequest::Reconcile(change) => change.to_string(),
+        ForwardRequest::Apply(_) => "apply for a node ID".to_owned(),
         ForwardRequest::IssueTicket { hash, .. } => format!("issue ticket {}", TicketId::of(hash)),
         ForwardRequest::RevokeTicket { id } => format!("revoke ticket {id}"),
         ForwardRequest::Join(call) => format!("join with ticket {}", TicketId::of(&call.hash)),

@@ -22,6 +22,8 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
             clock_ms: now_ms(),
             fsync_us: parts.disk.syncs().log_average_us(),
             lag_ms: parts.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
+            declaration: Some(parts.service.replica.declarations.own()),
+            findings: parts.service.replica.findings.all(),
         }),
         ..doctor::report_of(parts.cluster.status())
     };

@@ -40,6 +40,8 @@ pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
             clock_ms: 0,
             fsync_us: Some(1_000),
             lag_ms: 0,
+            declaration: None,
+            findings: Vec::new(),
         }),
     };
     let view = |id| NodeView {

@@ -173,6 +173,7 @@ impl View {
             matched_index: self.matched_index(node_id),
             last_heard_ms: None,
             supports_version: None,
+            name: None,
         }
     }
 }

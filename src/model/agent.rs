@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Activity, ClusterStatus, DiskStatus, NodeId, NodeState, Revision, Role};
+use super::{Activity, ClusterStatus, Declaration, DiskStatus, Finding, NodeId, NodeState, Revision, Role};
 
 /// What an agent is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +121,12 @@ pub struct NodeVitals {
     /// How much older its state is than its newest answer from the leader, in milliseconds.
     #[serde(default)]
     pub lag_ms: u64,
+    /// What its settings say about the members. Absent in the report of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<Declaration>,
+    /// The problems that only this node can see. The leader's include what its reconciler does or waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
 }
 
 impl NodeReport {

@@ -164,6 +164,9 @@ pub struct Member {
     /// The newest cluster version that its program supports, by its own word; absent until the leader has heard it.
     #[serde(default)]
     pub supports_version: Option<ClusterVersion>,
+    /// The name of its machine, if that is known. It outlasts the ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// How far a member has got, as its leader knows.

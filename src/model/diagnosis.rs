@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NodeId, PeerPath, Role};
+use super::{Finding, NodeId, PeerPath, Role};
 
 /// The result of checking a cluster from one of its nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,31 +36,6 @@ pub struct Loss {
     pub is_survived: bool,
 }
 
-/// How urgent a finding is, the most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// The cluster cannot serve.
-    Critical,
-    /// The cluster tolerates fewer failures than it should.
-    Warning,
-    /// It does not affect which failures the cluster survives.
-    Note,
-}
-
-/// A problem and its remedy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
-    /// How urgent it is.
-    pub severity: Severity,
-    /// The stable name of its kind.
-    pub code: String,
-    /// What is wrong.
-    pub message: String,
-    /// What to do about it.
-    pub action: String,
-}
-
 /// The measurements of one member. They are absent if it did not answer, or if its version does not report them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberCheck {
@@ -82,4 +57,7 @@ pub struct MemberCheck {
     pub fsync_us: Option<u64>,
     /// Its paths to the other members.
     pub paths: Vec<PeerPath>,
+    /// The name of its machine, if that is known. It outlasts the ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }

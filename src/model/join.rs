@@ -9,8 +9,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Admission, ClusterId, ClusterVersion, DepartureChange, MemberRecord, MemberRecords, NodeId, NodeInfo,
-    PublicKey, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
+    Admission, ClusterId, ClusterVersion, DepartureChange, ListedRedemption, MemberRecord, MemberRecords,
+    NodeId, NodeInfo, PublicKey, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
 };
 
 /// Hash of a ticket's secret, all that the cluster keeps of it.
@@ -133,11 +133,20 @@ impl Admission {
 
     /// Takes one use of a ticket, and allots a node id.
     pub fn redeem(hash: &SecretHash, joiner: &Joiner) -> Self {
+        Self { op: Some(admission::Op::RedeemTicket(Self::redemption(hash, joiner))) }
+    }
+
+    /// The same under an ID that was never used. If another node has got it meanwhile, the next ID is assigned.
+    pub fn redeem_listed(hash: &SecretHash, joiner: &Joiner, NodeId(node_id): NodeId) -> Self {
+        let redemption = Some(Self::redemption(hash, joiner));
+        Self { op: Some(admission::Op::RedeemListed(ListedRedemption { redemption, node_id })) }
+    }
+
+    fn redemption(hash: &SecretHash, joiner: &Joiner) -> TicketRedemption {
         let Joiner { public_key, incarnation, wants_vote, supports: ClusterVersion(supports) } = *joiner;
         let secret_hash = Bytes::copy_from_slice(&hash.0);
         let public_key = Bytes::copy_from_slice(&public_key.0);
-        let redemption = TicketRedemption { secret_hash, public_key, incarnation, wants_vote, supports };
-        Self { op: Some(admission::Op::RedeemTicket(redemption)) }
+        TicketRedemption { secret_hash, public_key, incarnation, wants_vote, supports }
     }
 
     /// Takes a ticket no more.

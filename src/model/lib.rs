@@ -13,8 +13,10 @@ mod client;
 pub mod clock;
 mod cluster;
 mod cluster_error;
+mod declaration;
 mod diagnosis;
 mod error;
+mod finding;
 mod join;
 pub mod json;
 pub mod limits;
@@ -48,15 +50,17 @@ pub use cluster::{
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
-pub use diagnosis::{Diagnosis, Finding, Loss, MemberCheck, Severity};
+pub use declaration::{Declaration, Listed};
+pub use diagnosis::{Diagnosis, Loss, MemberCheck};
 pub use error::{KvError, LeaderHint};
+pub use finding::{Finding, Severity};
 pub use messages::aspen::{
     Admission, AdmissionReply, AuditRecord, AuthChange, AuthEnabling, AuthReply, BackupCatalog, BackupLease,
     BackupTotals, Client, ClientRedemption, ClientRevocation, DepartureChange, HistoryPurge,
-    HistoryPurgeReply, LeaseRevocation, MemberRecord, MemberRecords, Noop, Reply, Request, RestoreAbort,
-    RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreReply, RestoreReport, RestoreStep,
-    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, VersionRaise, admission,
-    auth_change, reply, request, restore_step,
+    HistoryPurgeReply, LeaseRevocation, ListedRedemption, MachineRecord, MachineRecords, MemberRecord,
+    MemberRecords, Noop, Reply, Request, RestoreAbort, RestoreBegin, RestoreCatalog, RestoreChunk,
+    RestoreMirror, RestoreReply, RestoreReport, RestoreStep, RevisionRaise, Session, TicketIssue,
+    TicketRedemption, TicketRevocation, VersionRaise, admission, auth_change, reply, request, restore_step,
 };
 pub use messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 pub use messages::etcdserverpb::{

@@ -14,6 +14,14 @@ use uuid::Uuid;
 #[serde(transparent)]
 pub struct NodeId(pub u64);
 
+impl NodeId {
+    /// The ID for a message, followed by the member's name if it has one: `3 (berlin)`.
+    pub fn named(self, name: Option<&str>) -> String {
+        name.filter(|name| !name.is_empty())
+            .map_or_else(|| self.to_string(), |name| format!("{self} ({name})"))
+    }
+}
+
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -25,9 +25,10 @@ use super::restore_step::Step;
 use super::{
     Admission, AuditRecord, AuthChange, AuthEnabling, BackupTotals, Client, ClientRedemption,
     ClientRevocation, CompactionRequest, Compare, DeleteRangeRequest, DepartureChange, HistoryPurge,
-    LeaseGrantRequest, LeaseRevokeRequest, MemberRecord, MemberRecords, Noop, PutRequest, RangeRequest,
-    Request, RequestOp, RestoreAbort, RestoreBegin, RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep,
-    RevisionRaise, Session, TicketIssue, TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
+    LeaseGrantRequest, LeaseRevokeRequest, ListedRedemption, MachineRecord, MachineRecords, MemberRecord,
+    MemberRecords, Noop, PutRequest, RangeRequest, Request, RequestOp, RestoreAbort, RestoreBegin,
+    RestoreCatalog, RestoreChunk, RestoreMirror, RestoreStep, RevisionRaise, Session, TicketIssue,
+    TicketRedemption, TicketRevocation, TxnRequest, VersionRaise,
 };
 
 /// A version of a cluster. It says nothing of formats on disk, and is not the version of a program: many programs
@@ -48,7 +49,7 @@ impl ClusterVersion {
     /// another store.
     pub const THIRD: Self = Self(3);
 
-    /// The version whose state records departures, so that any leader can complete the removal or replacement of a member.
+    /// The version whose state records departures and machines, so that any leader can complete the removal or replacement of a member.
     pub const FOURTH: Self = Self(4);
 
     /// The newest one that this program supports, and all before it.
@@ -244,7 +245,19 @@ fn of_admission(op: &AdmissionOp) -> ClusterVersion {
         })
         | AdmissionOp::RevokeTicket(TicketRevocation { id: _ })
         | AdmissionOp::RaiseVersion(VersionRaise { version: _ }) => V1,
-        AdmissionOp::ChangeDeparture(DepartureChange { node_id: _, successor: _, stays: _ }) => {
+        AdmissionOp::ChangeDeparture(DepartureChange { node_id: _, successor: _, stays: _ })
+        | AdmissionOp::RedeemListed(ListedRedemption { redemption: _, node_id: _ }) => ClusterVersion::FOURTH,
+        AdmissionOp::RecordMachines(MachineRecords { machines }) => {
+            let (None
+            | Some(MachineRecord {
+                public_key: _,
+                node_id: _,
+                name: _,
+                entry: _,
+                is_released: _,
+                returns_to_vote: _,
+                healed_at_ms: _,
+            })) = machines.first();
             ClusterVersion::FOURTH
         }
         AdmissionOp::RecordMembers(MemberRecords { members }) => {

@@ -14,12 +14,12 @@ use iroh::SecretKey;
 use crate::config::{Config, Storage};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::error::NodeError;
+use crate::healing::stopped::has_new_key;
 use crate::identity::Identity;
 use crate::medium::Medium;
-use crate::startup::resources::{
-    apply_peers, book, configured_access, listed_id, load_tls, read_join_ticket, refuse_contradictions,
-    refuse_missing_metadata, refuse_unused_id,
-};
+use crate::startup::peers::{apply_peers, book, check_id, listed_id, refuse_contradictions};
+use crate::startup::resources::{configured_access, load_tls, read_join_ticket};
+use crate::startup::settling::{refuse_missing_metadata, ticket_of};
 
 /// Refuses settings, and files that they name, with which the node would not start. Returns the entries of `peers` that it
 /// would ignore. It blocks.
@@ -57,6 +57,9 @@ fn check_member(
     key: PublicKey,
     stored: Option<Metadata>,
 ) -> Result<Vec<IgnoredPeer>, NodeError> {
+    if stored.as_ref().is_some_and(|stored| has_new_key(config, stored, key)) {
+        return Ok(Vec::new());
+    }
     if let Some(stored) = stored.as_ref().map(Metadata::public_key).filter(|stored| *stored != key) {
         return Err(MetadataError::OtherKey { stored, given: key }.into());
     }
@@ -70,17 +73,10 @@ fn check_member(
         given => given,
     };
     Medium::new(config.storage).check(&Config { node_id, ..config.clone() }, dir, come_in.is_some())?;
-    if let (Some(come_in), Some(stored)) = (&come_in, &stored) {
-        come_in.is_redeemed_in(stored)?;
-    }
     match stored {
         Some(stored) if stored.is_named() => {
-            if let Some(given) = node_id.filter(|given| *given != stored.node_id()) {
-                return Err(MetadataError::OtherNode { stored: stored.node_id(), given }.into());
-            }
-            if come_in.is_none() && !config.initial_cluster.is_empty() {
-                refuse_unused_id(&stored, dir)?;
-            }
+            ticket_of(config, &stored, come_in)?;
+            check_id(config, &stored)?;
             if stored.recovery().is_some() {
                 return Err(NodeError::RecoveryUnfinished { dir: dir.to_owned() });
             }
@@ -94,7 +90,7 @@ fn check_member(
 }
 
 fn check_peers(config: &Config, book: AddressBook) -> Result<Vec<IgnoredPeer>, NodeError> {
-    let ignored = apply_peers(config, &book)?.ignored;
+    let ignored = apply_peers(config, &book, None)?.ignored;
     refuse_contradictions(&ignored)?;
     Ok(ignored)
 }

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 
 use aspen_model::NodeId;
 use aspen_model::limits::RequestLimits;
+use aspen_transport::ticket::node::ParseTicketError;
 use figment::Figment;
 use figment::value::Value;
 use serde::Deserialize;
@@ -124,6 +125,12 @@ pub struct Config {
     pub join_ticket_file: Option<PathBuf>,
     /// Whether a node that joins with a ticket never gets a vote by itself.
     pub learner: bool,
+    /// The name of this machine.
+    pub name: Option<String>,
+    /// Whether a node that has lost its data returns by itself.
+    pub healing: Healing,
+    /// The first pause between repeated healings of one machine, in seconds.
+    pub healing_backoff_s: u64,
     /// The leadership moves to the healthy voter for which this is highest.
     pub leader_priority: u32,
     /// Where the data is kept.
@@ -164,6 +171,16 @@ pub enum Bootstrap {
     Manual,
     /// It founds a cluster with its peers, all of which name each other.
     Static,
+}
+
+/// Whether a node that has lost its data returns by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Healing {
+    /// It does.
+    On,
+    /// It waits for an operator.
+    Off,
 }
 
 /// Where a node keeps its data.
@@ -337,6 +354,21 @@ impl Config {
     /// Whether a new node without a join ticket creates a cluster of one.
     pub(crate) fn starts_alone(&self) -> bool {
         self.bootstrap == Bootstrap::Auto && self.peers.is_empty() && self.initial_cluster.is_empty()
+    }
+
+    /// Whether the settings say which machines should be members. Other `peers` are only contacts.
+    pub(crate) fn declares_members(&self) -> bool {
+        self.bootstrap == Bootstrap::Static || !self.initial_cluster.is_empty()
+    }
+
+    /// The entries of `peers`.
+    pub(crate) fn listed_peers(&self) -> Result<Vec<aspen_model::Peer>, ParseTicketError> {
+        self.peers.iter().map(PeerSetting::peer).collect()
+    }
+
+    /// Whether the node may repair its files, or set them aside.
+    pub(crate) fn heals(&self) -> bool {
+        self.healing == Healing::On && self.storage == Storage::Redb
     }
 
     /// The relays that the node uses: where none is named, and it serves one itself, that one.

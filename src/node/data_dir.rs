@@ -24,8 +24,16 @@ const LOCK_FILE_NAME: &str = "lock";
 pub const HIQLITE_DIR: &str = "hiqlite";
 
 /// Names by which a directory is known as Aspen's. They must stay stable.
-const OWN_NAMES: &[&str] =
-    &["metadata.redb", "raft-log", "state.redb", SECRET_KEY_FILE_NAME, HIQLITE_DIR, "in-memory"];
+const OWN_NAMES: &[&str] = &[
+    "metadata.redb",
+    "raft-log",
+    "state.redb",
+    SECRET_KEY_FILE_NAME,
+    HIQLITE_DIR,
+    "in-memory",
+    "admission",
+    "admission.moved",
+];
 
 /// Names that Aspen, or a new file system, has too, but that say nothing on their own.
 const NEUTRAL_NAMES: &[&str] = &[
@@ -35,6 +43,8 @@ const NEUTRAL_NAMES: &[&str] = &[
     "in-memory.new",
     "iroh-secret-key.new",
     "snapshots",
+    "set-aside",
+    "admission.new",
     SPARE_ROOM_FILE,
     "lost+found",
 ];

@@ -217,12 +217,47 @@ pub enum NodeError {
     /// A secret of it.
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
+    /// The node was asked to stop.
+    #[error("the node was stopped while it waited for its cluster")]
+    Stopped,
+    /// The node found corruption while it ran.
+    #[error("{0}")]
+    Corrupt(String),
+    /// The program must be executed again, for this reason.
+    #[error("{0}, so it must start again")]
+    Restart(&'static str),
+    /// The same, to examine the data directory after this failure. See [`crate::ProcessContext::failure`].
+    #[error("{0}")]
+    Examine(String),
     /// A part failed while the node ran.
     #[error("{0}")]
     PartFailed(String),
 }
 
 impl NodeError {
+    /// Whether corrupt or missing files in `dir` may be the cause. Data of another cluster or of release 0.1.0 never heals.
+    pub(super) fn may_be_damage(&self, dir: &Path) -> bool {
+        match self {
+            Self::Metadata(error) | Self::ComeIn(ComeInError::Metadata(error)) => {
+                matches!(
+                    error,
+                    MetadataError::Database(_) | MetadataError::Record { .. } | MetadataError::Missing { .. }
+                )
+            }
+            Self::Log(OpenLogError::Disk(found)) => found.is_damage(),
+            // The migration reads the metadata first.
+            Self::Migration(_) => !dir.join("raft.redb").exists(),
+            Self::MetadataMissing { .. }
+            | Self::LogMissing { .. }
+            | Self::Storage(_)
+            | Self::StateDamaged { .. }
+            | Self::StateBehindLog { .. }
+            | Self::RaftStorage { .. }
+            | Self::Corrupt(_) => true,
+            _ => false,
+        }
+    }
+
     pub(super) fn state(dir: &Path, source: StorageError) -> Self {
         match source.is_damage() {
             true => Self::StateDamaged { dir: dir.to_owned(), source },

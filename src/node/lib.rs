@@ -7,10 +7,13 @@ pub mod bootstrap;
 mod check;
 pub mod config;
 pub mod data_dir;
+mod declaration;
+mod endpoint;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod healing;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod host;
@@ -22,6 +25,7 @@ pub mod os;
 mod peer_api;
 mod ports;
 mod reload;
+mod restart;
 mod startup;
 pub mod supervisor;
 mod tasks;
@@ -36,8 +40,10 @@ use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::start::RaftStartError;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_store::disk::METADATA_FILE;
+use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::metadata::Metadata;
 pub use aspen_transport::identity;
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -51,13 +57,13 @@ pub use self::medium::MediumError;
 use self::os::systemd::Systemd;
 use self::reload::Reload;
 pub use self::reload::SettingsSource;
+use self::restart::Restart;
 pub use self::startup::banner::Banner;
 use self::startup::resources::{Listeners, Resources};
 use self::startup::services::StartedServices;
 use self::supervisor::Supervision;
 use self::tasks::Tasks;
 use self::tasks::list::Member;
-use crate::bootstrap::by_name::newcomer::NewcomerError;
 use crate::config::{Loaded, Storage};
 use crate::metrics::Metrics;
 
@@ -71,6 +77,8 @@ pub struct ProcessContext {
     pub settings: Loaded,
     /// How they are read again.
     pub source: SettingsSource,
+    /// The text of the [`NodeError::Examine`] for which the program was executed again.
+    pub failure: Option<String>,
 }
 
 /// Runs a node until `stop` is cancelled or a part of it fails for good. `announce` is told once its
@@ -88,7 +96,14 @@ pub fn run(
         return Box::pin(hiqlite::run(around, stop, announce));
     }
     // Behind a trait, it is compiled with this crate and not with each program.
-    Box::pin(run_on_raft(around, stop, announce))
+    let config = around.settings.config.clone();
+    Box::pin(run_on_raft(around, stop, announce).map(move |ended| match ended {
+        Err(NodeError::Stopped) => Ok(()),
+        Err(error) if config.heals() && error.may_be_damage(&config.data_dir) => {
+            Err(NodeError::Examine(error.to_string()))
+        }
+        ended => ended,
+    }))
 }
 
 async fn run_on_raft(
@@ -98,9 +113,13 @@ async fn run_on_raft(
 ) -> Result<(), NodeError> {
     // The parts go on while this node, which was told to stop, hands the leadership over.
     let parts_stop = CancellationToken::new();
-    let node = match Node::start(around, &stop, parts_stop.clone()).await {
-        Err(NodeError::Newcomer(NewcomerError::Stopped)) => return Ok(()),
-        started => started?,
+    let node = match (around.failure.is_some(), Node::start(around, &stop, parts_stop.clone()).await) {
+        (_, Err(error @ (NodeError::Stopped | NodeError::Restart(_)))) | (false, Err(error)) => {
+            return Err(error);
+        }
+        // The data directory was examined just now.
+        (true, Err(error)) => return Err(NodeError::PartFailed(error.to_string())),
+        (_, Ok(node)) => node,
     };
     announce(&node.banner());
     os::systemd::ready(&node.running.cluster.status());
@@ -112,7 +131,9 @@ async fn run_on_raft(
                 () = parts_stop.cancelled() => {}
             }
         }
-        () = parts_stop.cancelled() => os::systemd::stopping(),
+        // systemd would not let a unit that has said that it stops go on after the program is executed again.
+        () = parts_stop.cancelled() => {}
+        _ = node.restart.0.wait() => {}
     }
     node.stop(&parts_stop).await
 }
@@ -124,6 +145,8 @@ struct Node {
     /// None for a node in memory, which loses no data with its directory.
     presence: Option<Presence>,
     supervision: Supervision,
+    scrubber: Scrubber,
+    restart: Restart,
     /// Makes the client port finish the requests that it has begun, and take no new ones.
     http_stop: CancellationToken,
     /// Cancelled once it has.
@@ -136,8 +159,13 @@ impl Node {
         asked_to_stop: &CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
+        let interrupted = Box::pin(async {
+            let reloaded = asked_to_stop.run_until_cancelled(around.source.asked_with_valid_settings()).await;
+            reloaded.map_or(NodeError::Stopped, |()| NodeError::Restart(reload::RELOADED))
+        });
+        let (config, failure) = (around.settings.config.clone(), around.failure.clone());
         let (resources, listeners) =
-            Resources::prepare(around.settings.config.clone(), asked_to_stop).await?;
+            Box::pin(Resources::prepare(config, failure, asked_to_stop, interrupted)).await?;
         let endpoint = resources.endpoint.clone();
         let node = Self::start_on(resources, listeners, around, asked_to_stop.clone(), stop).await;
         if node.is_err() {
@@ -150,7 +178,7 @@ impl Node {
     async fn start_on(
         resources: Resources,
         listeners: Listeners,
-        ProcessContext { figures, logs, settings, source }: ProcessContext,
+        ProcessContext { figures, logs, settings, source, .. }: ProcessContext,
         asked_to_stop: CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
@@ -178,7 +206,11 @@ impl Node {
 
         let is_on_disk = matches!(resources.medium, Medium::DataDir);
         let presence = is_on_disk.then(|| Presence::of(data_dir.path(), METADATA_FILE)).transpose()?;
+        let (restart, scrubber) = (Restart::default(), started.scrubber.clone());
         let reload = Reload {
+            metadata: metadata.clone(),
+            members: resources.members.clone(),
+            restart: restart.clone(),
             source,
             access: resources.access.clone(),
             tls: resources.tls.clone(),
@@ -209,7 +241,7 @@ impl Node {
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to bootstrap.
         tasks.http(port, listeners.metrics, Api::new(api), drained.clone());
-        Ok(Self { resources, running, presence, supervision, http_stop, drained })
+        Ok(Self { resources, running, presence, supervision, scrubber, restart, http_stop, drained })
     }
 
     fn banner(&self) -> Banner {
@@ -240,9 +272,12 @@ impl Node {
             Some(reason) => {
                 // Whatever failed first.
                 self.presence.as_ref().map_or(Ok(()), Presence::ensure)?;
-                Err(NodeError::PartFailed(reason.to_owned()))
+                match self.scrubber.damage().now_or_never() {
+                    Some(found) if found.is_damage() => Err(NodeError::Corrupt(reason.to_owned())),
+                    _ => Err(NodeError::PartFailed(reason.to_owned())),
+                }
             }
-            None => Ok(()),
+            None => self.restart.0.get().map_or(Ok(()), |reason| Err(NodeError::Restart(reason))),
         }
     }
 }

@@ -2,4 +2,4 @@
 
 pub mod malloc;
 pub(crate) mod statvfs;
-pub(crate) mod systemd;
+pub mod systemd;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use aspen_access::tunneled::Tunneled;
 use aspen_api::ApiState;
-use aspen_cluster::agents::Agents;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::legacy::Forwarded;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
@@ -16,10 +15,10 @@ use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::tunnel::Tunnels;
 use futures::FutureExt;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::bootstrap::by_name::member::NamedMember;
+use crate::bootstrap::by_name::member::{self, NamedMember};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::DataDirError;
 use crate::error::NodeError;
@@ -40,9 +39,9 @@ pub(crate) struct PeerPort {
 /// Begins to answer other nodes, and to relay for them if there is a listener for that.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
-    Resources { data_dir, endpoint, founders, metadata, initial_cluster, .. }: &Resources,
+    Resources { data_dir, endpoint, founders, metadata, members, .. }: &Resources,
     started: &StartedRaft,
-    StartedServices { services, cluster, actors, progress }: &StartedServices,
+    StartedServices { services, cluster, actors, progress, .. }: &StartedServices,
     connections: mpsc::Sender<Tunneled>,
     relay: Option<TcpListener>,
 ) -> Result<PeerPort, NodeError> {
@@ -64,28 +63,41 @@ pub(crate) fn serve_peers(
         control,
     };
     let bootstrap = StaticBootstrap::new(dialer.clone(), founders.clone());
-    let named = initial_cluster.clone().map(|names| NamedMember {
-        names,
-        metadata: metadata.clone(),
-        raft: raft.clone(),
-        dialer: dialer.clone(),
-        cluster: cluster.clone(),
-        services: services.clone(),
-    });
-    let server = Server::new(dialer.clone(), bootstrap.clone(), handlers);
-    let server = server.with_names(named.as_ref().map(NamedMember::server));
-    if let Some(named) = named {
-        tasks.vital("the check of initial_cluster", named.run());
-    }
+    let named = {
+        let parts = (
+            members.subscribe(),
+            metadata.clone(),
+            raft.clone(),
+            dialer.clone(),
+            cluster.clone(),
+            services.clone(),
+        );
+        move |names| {
+            let (settings, metadata, raft, dialer, cluster, services) = parts.clone();
+            NamedMember { names, settings, metadata, raft, dialer, cluster, services }
+        }
+    };
+    let (names, name_server) = watch::channel(None);
+    tasks.vital("the check of initial_cluster", member::keep(named, members.subscribe(), names));
+    let server = Server::new(dialer.clone(), bootstrap.clone(), handlers).with_names(name_server);
     let rollback = server.rollback_watch();
     tasks.serve("transport", server.run(tasks.stop.clone()).map(|ended| Ok(ended?)));
     if let Some(listener) = relay {
-        let relay = RelayServer { endpoint: endpoint.clone(), reader, listener };
+        let relay = RelayServer { endpoint: endpoint.clone(), reader: Some(reader), listener };
         tasks.serve("relay", relay.run(tasks.stop.clone()).map(Ok));
     }
     let static_start = founders.clone().zip(progress.clone()).map(|(founders, progress)| {
         let (metadata, cluster) = (metadata.clone(), cluster.clone());
-        StaticStart { dialer, bootstrap, raft, metadata, cluster, founders, progress }
+        StaticStart {
+            dialer,
+            bootstrap,
+            raft,
+            metadata,
+            cluster,
+            founders,
+            progress,
+            replica: services.replica.clone(),
+        }
     });
     Ok(PeerPort { sessions, rollback, static_start })
 }
@@ -94,7 +106,7 @@ pub(crate) fn serve_peers(
 pub(crate) fn api_state(
     Resources { config, metadata, endpoint, access, .. }: &Resources,
     started: &StartedRaft,
-    StartedServices { services, cluster, actors, .. }: &StartedServices,
+    StartedServices { services, cluster, agents, .. }: &StartedServices,
     metrics: &Metrics,
     stopping: CancellationToken,
 ) -> ApiState {
@@ -105,7 +117,7 @@ pub(crate) fn api_state(
         stopping,
         cluster: cluster.clone(),
         peers: Arc::new(Exchange::new(started.dialer.clone(), metadata.clone())),
-        agents: Arc::new(Agents::new(actors.clone(), cluster.clone())),
+        agents: agents.clone(),
         load: metrics.load().clone(),
         render_metrics: Arc::new(move || of_node.render()),
         render_iroh_metrics: Arc::new(move || {

@@ -2,6 +2,8 @@
 
 pub(crate) mod banner;
 mod migration;
+pub(crate) mod peers;
 pub(crate) mod raft;
 pub(crate) mod resources;
 pub(crate) mod services;
+pub(crate) mod settling;

@@ -1,4 +1,4 @@
-//! The actor that owns a Raft node: its lifecycle, and the order of membership changes.
+//! The actor that owns a Raft node: its lifecycle, its reconciler, and the order of membership changes.
 //!
 //! Reads and writes never pass through its mailbox. It fails when Raft stops permanently, so that its supervisor ends the
 //! process rather than leaving a zombie.
@@ -6,19 +6,25 @@
 //! # Invariants
 //! It never waits for a change, so it can be stopped, and can refuse a second change, while one is in progress.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use aspen_model::{KvError, limits};
+use futures::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use ractor::{Actor, ActorProcessingErr, ActorRef, MessagingErr};
+use tokio::task::JoinSet;
 
 use super::RaftHandle;
 use crate::consensus::operations::{Operation, OperationReply, Operations, Sequencer};
+use crate::service::membership::reconciler::Reconciler;
 
 /// What the actor receives.
 pub enum RaftMessage {
     /// Change the membership.
     Change(Box<Operation>, OperationReply),
+    /// Run the next round of the reconciler.
+    Reconcile(Box<Reconciler>),
     /// Raft has stopped permanently, for this reason.
     Failed(String),
 }
@@ -46,7 +52,8 @@ impl RaftActor {
 pub struct RaftActorState {
     raft: RaftHandle,
     sequencer: Sequencer,
-    watcher: tokio::task::JoinHandle<()>,
+    /// The watch on Raft, and the reconciler's round. They are aborted when the actor stops.
+    tasks: JoinSet<()>,
 }
 
 impl Actor for RaftActor {
@@ -59,13 +66,14 @@ impl Actor for RaftActor {
         myself: ActorRef<RaftMessage>,
         raft: RaftHandle,
     ) -> Result<RaftActorState, ActorProcessingErr> {
-        let watcher = tokio::spawn(report_failure(raft.clone(), myself));
-        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, watcher })
+        let mut tasks = JoinSet::new();
+        tasks.spawn(report_failure(raft.clone(), myself));
+        Ok(RaftActorState { sequencer: Sequencer::new(raft.clone()), raft, tasks })
     }
 
     async fn handle(
         &self,
-        _myself: ActorRef<RaftMessage>,
+        myself: ActorRef<RaftMessage>,
         message: RaftMessage,
         state: &mut RaftActorState,
     ) -> Result<(), ActorProcessingErr> {
@@ -78,6 +86,17 @@ impl Actor for RaftActor {
                 state.sequencer.begin(*operation, reply);
                 Ok(())
             }
+            RaftMessage::Reconcile(mut reconciler) => {
+                while state.tasks.try_join_next().is_some() {}
+                state.tasks.spawn(async move {
+                    let next = match AssertUnwindSafe(reconciler.round()).catch_unwind().await {
+                        Ok(()) => RaftMessage::Reconcile(reconciler),
+                        Err(_) => RaftMessage::Failed("its reconciler panicked".to_owned()),
+                    };
+                    myself.cast(next).ok();
+                });
+                Ok(())
+            }
             RaftMessage::Failed(reason) => Err(format!("Raft stopped: {reason}").into()),
         }
     }
@@ -87,7 +106,7 @@ impl Actor for RaftActor {
         _myself: ActorRef<RaftMessage>,
         state: &mut RaftActorState,
     ) -> Result<(), ActorProcessingErr> {
-        state.watcher.abort();
+        state.tasks.abort_all();
         let bound = Duration::from_millis(limits::STOP_TIMEOUT_MS);
         if tokio::time::timeout(bound, state.raft.shutdown()).await.is_err() {
             tracing::warn!("Raft did not stop within {} ms", limits::STOP_TIMEOUT_MS);

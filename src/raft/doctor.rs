@@ -1,14 +1,19 @@
 //! Works out from the members' reports which failures the cluster survives, and what to change.
 //!
 //! `aspen doctor`, the console and the gauge all show the result of [`diagnose`]. It needs no leader, and calls no node.
-//! `topology` answers whether a quorum is left after a loss, and `findings` explains why not.
+//! `topology` answers whether a quorum is left after a loss, and `findings` explains why not. It adds the findings that
+//! members report, among them those of the leader's reconciler.
 
+mod advice;
+mod declarations;
 mod findings;
 mod topology;
 
 use std::collections::BTreeSet;
 
-use aspen_model::{ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView};
+use aspen_model::{
+    ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView, Severity,
+};
 
 pub use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
@@ -21,6 +26,22 @@ pub fn diagnose(
     answers: &[(NodeView, Option<ClockOffset>)],
 ) -> Diagnosis {
     let topology = Topology::new(own, members, joint_voters, answers);
+    let named = topology.named(own);
+    let own_report =
+        answers.iter().find(|(view, _)| view.node_id == own).and_then(|(view, _)| view.report.as_ref());
+    if let Some(findings) = own_report.and_then(|report| findings::of_outsider(&named, report)) {
+        return Diagnosis {
+            node_id: own,
+            is_available: false,
+            is_fault_tolerant: false,
+            summary: format!("node {named} takes no part in the cluster, so it cannot check the members"),
+            losses: Vec::new(),
+            findings,
+            members: Vec::new(),
+        };
+    }
+    let findings = findings::all(&named, &topology);
+    let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
     let is_available = topology.has_working_quorum() && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });
     let of_relays = topology.relays().into_iter().map(|url| Outage { node: None, relay: Some(url) });
@@ -35,14 +56,14 @@ pub fn diagnose(
     Diagnosis {
         node_id: own,
         is_available,
-        is_fault_tolerant: is_available && losses.iter().all(|loss| loss.is_survived),
-        summary: if is_available {
-            summary(&losses)
-        } else {
-            format!("the cluster is unavailable from node {own}")
+        is_fault_tolerant: is_available && critical.is_none() && losses.iter().all(|loss| loss.is_survived),
+        summary: match critical {
+            _ if !is_available => format!("the cluster is unavailable from node {named}"),
+            Some(finding) => format!("the cluster serves, but has the critical finding `{}`", finding.code),
+            None => summary(&topology, &losses),
         },
         losses,
-        findings: findings::all(own, &topology),
+        findings,
         members: topology.nodes.iter().map(|node| check(node, members)).collect(),
     }
 }
@@ -72,9 +93,10 @@ pub fn report_of(status: ClusterStatus) -> NodeReport {
     }
 }
 
-fn summary(losses: &[Loss]) -> String {
+fn summary(topology: &Topology<'_>, losses: &[Loss]) -> String {
     let name = |loss: &Loss| match loss.node_id {
-        Some(node_id) => format!("node {node_id}"),
+        Some(node_id) if topology.nodes.len() == 1 => format!("node {node_id}"),
+        Some(node_id) => format!("node {}", topology.named(node_id)),
         None => format!("the relay {}", loss.relay.as_deref().unwrap_or_default()),
     };
     let fatal: Vec<String> = losses.iter().filter(|loss| !loss.is_survived).map(name).collect();
@@ -89,6 +111,7 @@ fn check(node: &Node<'_>, members: &[Member]) -> MemberCheck {
     let paths = paths.filter(|path| members.iter().any(|member| member.node_id == path.node_id));
     MemberCheck {
         node_id: node.id(),
+        name: node.member.name.clone(),
         role: node.member.role,
         is_healthy: node.fault().is_none(),
         version: node.report.map(|report| report.version.clone()),

@@ -12,6 +12,7 @@ use aspen_store::types::{LogId, Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use crate::application::{ApplyCall, Decision};
 use crate::leader_read::{LeaderRead, LeaderReadReply};
 
 /// A request that only the leader can serve, or the one that it sends to its followers.
@@ -75,6 +76,10 @@ pub enum ForwardRequest {
         /// The learner.
         new: Peer,
     },
+    /// Decide on a machine's application.
+    Apply(Box<ApplyCall>),
+    /// Like `ChangeMembership`, from the leader's own reconciler. It bars no key.
+    Reconcile(MembershipChange),
 }
 
 impl ForwardRequest {
@@ -85,6 +90,8 @@ impl ForwardRequest {
             | Self::AddSuccessor { .. }
             | Self::ChangeMembership(_)
             | Self::IssueTicket { .. }
+            | Self::Apply(_)
+            | Self::Reconcile(_)
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
@@ -146,6 +153,8 @@ pub enum ForwardReply {
     Read(Box<LeaderReadReply>),
     /// How long leases have been idle.
     IdleLeases(IdleLeases),
+    /// The answer to an application.
+    Decided(Decision),
 }
 
 impl ForwardReply {
@@ -160,6 +169,7 @@ impl ForwardReply {
             ForwardRequest::LeaseTime(_) => matches!(self, Self::LeaseTime(_)),
             ForwardRequest::AddLearner(_)
             | ForwardRequest::AddSuccessor { .. }
+            | ForwardRequest::Reconcile(_)
             | ForwardRequest::ChangeMembership(_) => {
                 matches!(self, Self::Membership(_))
             }
@@ -168,6 +178,7 @@ impl ForwardReply {
                 matches!(self, Self::Noted)
             }
             ForwardRequest::IssueTicket { .. } => matches!(self, Self::TicketIssued { .. }),
+            ForwardRequest::Apply(_) => matches!(self, Self::Decided(_)),
             ForwardRequest::Join(_) => matches!(self, Self::Joined { .. }),
             ForwardRequest::TransferLeader(_) => matches!(self, Self::Leads { .. }),
             ForwardRequest::RevokeTicket { .. } => matches!(self, Self::TicketRevoked),

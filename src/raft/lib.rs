@@ -5,6 +5,7 @@
 
 #[cfg(not(madsim))]
 pub mod actor;
+pub mod application;
 pub mod backend;
 pub mod consensus;
 pub mod doctor;

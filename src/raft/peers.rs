@@ -30,6 +30,9 @@ pub trait Peers: Send + Sync + 'static {
     /// Lets a node in no more that was introduced, unless it is a member.
     fn forget(&self, peer: &Peer);
 
+    /// Forgets what the settings say about the ID and the key of a node that the cluster has admitted.
+    fn make_way_for(&self, _peer: &Peer) {}
+
     /// Says hello to a member, unless it has been met and stays within reach, and notes whether it lets this
     /// node in. Returns whether it does.
     async fn greet(&self, _node_id: NodeId) -> bool {

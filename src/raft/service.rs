@@ -16,6 +16,7 @@ pub mod audit;
 mod backup;
 mod coalesce;
 pub mod compactor;
+pub mod declarations;
 pub mod disk;
 mod distant_writes;
 pub mod forwarded;
@@ -29,6 +30,7 @@ pub mod lease_keeper;
 pub mod leases;
 pub mod membership;
 pub mod offload;
+pub mod own_findings;
 pub mod reconfiguration;
 pub mod replica;
 pub mod replicated_state;
@@ -157,6 +159,9 @@ impl Services {
             started_at: std::time::Instant::now(),
             recovered: AtomicBool::new(false),
             removed: AtomicBool::new(false),
+            is_told_removed: AtomicBool::new(false),
+            declarations: Default::default(),
+            findings: Default::default(),
             may_campaign: AtomicBool::new(true),
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));

@@ -8,6 +8,7 @@
 //! - At most `PEERS_MAX_COUNT` peers are kept.
 //! - The format's version stands here for the whole directory; a newer one is refused.
 
+mod assignment;
 pub mod rollback;
 pub mod roster;
 pub mod vouchers;
@@ -326,13 +327,8 @@ impl Metadata {
     /// The write failed.
     pub fn name(self, node_id: NodeId, cluster_id: ClusterId, members: &[Peer]) -> Result<(), MetadataError> {
         assert!(!self.is_named(), "an id is allotted to a directory that has none");
-        let pairs: Vec<(NodeId, &NodeInfo)> = members.iter().map(|peer| (peer.node_id, &peer.info)).collect();
-        self.change(|table| {
-            put(table, NODE_ID, &node_id)?;
-            put(table, CLUSTER_ID, &cluster_id)?;
-            put(table, PEERS, &pairs)?;
-            put(table, CAME_IN, &true)
-        })
+        let (incarnation, roster) = (self.incarnation(), self.roster());
+        self.assign((node_id, incarnation), cluster_id, members, &roster)
     }
 
     /// Gives a directory without an ID that of an initial member. The metadata must then be opened again.

@@ -9,6 +9,7 @@ pub mod error;
 pub(crate) mod head;
 pub(crate) mod leases;
 pub mod listing;
+pub mod machine;
 pub(crate) mod read;
 pub(crate) mod sessions;
 pub(crate) mod table;

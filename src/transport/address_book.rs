@@ -52,6 +52,8 @@ struct State {
     declared: BTreeMap<NodeId, NodeInfo>,
     /// The declared keys that the settings name.
     configured: BTreeSet<PublicKey>,
+    /// The keys that the settings declare as members. They may apply for an ID, whichever one their entries have.
+    listed: BTreeSet<PublicKey>,
     /// As the own log tells.
     members: Members,
     /// As a member told, if that is newer.
@@ -496,7 +498,10 @@ impl State {
     fn undeclare(&mut self, removed: &[PublicKey]) {
         self.declared.retain(|node_id, info| {
             let is_removed = removed.contains(&info.public_key);
-            if is_removed && self.configured.contains(&info.public_key) {
+            if is_removed
+                && self.configured.contains(&info.public_key)
+                && !self.listed.contains(&info.public_key)
+            {
                 let why = DeclareError::Removed(*node_id, info.public_key);
                 tracing::warn!(peer = %node_id, "a peer is no longer admitted: {why}");
             }

@@ -32,6 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::tunnel::{self, ClientTicket, Report};
+use crate::bootstrap::apply;
 use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
 use crate::discovery::vouchers::VOUCHERS_MAX_BYTES;
@@ -200,6 +201,9 @@ pub fn wire_join(input: &[u8]) -> bool {
         3 => further(&mut recv, by_name::NAME_ANSWER_MAX_BYTES, drop::<Proved<Answer>>),
         // The caller's side of `aspen/voucher/1`.
         4 => further(&mut recv, VOUCHERS_MAX_BYTES, drop::<Vec<Voucher>>),
+        // The two sides of `aspen/apply/1`.
+        5 => further(&mut recv, JOIN_REQUEST_MAX_BYTES, drop::<apply::Ask>),
+        6 => further(&mut recv, apply::ANSWER_MAX_BYTES, drop::<apply::Answer>),
         _ => false,
     }
 }

@@ -39,7 +39,7 @@ const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
 /// This machine was set back while the process ran, so that the node cannot go on with the others.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this machine was rolled back to a snapshot, memory included: node {by} has seen log entries from this process that it no longer has. The writes that node {node_id} acknowledged since are lost on this machine. Remove it on another member (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+    "this machine was rolled back to a snapshot, memory included: node {by} has seen log entries from this process that it no longer has. The writes that node {node_id} acknowledged since are lost on this machine. Start it again: it then asks its cluster for a new ID"
 )]
 pub struct SetBack {
     /// This node.

@@ -20,12 +20,14 @@ use futures::future::BoxFuture;
 use iroh::endpoint::ServerConfig;
 use iroh::endpoint::{ConnectingError, Connection, Incoming, IncomingAddr, VarInt};
 use irpc::WithChannels;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::rpc::{RpcServer, log_panic};
 use self::screening::Screening;
 use crate::WIRE_CONNECT_TIMEOUT_MS;
+use crate::bootstrap::apply;
 use crate::bootstrap::by_name::server::{self as by_name, NameServer};
 use crate::bootstrap::join::JoinServer;
 use crate::bootstrap::static_cluster::StaticBootstrap;
@@ -45,7 +47,7 @@ use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
 use crate::wire::messages::{
-    ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, HelloMessage, REFUSED, Refusal, protocol_of,
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, HelloMessage, REFUSED, Refusal, protocol_of,
 };
 
 /// Why the transport stopped serving.
@@ -70,7 +72,7 @@ pub struct Server {
     /// The log lines about callers whose hello was refused. Unknown callers share one.
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
-    names: Option<NameServer>,
+    names: watch::Receiver<Option<Arc<NameServer>>>,
     tunnels: TunnelServer,
     rpc: RpcServer,
 }
@@ -90,16 +92,16 @@ impl Server {
             unknown: Arc::new(unknown),
             refused: Mutex::default(),
             joins: JoinServer::new(endpoint),
-            names: None,
+            names: watch::channel(None).1,
             tunnels: TunnelServer { dialer: dialer.clone() },
             rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, rollback },
             dialer,
         }
     }
 
-    /// Also answers nodes that prove the cluster secret, if this node has one.
+    /// Also answers nodes that prove the cluster secret, while this node has one.
     #[must_use]
-    pub fn with_names(self, names: Option<NameServer>) -> Self {
+    pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
         Self { names, ..self }
     }
 
@@ -153,6 +155,12 @@ impl Server {
         if protocol_of(&connection) == ALPN_NAME {
             return self.serve_by_name(&connection, source, held).await;
         }
+        if protocol_of(&connection) == ALPN_APPLY {
+            return match apply::serve(&self.dialer.endpoint, handlers, &connection).await {
+                true => self.gate.note_admitted(source),
+                false => self.gate.note_stranger(source, Instant::now()),
+            };
+        }
         if protocol_of(&connection) == ALPN_VOUCHER {
             vouchers::serve(&self.dialer.endpoint, &connection).await;
             return match self.dialer.book().admitted(&public_key(&connection.remote_id())) {
@@ -177,7 +185,8 @@ impl Server {
 
     /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.
     async fn serve_by_name(&self, connection: &Connection, source: Source, held: Place) {
-        match &self.names {
+        let names = self.names.borrow().clone();
+        match names {
             Some(names) if names.serve(connection, held).await => return self.gate.note_admitted(source),
             Some(_) => {}
             None => by_name::refuse(connection),
@@ -255,7 +264,8 @@ impl Server {
                 return accepting.await.map(Some);
             }
             let connection = accepting.into_0rtt();
-            match self.screening.passes(&connection, self.names.as_ref()).await {
+            let names = self.names.borrow().clone();
+            match self.screening.passes(&connection, names.as_deref()).await {
                 true => connection.handshake_completed().await.map(Some),
                 // Without its key, the handshake has failed.
                 false if connection.peer_identity().is_none() => {

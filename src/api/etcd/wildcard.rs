@@ -73,6 +73,7 @@ mod tests {
             matched_index: None,
             last_heard_ms: None,
             supports_version: None,
+            name: None,
         }
     }
 

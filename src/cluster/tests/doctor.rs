@@ -1,6 +1,9 @@
 use std::collections::BTreeSet;
 
-use aspen_model::{Diagnosis, DiskState, Member, NodeId, NodeState, NodeView, PathType, Role};
+use aspen_model::{
+    Declaration, Diagnosis, DiskState, Finding, Listed, Member, NodeId, NodeState, NodeView, PathType,
+    PublicKey, Role, Severity,
+};
 use aspen_raft::doctor::{ClockOffset, diagnose};
 
 use crate::test_reports::{healthy, report, vitals};
@@ -20,7 +23,7 @@ impl Cluster {
         let member = |id: u8| Member {
             node_id: NodeId(id.into()),
             role: if id <= voters { Role::Follower } else { Role::Learner },
-            public_key: None,
+            public_key: Some(PublicKey([id; 32])),
             addresses: vec![([192, 0, 2, id], 4601).into()],
             relay_url: None,
             http_addr: None,
@@ -28,6 +31,7 @@ impl Cluster {
             matched_index: None,
             last_heard_ms: None,
             supports_version: None,
+            name: None,
         };
         let count = voters + learners;
         Self {
@@ -55,6 +59,27 @@ impl Cluster {
     fn serving(mut self, id: usize, addr: &str) -> Self {
         vitals(self.view(id)).serve_relay = Some(addr.to_owned());
         self
+    }
+
+    /// Gives each node a list of the keys of these nodes.
+    fn listing(mut self, lists: &[&[u8]]) -> Self {
+        let listed = |id: &u8| Listed { public_key: Some(PublicKey([*id; 32])), ..Listed::default() };
+        for (view, list) in self.views.iter_mut().zip(lists) {
+            let list = Some(list.iter().map(listed).collect());
+            vitals(view).declaration = Some(Declaration { list, ..Declaration::default() });
+        }
+        self
+    }
+
+    fn reporting(mut self, id: usize, severity: Severity, code: &str, message: &str) -> Self {
+        vitals(self.view(id)).findings.push(Finding::new(severity, code, message, "act"));
+        self
+    }
+
+    #[track_caller]
+    fn advises(&self, code: &str, part: &str) {
+        let findings = self.diagnose().findings;
+        assert!(findings.iter().any(|it| it.code == code && it.action.contains(part)), "{findings:#?}");
     }
 
     fn diagnose(&self) -> Diagnosis {
@@ -234,4 +259,75 @@ fn releases_that_report_the_same_version_are_told_apart() {
     let versions = "0.1.1 on 3; 0.1.2 on 2; 0.1.3 on 1";
     assert!(findings.iter().any(|finding| finding.message.ends_with(versions)), "{findings:?}");
     assert_eq!((members[1].release(), members[2].release()), (Some("0.1.2"), Some("0.1.1")));
+}
+
+#[test]
+fn a_critical_finding_of_members_is_shown_once_and_the_cluster_is_not_called_fine() {
+    let differs = |cluster: Cluster, id| cluster.reporting(id, Severity::Critical, "hashes_differ", "node 3");
+    let diagnosis = [2, 3].into_iter().fold(Cluster::new(3, 0), differs).diagnose();
+    assert_eq!(
+        (diagnosis.is_available, diagnosis.is_fault_tolerant, diagnosis.findings.len()),
+        (true, false, 1)
+    );
+    assert_eq!(diagnosis.summary, "the cluster serves, but has the critical finding `hashes_differ`");
+}
+
+#[test]
+fn lists_and_secrets_are_compared_between_the_members_that_have_them() {
+    Cluster::new(3, 1).listing(&[&[2, 3], &[3, 2, 1], &[1, 2]]).expect(&[], &[]);
+    let mut cluster = Cluster::new(3, 0).listing(&[&[2, 3], &[1, 3], &[1, 2, 4]]);
+    cluster.members[2].name = Some("oslo".to_owned());
+    cluster.expect(&[], &["lists_differ"]);
+    assert!(
+        cluster.diagnose().findings[0]
+            .message
+            .ends_with(": the key 0404040404 is listed on 3 (oslo), but not on 1, 2")
+    );
+
+    let mut cluster = Cluster::new(3, 0);
+    for (id, check, codes) in [(1, 7, &[][..]), (2, 7, &[]), (3, 8, &["secrets_differ"])] {
+        vitals(cluster.view(id)).declaration =
+            Some(Declaration { secret_check: Some(check), ..Declaration::default() });
+        cluster.expect(&[], codes);
+    }
+}
+
+#[test]
+fn advice_fits_the_way_of_forming_and_yields_to_the_reconciler() {
+    Cluster::new(2, 0).advises("too_few_voters", "ticket new");
+    Cluster::new(2, 1).listing(&[&[2]]).advises("too_few_voters", "add a machine to `peers`");
+    let growing = Cluster::new(2, 1).reporting(1, Severity::Note, "membership_changes", "node 3 gets a vote");
+    growing.advises("too_few_voters", "by itself");
+
+    let down = |reason: &str| {
+        let mut cluster = Cluster::new(3, 0);
+        cluster.view(3).report = None;
+        cluster.view(3).reason = Some(reason.to_owned());
+        cluster
+    };
+    down("timeout").advises("member_down", "member remove 3");
+    down("error 120: peer doesn't support any known protocol").advises("member_down", "a new ID");
+    for (code, message, part) in [
+        ("membership_waits", "node 31 waits", "in its place in `peers`"),
+        ("membership_waits", "node 3 waits", "the leader's finding"),
+        ("member_not_declared", "node 3 is a member", "member remove 3"),
+    ] {
+        down("timeout")
+            .listing(&[&[2, 3]])
+            .reporting(1, Severity::Note, code, message)
+            .advises("member_down", part);
+    }
+}
+
+#[test]
+fn a_node_outside_the_cluster_names_that_cause_and_blames_no_member() {
+    let waiting = |id| Cluster::new(3, 0).reporting(id, Severity::Critical, "waits_to_join", "it waits");
+    waiting(3).expect(&["1", "2"], &["member_not_serving"]);
+    let mut removed = Cluster::new(3, 0);
+    report(removed.view(1)).state = NodeState::Removed;
+    for (mut cluster, code) in [(waiting(1), "waits_to_join"), (removed, "node_removed")] {
+        cluster.views.truncate(1);
+        cluster.expect(&[], &[code]);
+        assert!(!cluster.diagnose().is_available);
+    }
 }

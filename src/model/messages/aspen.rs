@@ -519,7 +519,7 @@ impl ::prost::Name for RevisionRaise {
 /// Decides which nodes may join, and which are to leave. Only the leader makes these requests; no client can.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Admission {
-    #[prost(oneof = "admission::Op", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "admission::Op", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub op: ::core::option::Option<admission::Op>,
 }
 /// Nested message and enum types in `Admission`.
@@ -538,6 +538,10 @@ pub mod admission {
         RaiseVersion(super::VersionRaise),
         #[prost(message, tag = "6")]
         ChangeDeparture(super::DepartureChange),
+        #[prost(message, tag = "7")]
+        RecordMachines(super::MachineRecords),
+        #[prost(message, tag = "8")]
+        RedeemListed(super::ListedRedemption),
     }
 }
 impl ::prost::Name for Admission {
@@ -692,6 +696,70 @@ impl ::prost::Name for DepartureChange {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/aspen.DepartureChange".into()
+    }
+}
+/// Overwrites what the cluster knows about the machines of members. It has no effect on a key that is not a member's.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MachineRecords {
+    #[prost(message, repeated, tag = "1")]
+    pub machines: ::prost::alloc::vec::Vec<MachineRecord>,
+}
+impl ::prost::Name for MachineRecords {
+    const NAME: &'static str = "MachineRecords";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.MachineRecords".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.MachineRecords".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MachineRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub public_key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The host or the key by which lists have declared it.
+    #[prost(string, optional, tag = "4")]
+    pub entry: ::core::option::Option<::prost::alloc::string::String>,
+    /// The leader removes this node ID by itself, so the key is not barred.
+    #[prost(bool, tag = "5")]
+    pub is_released: bool,
+    /// Present if the machine has asked for that, to return under a new ID. True if it is to vote then.
+    #[prost(bool, optional, tag = "6")]
+    pub returns_to_vote: ::core::option::Option<bool>,
+    #[prost(uint64, repeated, tag = "7")]
+    pub healed_at_ms: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for MachineRecord {
+    const NAME: &'static str = "MachineRecord";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.MachineRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.MachineRecord".into()
+    }
+}
+/// Redeems a ticket under the node ID that the members' lists have for the key, unless another node has that ID.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedRedemption {
+    #[prost(message, optional, tag = "1")]
+    pub redemption: ::core::option::Option<TicketRedemption>,
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+}
+impl ::prost::Name for ListedRedemption {
+    const NAME: &'static str = "ListedRedemption";
+    const PACKAGE: &'static str = "aspen";
+    fn full_name() -> ::prost::alloc::string::String {
+        "aspen.ListedRedemption".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/aspen.ListedRedemption".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

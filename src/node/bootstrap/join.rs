@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::identity::Identity;
 
 /// Time for a new node to be admitted. After it the process ends with the reason.
-const JOIN_TIMEOUT_MS: u64 = 60_000;
+pub(crate) const JOIN_TIMEOUT_MS: u64 = 60_000;
 
 /// Pause before a new node asks again.
 const JOIN_RETRY_INTERVAL_MS: u64 = 500;
@@ -76,28 +76,28 @@ pub enum ComeInError {
         /// Whose it is.
         node_id: NodeId,
     },
-    /// The id could not be written down, or is another one than is configured.
+    /// The id could not be written down.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// The empty log could not be made.
     #[error(transparent)]
     Log(#[from] OpenLogError),
-    /// The node was told to stop.
-    #[error("the node was stopped before it joined the cluster")]
-    Stopped,
 }
 
 /// A ticket that has been read, and what it is to be used for.
 #[derive(Clone, Debug)]
 pub(crate) struct ComeIn {
-    ticket: JoinTicket,
+    pub(crate) ticket: JoinTicket,
     wants_vote: bool,
 }
 
 impl ComeIn {
     pub(crate) fn new(ticket: &str, config: &Config) -> Result<Self, ComeInError> {
-        let ticket: JoinTicket = ticket.parse()?;
-        Ok(Self { ticket, wants_vote: !config.learner })
+        Ok(Self::with(ticket.parse()?, config))
+    }
+
+    pub(crate) fn with(ticket: JoinTicket, config: &Config) -> Self {
+        Self { ticket, wants_vote: !config.learner }
     }
 
     /// The ticket's cluster.
@@ -131,7 +131,6 @@ impl ComeIn {
     /// is asked for one.
     pub(crate) async fn settle(
         &self,
-        config: &Config,
         disk: Arc<dyn Disk>,
         data_dir: &std::path::Path,
         identity: &Identity,
@@ -144,9 +143,6 @@ impl ComeIn {
         }
         tracing::info!(cluster_id = %given, "joining cluster {given} with a ticket");
         let Welcomed { node_id, members } = self.redeem(identity, reach, metadata.incarnation()).await?;
-        if let Some(wanted) = config.node_id.filter(|wanted| *wanted != node_id) {
-            return Err(MetadataError::OtherNode { stored: node_id, given: wanted }.into());
-        }
         // First, an empty log: once the directory belongs to a cluster, one that is missing was lost.
         let log = data_dir.join(LOG_DIR);
         drop(DiskLog::open_on(disk, &log, Arc::default())?);
@@ -180,43 +176,40 @@ impl ComeIn {
         }
     }
 
-    /// Asks to be made a member until this node is one. A refusal is said and asked again: the node has its
-    /// id, and whoever runs the cluster may yet let it in.
+    /// Asks once to be made a member, unless this node has been one.
     pub(crate) async fn become_member(
-        self,
-        dialer: Dialer,
-        raft: RaftHandle,
-        reader: StateReader,
-        metadata: Metadata,
-    ) {
-        let mut said = String::new();
-        while !has_joined(&raft, &reader, &metadata) {
-            let mut members: Vec<Peer> = dialer.book().all();
-            let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
-            let named = self.ticket.members.iter().filter(|peer| !known.contains(&peer.info.public_key));
-            members.extend(named.cloned());
-            match aspen_transport::bootstrap::join::ask_to_join(
-                &dialer.endpoint,
-                &members,
-                self.request(metadata.incarnation()),
-            )
-            .await
-            {
-                Ok(_) => return,
-                Err(source) => say_once(&mut said, &source),
-            }
-            tokio::time::sleep(Duration::from_millis(JOIN_RETRY_INTERVAL_MS)).await;
+        &self,
+        dialer: &Dialer,
+        raft: &RaftHandle,
+        reader: &StateReader,
+        metadata: &Metadata,
+    ) -> Result<(), JoinError> {
+        if has_joined(raft, reader, metadata) {
+            return Ok(());
         }
+        // The ticket begins with the member that has answered last.
+        let mut members: Vec<Peer> = dialer.book().all();
+        let known: Vec<PublicKey> = members.iter().map(|peer| peer.info.public_key).collect();
+        members.extend(
+            self.ticket.members.iter().filter(|peer| !known.contains(&peer.info.public_key)).cloned(),
+        );
+        let rank = |peer: &Peer| {
+            self.ticket.members.iter().position(|it| it.info.public_key == peer.info.public_key)
+        };
+        members.sort_by_key(|peer| rank(peer).unwrap_or(usize::MAX));
+        join::ask_to_join(&dialer.endpoint, &members, self.request(metadata.incarnation())).await.map(drop)
     }
 }
 
 /// Whether a committed entry has added this node. Having a log is not enough: a new leader may discard that entry.
 fn has_joined(raft: &RaftHandle, reader: &StateReader, metadata: &Metadata) -> bool {
     observe::look(raft, |metrics| metrics.committed_membership_config.get_node(&metrics.id).is_some())
-        || reader.former_members().is_ok_and(|former| former.contains(&metadata.public_key()))
+        || reader
+            .former_ids()
+            .is_ok_and(|former| former.get(&metadata.public_key()) == Some(&metadata.node_id()))
 }
 
-fn say_once(said: &mut String, error: &JoinError) {
+pub(crate) fn say_once(said: &mut String, error: &JoinError) {
     let reason = error.to_string();
     if *said != reason {
         tracing::warn!("not admitted to the cluster yet: {reason}");

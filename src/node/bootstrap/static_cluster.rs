@@ -16,7 +16,9 @@ use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
+use aspen_raft::service::replica::Replica;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
@@ -35,6 +37,7 @@ pub(crate) struct StaticStart {
     pub cluster: Arc<RaftCluster>,
     pub founders: Founders,
     pub progress: BootstrapStatus,
+    pub replica: Arc<Replica>,
 }
 
 type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
@@ -52,6 +55,11 @@ impl StaticStart {
     /// Runs until this node belongs to a cluster.
     pub async fn run(self) {
         while !observe::look(&self.raft, observe::is_initialized) {
+            // It has found a cluster, which would count these calls as a stranger's.
+            if self.replica.findings.first_of(WAITS_TO_JOIN).is_some() {
+                tokio::time::sleep(Duration::from_millis(FOUNDING_INTERVAL_MS)).await;
+                continue;
+            }
             let (verdict, incarnations) = self.look().await;
             let waits_for = match verdict {
                 Verdict::Wait(reason) => reason,
@@ -142,7 +150,7 @@ fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdic
                 let cluster =
                     theirs.cluster_id.map_or_else(|| "a cluster".to_owned(), |id| format!("cluster {id}"));
                 return Verdict::Wait(format!(
-                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. This node is new or has lost its data directory: run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
+                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. It asks that cluster for an ID. If it runs in memory, or the members run an older release, run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
                 ));
             }
             Some(others) if others != founders => {

@@ -29,8 +29,8 @@ override the file, and the file overrides the environment. Raft timings, storage
 retention and Hiqlite's settings have few flags: set them in a table of the file, or in a variable such as
 ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes every setting.
 
-SIGHUP reloads the log filter, leader priority, peers, client keys, token and TLS files, and logs which other
-changes need a restart. SIGTERM and SIGINT stop the node gracefully.
+SIGHUP reloads the log filter, leader priority, name, healing, lists of members, cluster secret, client keys, token
+and TLS files, and logs which other changes need a restart. SIGTERM and SIGINT stop the node gracefully.
 
 Exit codes:
   0  the node stopped on request

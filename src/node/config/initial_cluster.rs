@@ -88,7 +88,6 @@ fn check_names(config: &Config) -> Result<(), String> {
         return Err(format!("it lists {} twice", pair[0]));
     }
     match names.len() {
-        1 => Err("it lists one node: list all nodes, or leave it out for a cluster of one".to_owned()),
         count if count > INITIAL_CLUSTER_MAX_COUNT => Err(format!("it lists {count} nodes")),
         _ => Ok(()),
     }

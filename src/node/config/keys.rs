@@ -28,11 +28,19 @@ pub const KEYS: &[Key] = &[
     // The cluster assigns IDs above the highest that it has seen, and must never run out of them.
     Key::new("node_id", Kind::Number(1..=u32::MAX as u64), Default::Unset { example: "1" })
         .allows("a whole number from {min} to {max}")
-        .description("The ID of this node in its cluster. It is fixed once the data directory exists. If it \
-            is not set, the node uses the stored ID, the ID that the cluster assigns when the node joins \
-            with a ticket, the ID that `peers` lists for its key, or 1.")
+        .description("The ID of this node in its cluster. An ID that the cluster assigns, when the node joins \
+            or heals, takes precedence. If it is not set, the node uses the stored ID, the ID that `peers` \
+            lists for its key, or 1.")
         .flag("--node-id N", "Node ID, 1 or greater. It is fixed once the data directory exists [default: \
             the stored ID, or 1]"),
+    Key::new("name", Kind::Text, Default::Unset { example: r#""berlin""# })
+        .allows("a word of up to 253 bytes that is not a number, without spaces or commas")
+        .description("The name of this machine, which stays when its node ID changes. If it is not set, the \
+            node uses the name of its entry in `peers` or `initial_cluster`, or else the host name. A UDP \
+            port other than 4601 is appended to a host name.")
+        .flag("--name NAME", "Name of this machine, which commands accept in place of its node ID [default: \
+            its declared name, or the host name]")
+        .reloadable(),
     Key::new("data_dir", Kind::Text, Default::Text("./aspen-data"))
         .allows("the path of a directory")
         .description("The directory for the node's log, state, snapshots and identity. If it is missing, \
@@ -130,7 +138,7 @@ pub const KEYS: &[Key] = &[
             systemd credential iroh-secret-key, or a generated key in the data directory]"),
     Key::new("peers", Kind::List, Default::EmptyList)
         .allows("tickets of other nodes, from the file `endpoint` in their data directories; in a \
-            configuration file, also tables of node_id, public_key (64 hex digits), addresses (such as \
+            configuration file, also tables of name, node_id, public_key (64 hex digits), addresses (such as \
             [\"10.0.0.1:4601\", \"berlin.example.com:4601\"]) and relay_url")
         .description("Other nodes that this node accepts connections from and knows how to reach. A table \
             describes a node that has not run yet, and may omit `addresses` or `relay_url`: `{ node_id = 2, \
@@ -158,19 +166,21 @@ pub const KEYS: &[Key] = &[
             it has peers, a join ticket or `initial_cluster`. With `manual`, it creates none: it waits for \
             `aspen init` or for a leader to add it, or joins the cluster at `initial_cluster`. With \
             `static`, it forms a cluster with its `peers`, each of which must also use `static` and list \
-            all the others.")
+            all the others, and the membership follows later changes of that list.")
         .flag("--bootstrap auto|manual|static", "How a new node gets its cluster: auto creates one unless \
             the node has peers, a join ticket or --initial-cluster; manual waits for `aspen init`; static \
-            forms one with its peers, which must all list each other [default: {default}]"),
+            forms one with its peers, which must all list each other [default: {default}]")
+        .reloadable(),
     Key::new("initial_cluster", Kind::List, Default::EmptyList)
-        .allows("2 to 15 host names or IP addresses, each with an optional UDP port, such as \
+        .allows("1 to 15 host names or IP addresses, each with an optional UDP port, such as \
             berlin,paris,rome:4601")
         .description("The hosts of all nodes, this one included. The default port is that of `iroh_addr`. \
-            New nodes with the same list and the same cluster secret form one cluster. A node that lost its \
-            data directory joins again as a new member, and replaces the old one.")
+            New nodes with the same list and the same cluster secret form one cluster, and the membership \
+            follows later changes of the list.")
         .flag("--initial-cluster HOST[:PORT],...", "Comma-separated hosts of all nodes, this one included. \
             Nodes with the same list and secret form one cluster, and a node that lost its data joins it \
-            again"),
+            again")
+        .reloadable(),
     Key::new("cluster_secret_file", Kind::Text,
             Default::Unset { example: r#""/run/secrets/aspen-cluster-secret""# })
         .allows("the path of a file with mode 0600 that holds 32 or more random ASCII characters, together \
@@ -178,7 +188,8 @@ pub const KEYS: &[Key] = &[
         .description("The file with the secret that the nodes of `initial_cluster` share. Anyone who has it \
             can become a member. If it is not set, the node uses the systemd credential `cluster-secret`.")
         .flag("--cluster-secret-file FILE", "File with the secret that the nodes of --initial-cluster \
-            share, with mode 0600 [default: the systemd credential cluster-secret]"),
+            share, with mode 0600 [default: the systemd credential cluster-secret]")
+        .reloadable(),
     Key::new("join_ticket_file", Kind::Text,
             Default::Unset { example: r#""/run/secrets/aspen-join-ticket""# })
         .allows("the path of a file with mode 0600 that holds a ticket from `aspen ticket new`")
@@ -193,6 +204,21 @@ pub const KEYS: &[Key] = &[
             it. Otherwise it becomes a voter once it has caught up.")
         .flag("--learner", "Stay a learner after joining with a ticket, until an operator promotes this \
             node"),
+    Key::new("healing", Kind::Text, Default::Text("on"))
+        .allows("on or off")
+        .description("Whether a node repairs a corrupt state, and replaces itself after it has lost its data. \
+            While it is `off` on a running voter, no member replaces itself. Lists still add and remove members.")
+        .flag("--healing on|off", "Whether a wiped, corrupt or rolled-back node returns by itself [default: \
+            {default}]")
+        .reloadable(),
+    // With more, the longest pause would outlast the hour in which healings count.
+    Key::new("healing_backoff_s", Kind::Number(0..=200), Default::Number(30))
+        .allows("{min} to {max} seconds")
+        .description("The pause before a machine replaces itself for the fourth time within an hour. It \
+            doubles for each of the next four times. The highest value among the voters counts.")
+        .flag("--healing-backoff-s N", "Seconds before a machine heals for the fourth time within an hour \
+            [default: {default}]")
+        .reloadable(),
     // Only the order of priorities matters, so this leaves ample gaps.
     Key::new("leader_priority", Kind::Number(0..=1_000),
             Default::Number(aspen_model::LEADER_PRIORITY_DEFAULT as u64))

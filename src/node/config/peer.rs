@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_transport::address_book::host_names::{HostName, ParseHostNameError};
+use aspen_transport::ticket::node::{NodeTicket, ParseTicketError};
 use aspen_transport::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use serde::{Deserialize, Deserializer};
 
@@ -17,16 +18,32 @@ use super::text_or::TextOr;
 pub enum PeerSetting {
     /// Its ticket, checked by whoever loaded the settings.
     Ticket(String),
-    /// What a ticket would say, and the node's host names.
-    Node(Peer, Vec<HostName>),
+    /// What a ticket would say, the node's host names, and its machine's name.
+    Node(Peer, Vec<HostName>, Option<String>),
 }
 
 impl PeerSetting {
+    /// The node that it names.
+    pub(super) fn peer(&self) -> Result<Peer, ParseTicketError> {
+        match self {
+            Self::Ticket(ticket) => Ok(ticket.parse::<NodeTicket>()?.into()),
+            Self::Node(peer, ..) => Ok(peer.clone()),
+        }
+    }
+
     /// The host names among its addresses.
     pub fn host_names(&self) -> &[HostName] {
         match self {
             Self::Ticket(_) => &[],
-            Self::Node(_, names) => names,
+            Self::Node(_, names, _) => names,
+        }
+    }
+
+    /// The declared name of its machine.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Ticket(_) => None,
+            Self::Node(.., name) => name.as_deref(),
         }
     }
 }
@@ -34,6 +51,8 @@ impl PeerSetting {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
+    #[serde(default)]
+    name: Option<String>,
     node_id: NodeId,
     public_key: PublicKey,
     #[serde(default)]
@@ -46,7 +65,7 @@ impl TryFrom<Table> for PeerSetting {
     type Error = ParseHostNameError;
 
     fn try_from(table: Table) -> Result<Self, Self::Error> {
-        let Table { node_id, public_key, addresses: given, relay_url } = table;
+        let Table { name, node_id, public_key, addresses: given, relay_url } = table;
         let (mut addresses, mut names) = (Vec::new(), Vec::new());
         for address in given {
             match address.parse::<SocketAddr>() {
@@ -58,13 +77,13 @@ impl TryFrom<Table> for PeerSetting {
         names.truncate(PEER_ADDRESSES_MAX_COUNT);
         // The node tells its HTTP address itself, when it is met.
         let info = NodeInfo { public_key, addresses, relay_url, http_addr: None };
-        Ok(Self::Node(Peer { node_id, info }, names))
+        Ok(Self::Node(Peer { node_id, info }, names, name))
     }
 }
 
 impl<'de> Deserialize<'de> for PeerSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let expected = "a ticket, or a table of node_id, public_key, addresses and relay_url";
+        let expected = "a ticket, or a table of name, node_id, public_key, addresses and relay_url";
         Ok(match TextOr::<Table>::deserialize(deserializer, expected)? {
             TextOr::Text(ticket) => Self::Ticket(ticket),
             TextOr::Table(table) => table.try_into().map_err(serde::de::Error::custom)?,

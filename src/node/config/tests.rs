@@ -180,7 +180,8 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
         relay_url: None,
         http_addr: None,
     };
-    let node = PeerSetting::Node(Peer { node_id: NodeId(3), info }, vec!["node3:4601".parse().unwrap()]);
+    let node =
+        PeerSetting::Node(Peer { node_id: NodeId(3), info }, vec!["node3:4601".parse().unwrap()], None);
     assert_eq!(loaded.config.peers, [PeerSetting::Ticket("ticket2".to_owned()), node]);
     let rendered: &'static str = loaded.render().leak();
     assert_eq!(Given::file(rendered).config().peers, loaded.config.peers, "{rendered}");
@@ -199,7 +200,7 @@ fn a_peer_in_a_file_may_be_what_its_ticket_would_say() {
 
     let many: String = (1..=300).map(|port| format!("'10.0.0.1:{port}', 'node3:{port}', ")).collect();
     let config = peers(format!("{{ {entry}, addresses = [{many}] }}")).config();
-    let [PeerSetting::Node(peer, names)] = &config.peers[..] else { panic!("{config:?}") };
+    let [PeerSetting::Node(peer, names, _)] = &config.peers[..] else { panic!("{config:?}") };
     assert!(peer.info.addresses.iter().map(SocketAddr::port).eq(1..=16));
     assert_eq!(names.len(), 16);
     peers(format!("{{ {entry}, addresses = [{many} 'node3'] }}")).refused(&["'node3' is not an IP address"]);
@@ -577,7 +578,7 @@ fn the_printed_configuration_means_the_same_when_it_is_read() {
 fn what_the_nixos_module_writes_is_accepted() {
     let config = Given::file(include_str!("../../../tests/fixtures/nixos-settings.toml")).config();
     assert!(
-        matches!(config.peers.as_slice(), [PeerSetting::Node(peer, _)] if peer.info.addresses.len() == 2)
+        matches!(config.peers.as_slice(), [PeerSetting::Node(peer, ..)] if peer.info.addresses.len() == 2)
     );
 }
 

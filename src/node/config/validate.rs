@@ -121,11 +121,27 @@ fn check_text(loaded: &Loaded, validate_peer: fn(&str) -> Result<(), String>) ->
             PeerSetting::Ticket(ticket) => validate_peer(ticket).map_err(|reason| {
                 format!("{} is not a valid ticket: {reason}", print::short(&Value::from(ticket.as_str())))
             }),
-            PeerSetting::Node(peer, _) => check_peer(peer),
+            PeerSetting::Node(peer, _, name) => check_peer(peer).and(check_name(name.as_deref())),
         };
         checked.map_err(|reason| loaded.refused("peers", reason))?;
     }
+    check_name(config.name.as_deref()).map_err(|reason| loaded.refused("name", reason))?;
     check_clients(config).map_err(|reason| loaded.refused("client_keys", reason))
+}
+
+/// A name stands in tables and logs, and in commands where a number is a node ID.
+fn check_name(name: Option<&str>) -> Result<(), String> {
+    /// That of a name in DNS.
+    const NAME_MAX_BYTES: usize = 253;
+    let Some(name) = name else { return Ok(()) };
+    let has_separator = name.contains(|c: char| c.is_whitespace() || c.is_control() || c == ',');
+    if has_separator || name.len() > NAME_MAX_BYTES || name.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(format!(
+            "the name {} must be one word of up to {NAME_MAX_BYTES} bytes, without a comma, and not a number",
+            print::short(&Value::from(name))
+        ));
+    }
+    Ok(())
 }
 
 fn check_clients(config: &Config) -> Result<(), String> {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use aspen_cluster::agent::Agent;
+use aspen_cluster::agents::Agents;
 use aspen_cluster::control_plane::ActorCluster;
-use aspen_raft::actor::RaftActor;
+use aspen_raft::actor::{RaftActor, RaftMessage};
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
+use aspen_raft::service::membership::reconciler::{Reconciler, count_step};
 use aspen_raft::service::{ServiceParts, Services};
 use aspen_transport::discovery::peers::KnownPeers;
 use aspen_transport::raft::forward::Forwarding;
@@ -24,6 +26,7 @@ pub(crate) struct StartedServices {
     pub services: Services,
     pub cluster: Arc<RaftCluster>,
     pub actors: ActorCluster,
+    pub agents: Arc<Agents>,
     /// What the node waits for, unless it may start a cluster by itself.
     pub progress: Option<BootstrapStatus>,
 }
@@ -43,7 +46,7 @@ pub(crate) async fn start(
 
     let services = Services::start(ServiceParts {
         raft: raft.clone(),
-        operations: RaftActor::operations(actor),
+        operations: RaftActor::operations(actor.clone()),
         reader: reader.clone(),
         timings,
         forwarder: Arc::new(Forwarding::new(dialer.clone())),
@@ -54,6 +57,11 @@ pub(crate) async fn start(
         disk: disk.clone(),
         limits: resources.config.kv.limits(),
     });
+    resources.members.borrow().declare(&resources.metadata, &services.replica);
+    if let Some(damage) = &resources.repaired {
+        count_step("repair");
+        services.audit.note(&services.replica.declarations.own().name, "repair", damage);
+    }
     let endpoint = resources.endpoint.clone();
     let own_peer = Arc::new(move || endpoint.own_peer());
     let cluster = RaftCluster::new(services.state.clone(), resources.metadata.clone(), own_peer);
@@ -76,7 +84,11 @@ pub(crate) async fn start(
         client_urls: client_urls.collect(),
         serve_relay: resources.config.serve_relay.as_ref().map(ToString::to_string),
     }));
-    Ok(StartedServices { services, cluster, actors, progress })
+    let agents = Arc::new(Agents::new(actors.clone(), cluster.clone(), services.replica.clone()));
+    let reconciler = Reconciler::new(services.clone(), agents.clone().declarations());
+    // If the actor has ended, its supervisor reports that.
+    actor.cast(RaftMessage::Reconcile(Box::new(reconciler))).ok();
+    Ok(StartedServices { services, cluster, actors, agents, progress })
 }
 
 fn waits_for(Resources { founders, metadata, .. }: &Resources) -> Option<String> {

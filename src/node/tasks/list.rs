@@ -9,7 +9,7 @@ use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{abandoned_restore, monitor, reclaim};
-use aspen_raft::service::membership::{RaftCluster, reconciler, removal};
+use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
 use aspen_transport::connection::left_on_relay::move_off_relay;
@@ -25,6 +25,7 @@ use super::scrub_schedule::scrub;
 use super::{Tasks, peers, presence};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::Presence;
+use crate::healing::running::Running;
 use crate::medium::{self, Medium};
 use crate::metrics::{Metrics, gauges};
 use crate::os::systemd::Systemd;
@@ -107,7 +108,6 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("standby-connections", *started, |started| standby::keep_open(started.raft, started.dialer));
-    tasks.keep("promotion", *services, reconciler::reconcile);
     let placing = (started.raft.clone(), (*services).clone(), member.api.agents.clone());
     tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
         placement::keep(&raft, &services, &*agents).await;
@@ -124,12 +124,16 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
             diverged = rollback.diverged() => Err(diverged.into()),
         }
     });
-    if let Some(come_in) = resources.come_in.clone() {
-        let metadata = resources.metadata.clone();
-        tasks.once("come-in", *started, move |StartedRaft { dialer, raft, reader, .. }| {
-            come_in.clone().become_member(dialer, raft, reader, metadata.clone())
-        });
-    }
+    let running = Running {
+        dialer: started.dialer.clone(),
+        raft: started.raft.clone(),
+        services: (*services).clone(),
+        metadata: resources.metadata.clone(),
+        settings: resources.members.subscribe(),
+        come_in: resources.come_in.clone(),
+        restart: member.reload.restart.clone(),
+    };
+    tasks.once("come-in", &running, Running::run);
     if let Some(start) = static_start {
         tasks.once("static-start", start, |start| async move { start.run().await });
     }

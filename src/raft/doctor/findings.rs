@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use aspen_model::{DiskState, Finding, NodeId, Severity};
+use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};
 
 use super::topology::{Fault, Node, Outage, Topology, relays_between};
-use crate::consensus::observe::{describe_joint, join};
+use super::{advice, declarations};
+use crate::consensus::observe::describe_joint;
+use crate::service::membership::applicant::WAITS_TO_JOIN;
 
 /// Clock offset that is worth a note. Consensus and leases do not compare clocks, but tickets and certificates do.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
@@ -16,11 +18,31 @@ const FSYNC_MAX_US: u64 = 100_000;
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
 
+/// The findings of a node that takes no part in its cluster, if this is one. It cannot tell how the members are.
+pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
+    let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
+    if !findings.iter().any(|finding| finding.code == WAITS_TO_JOIN) {
+        if report.state != NodeState::Removed {
+            return None;
+        }
+        let action =
+            "ask a member about the cluster with --addr. This node's log says whether it can join again";
+        findings.push(Finding::new(
+            Severity::Critical,
+            "node_removed",
+            format!("node {own} was removed from the cluster"),
+            action,
+        ));
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    Some(findings)
+}
+
 /// All findings, the most severe first.
-pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
+pub(super) fn all(own: &str, topology: &Topology<'_>) -> Vec<Finding> {
     if topology.nodes.is_empty() {
         let action = "run `aspen status` to see what it waits for";
-        return vec![finding(
+        return vec![Finding::new(
             Severity::Critical,
             "no_cluster",
             format!("node {own} is not in a cluster yet"),
@@ -30,7 +52,15 @@ pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(availability(own, topology));
     findings.extend(joint_membership(topology).or_else(|| voter_count(topology)));
-    findings.extend(topology.nodes.iter().filter_map(|node| health(own, node)));
+    findings.extend(topology.nodes.iter().filter_map(|node| health(own, topology, node)));
+    // `health` reports a member that waits to join.
+    for reported in topology.nodes.iter().flat_map(Node::findings) {
+        if reported.code != WAITS_TO_JOIN && !findings.contains(reported) {
+            findings.push(reported.clone());
+        }
+    }
+    findings.extend(declarations::lists(topology));
+    findings.extend(declarations::secrets(topology));
     findings.extend(relays(topology));
     findings.extend(unused_relays(topology));
     findings.extend(paths(topology));
@@ -42,11 +72,7 @@ pub(super) fn all(own: NodeId, topology: &Topology<'_>) -> Vec<Finding> {
     findings
 }
 
-fn finding(severity: Severity, code: &str, message: String, action: impl Into<String>) -> Finding {
-    Finding { severity, code: code.to_owned(), message, action: action.into() }
-}
-
-fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
+fn availability(own: &str, topology: &Topology<'_>) -> Option<Finding> {
     if !topology.has_working_quorum() {
         let (needed, voters) = (topology.majority(), topology.voters().count());
         let quorum = match topology.joint_voters {
@@ -60,51 +86,50 @@ fn availability(own: NodeId, topology: &Topology<'_>) -> Option<Finding> {
         } else {
             "ask another member with --addr, in case only this one is cut off or was removed. If a majority is permanently lost, see `aspen-node recover --help`"
         };
-        return Some(finding(Severity::Critical, "no_quorum", message, action));
+        return Some(Finding::new(Severity::Critical, "no_quorum", message, action));
     }
     (!topology.has_leader()).then(|| {
         let message = "a majority of the voters reach each other, but they have no leader".to_owned();
         let action =
             "wait for the election. If it lasts, look for packet loss, overloaded CPUs and slow disks";
-        finding(Severity::Critical, "no_leader", message, action)
+        Finding::new(Severity::Critical, "no_leader", message, action)
     })
 }
 
 fn joint_membership(topology: &Topology<'_>) -> Option<Finding> {
     let action = "start the voters that are down, and stop no other. The leader completes the change once both majorities run, unless it still needs an upgrade";
-    Some(finding(Severity::Warning, "joint_membership", describe_joint(topology.joint_voters)?, action))
+    Some(Finding::new(Severity::Warning, "joint_membership", describe_joint(topology.joint_voters)?, action))
 }
 
 fn voter_count(topology: &Topology<'_>) -> Option<Finding> {
     let count = topology.voters().count();
-    let learner = topology.nodes.iter().find(|node| !node.is_voter() && node.fault().is_none());
-    let add = match learner {
-        Some(learner) => format!("promote a learner with `aspen member promote {}`", learner.id()),
-        None => "add a voter with `aspen ticket new` and `aspen-node --join TICKET`".to_owned(),
-    };
     if count < 3 {
         let message = format!("it takes 3 voters to survive the loss of one, and the cluster has {count}");
-        let action = format!("{add}. A small machine with leader_priority = 0 is enough for the third");
-        return Some(finding(Severity::Warning, "too_few_voters", message, action));
+        let action =
+            advice::add_voter(topology, ". A small machine with leader_priority = 0 is enough for the third");
+        return Some(Finding::new(Severity::Warning, "too_few_voters", message, action));
     }
     count.is_multiple_of(2).then(|| {
         let message = format!(
             "{count} voters survive no more failures than {}, and stop if the network splits them in half",
             count - 1
         );
-        finding(Severity::Note, "even_voters", message, format!("{add}, or remove one"))
+        Finding::new(Severity::Note, "even_voters", message, advice::add_voter(topology, ", or remove one"))
     })
 }
 
-fn health(own: NodeId, node: &Node<'_>) -> Option<Finding> {
-    let id = node.id();
+fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding> {
+    let id = node.named();
     let (code, problem, action) = match node.fault()? {
+        Fault::Down if node.is_waiting() => (
+            "member_down",
+            "is running without its data, and waits to join again".to_owned(),
+            advice::bring_back(topology, node),
+        ),
         Fault::Down => (
             "member_down",
             format!("does not answer node {own}: {}", node.reason.unwrap_or("it was added just now")),
-            format!(
-                "start it, or check its network. If it is permanently lost and the others have a quorum, run `aspen member remove {id}` and add another"
-            ),
+            advice::bring_back(topology, node),
         ),
         Fault::Stopping => ("member_not_serving", "is stopping".to_owned(), "start it again".to_owned()),
         Fault::NotServing(detail) => (
@@ -125,7 +150,7 @@ fn health(own: NodeId, node: &Node<'_>) -> Option<Finding> {
     };
     let (severity, role) =
         if node.is_voter() { (Severity::Warning, "voter") } else { (Severity::Note, "learner") };
-    Some(finding(severity, code, format!("{role} {id} {problem}"), action))
+    Some(Finding::new(severity, code, format!("{role} {id} {problem}"), action))
 }
 
 fn relays(topology: &Topology<'_>) -> Vec<Finding> {
@@ -133,10 +158,11 @@ fn relays(topology: &Topology<'_>) -> Vec<Finding> {
     let servers = topology.nodes.iter().map(Node::id);
     let servers = servers.filter(|id| topology.fails_by_relay(Outage { node: Some(*id), relay: None }));
     let of_members = servers.map(|id| {
+        let id = topology.named(id);
         let message = format!(
             "the other voters need the relay on node {id} to reach each other, and it fails with that node"
         );
-        finding(Severity::Warning, "relay_on_member", message, action)
+        Finding::new(Severity::Warning, "relay_on_member", message, action)
     });
     let outside = topology.relays().into_iter().filter(|url| {
         topology.server_of(url).is_none() && topology.fails_by_relay(Outage { node: None, relay: Some(url) })
@@ -144,16 +170,16 @@ fn relays(topology: &Topology<'_>) -> Vec<Finding> {
     let of_outside = outside.map(|url| {
         let message =
             format!("the voters need the relay {url} to form a majority, and no member serves another");
-        finding(Severity::Warning, "single_relay", message, action)
+        Finding::new(Severity::Warning, "single_relay", message, action)
     });
     of_members.chain(of_outside).collect()
 }
 
 fn unused_relays(topology: &Topology<'_>) -> Vec<Finding> {
     let of_server = |server: &Node<'_>| {
-        let message = format!("node {} serves a relay that no member uses", server.id());
+        let message = format!("node {} serves a relay that no member uses", server.named());
         let action = "set its iroh_relay to the URL at which the others reach that relay";
-        finding(Severity::Note, "unused_relay", message, action)
+        Finding::new(Severity::Note, "unused_relay", message, action)
     };
     topology.relay_servers().filter(|server| topology.is_unused(server)).map(of_server).collect()
 }
@@ -162,15 +188,20 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
     let voters = || topology.healthy_voters();
     let pairs = voters().flat_map(|one| voters().map(move |other| (one, other)));
     let of_pair = |(one, other): (&Node<'_>, &Node<'_>)| {
-        let both = format!("voters {} and {}", one.id(), other.id());
+        let both = format!("voters {} and {}", one.named(), other.named());
         let Some(relays) = relays_between(one, other) else {
             let action =
                 "open the UDP port of iroh_addr on one of them, or give both a relay that they can reach";
-            return Some(finding(Severity::Warning, "no_path", format!("{both} have no connection"), action));
+            return Some(Finding::new(
+                Severity::Warning,
+                "no_path",
+                format!("{both} have no connection"),
+                action,
+            ));
         };
         let message = format!("{both} reach each other only through the relay {}", relays.first()?);
         let action = "for a direct path, open or forward the UDP port of iroh_addr on one of them";
-        Some(finding(Severity::Note, "relayed_path", message, action))
+        Some(Finding::new(Severity::Note, "relayed_path", message, action))
     };
     // Nothing is known of the path between two members that did not answer.
     pairs
@@ -179,15 +210,16 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
         .collect()
 }
 
-fn clock(own: NodeId, node: &Node<'_>) -> Option<Finding> {
+fn clock(own: &str, node: &Node<'_>) -> Option<Finding> {
     let clock = node.clock?;
     let (offset_ms, side) =
         (clock.ahead_ms.unsigned_abs(), if clock.ahead_ms > 0 { "ahead of" } else { "behind" });
     (offset_ms > CLOCK_OFFSET_MAX_MS + clock.error_ms).then(|| {
-        let message = format!("the clock of node {} is {offset_ms} ms {side} that of node {own}", node.id());
+        let message =
+            format!("the clock of node {} is {offset_ms} ms {side} that of node {own}", node.named());
         let action =
             "synchronize the clocks with NTP. The data is safe, but tickets and certificates expire by them";
-        finding(Severity::Note, "clock_offset", message, action)
+        Finding::new(Severity::Note, "clock_offset", message, action)
     })
 }
 
@@ -197,22 +229,21 @@ fn slow_disk(node: &Node<'_>) -> Option<Finding> {
     let average_us = node.vitals().and_then(|vitals| vitals.fsync_us).unwrap_or(0);
     let fsync_us = if is_slow { average_us.max(in_progress_us) } else { average_us };
     (fsync_us > FSYNC_MAX_US).then(|| {
-        let message = format!("an fsync on node {} takes {} ms", node.id(), fsync_us / 1_000);
-        finding(Severity::Note, "slow_disk", message, "check the disk's health and what else uses it")
+        let message = format!("an fsync on node {} takes {} ms", node.named(), fsync_us / 1_000);
+        Finding::new(Severity::Note, "slow_disk", message, "check the disk's health and what else uses it")
     })
 }
 
 fn versions(topology: &Topology<'_>) -> Option<Finding> {
-    let mut by_version: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in &topology.nodes {
         let Some(report) = node.report else { continue };
-        by_version.entry(report.release()).or_default().push(node.id());
+        by_version.entry(report.release()).or_default().push(node.named());
     }
     (by_version.len() > 1).then(|| {
-        let each =
-            by_version.into_iter().map(|(version, ids)| format!("{version} on {}", join(ids.into_iter())));
+        let each = by_version.into_iter().map(|(version, ids)| format!("{version} on {}", ids.join(", ")));
         let message = format!("the members run different versions: {}", each.collect::<Vec<_>>().join("; "));
-        finding(Severity::Note, "versions_differ", message, "finish the upgrade, one member at a time")
+        Finding::new(Severity::Note, "versions_differ", message, "finish the upgrade, one member at a time")
     })
 }
 
@@ -221,7 +252,7 @@ fn priorities(topology: &Topology<'_>) -> Option<Finding> {
     topology.voters().all(is_zero).then(|| {
         let message =
             "all voters have leader_priority = 0, so the elected one keeps the leadership".to_owned();
-        finding(
+        Finding::new(
             Severity::Note,
             "no_preferred_leader",
             message,

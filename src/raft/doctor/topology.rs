@@ -6,8 +6,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use aspen_model::{DiskState, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType, Role};
+use aspen_model::{
+    Declaration, DiskState, Finding, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType,
+    Role,
+};
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
+
+use crate::service::membership::applicant::WAITS_TO_JOIN;
 
 /// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
 /// cluster shows a lag of some thousands.
@@ -18,6 +23,9 @@ const LAG_MAX_MS: u64 = 5_000;
 
 /// A member that the leader has heard within this time is running.
 const HEARD_WITHIN_MS: u64 = 1_500;
+
+/// Parts of the reasons for a failed connection to a machine that waits for an ID. An older version offers no protocol then.
+const WAITING_REASONS: [&str; 2] = ["waits to join", "peer doesn't support any known protocol"];
 
 /// How far a member's clock is ahead of this node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,6 +71,25 @@ impl<'a> Node<'a> {
         self.member.node_id
     }
 
+    /// Its ID and its name, for a message.
+    pub fn named(&self) -> String {
+        self.id().named(self.member.name.as_deref())
+    }
+
+    pub fn declaration(&self) -> Option<&'a Declaration> {
+        self.vitals()?.declaration.as_ref()
+    }
+
+    /// The problems that only it can see.
+    pub fn findings(&self) -> &'a [Finding] {
+        self.vitals().map_or(&[], |vitals| &vitals.findings)
+    }
+
+    /// Whether its machine runs, but has not started as this member.
+    pub fn is_waiting(&self) -> bool {
+        self.reason.is_some_and(|reason| WAITING_REASONS.iter().any(|part| reason.contains(part)))
+    }
+
     pub fn is_voter(&self) -> bool {
         self.member.role != Role::Learner
     }
@@ -95,7 +122,9 @@ impl<'a> Node<'a> {
             return Some(Fault::Disk(disk.state));
         }
         // A voter without a leader can still elect one.
-        if !matches!(report.state, NodeState::Serving | NodeState::NoLeader) {
+        if !matches!(report.state, NodeState::Serving | NodeState::NoLeader)
+            || self.findings().iter().any(|finding| finding.code == WAITS_TO_JOIN)
+        {
             return Some(Fault::NotServing(&report.detail));
         }
         let late_ms = self.vitals().map(|vitals| vitals.lag_ms).filter(|ms| *ms > LAG_MAX_MS);
@@ -150,6 +179,11 @@ impl<'a> Topology<'a> {
             }
         };
         Self { nodes: members.iter().map(node).collect(), joint_voters }
+    }
+
+    /// A node's ID for a message, with its name if it is a member.
+    pub fn named(&self, id: NodeId) -> String {
+        self.nodes.iter().find(|node| node.id() == id).map_or_else(|| id.to_string(), Node::named)
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Node<'a>> {

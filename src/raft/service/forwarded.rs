@@ -8,6 +8,7 @@ use aspen_store::mvcc::encoding::decode_request;
 use aspen_store::runtime::DECODE_IN_TASK_MAX_BYTES;
 use aspen_store::types::Proposal;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::audit::AuditLog;
@@ -18,6 +19,7 @@ use super::reply_memory::FEW_OPERATIONS_MAX_COUNT;
 use super::retry::Attempt;
 use super::served_reads::ServedReads;
 use super::{deadline_of, left, millis};
+use crate::application::{ApplyCall, Decision};
 use crate::consensus::observe::{self, Route};
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use crate::leader_read::{LeaderRead, LeaderReadReply};
@@ -33,6 +35,20 @@ pub struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
+    /// Has the leader, wherever it is, decide on an application.
+    ///
+    /// # Errors
+    /// Those of asking the leader, and [`ClusterError::JoinRefused`] if the machine's own secret is used up.
+    pub fn apply(&self, call: ApplyCall) -> BoxFuture<'_, Result<Decision, ClusterError>> {
+        Box::pin(async move {
+            let (request, repeatable) = (ForwardRequest::Apply(Box::new(call)), true);
+            match self.state.router.lead_or_forward(request, repeatable, limits::REQUEST_TIMEOUT_MS).await? {
+                ForwardReply::Decided(decision) => Ok(decision),
+                other => panic!("an application was answered with {other:?}"),
+            }
+        })
+    }
+
     async fn serve_read(&self, read: LeaderRead) -> Result<LeaderReadReply, KvError> {
         let is_large =
             matches!(&read, LeaderRead::Begin { query, .. } if query.operations() > FEW_OPERATIONS_MAX_COUNT);
@@ -102,6 +118,8 @@ impl ForwardHandler for ForwardedRequests {
             ForwardRequest::AddLearner(_)
             | ForwardRequest::AddSuccessor { .. }
             | ForwardRequest::ChangeMembership(_)
+            | ForwardRequest::Apply(_)
+            | ForwardRequest::Reconcile(_)
             | ForwardRequest::Join(_)
             | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
         };

@@ -1,10 +1,17 @@
 //! Forming the cluster and changing its members: the first control backend's other half.
 
+pub mod applicant;
 pub mod bootstrap_status;
+mod lists;
 mod next_step;
 pub mod reconciler;
 pub mod removal;
 pub(crate) mod status;
+mod step;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod view;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,17 +1,20 @@
 //! The leader's side of the membership: it serves the calls that change members, tickets or the leader.
 
 mod addresses;
+pub(super) mod applications;
 mod changes;
 mod departures;
-mod join;
+pub(super) mod join;
+mod machines;
 pub(super) mod version;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::Peer;
+use aspen_model::{MembershipChange, Peer};
 use futures::future::BoxFuture;
 
+use self::applications::Applications;
 use self::changes::Changes;
 use self::join::Admissions;
 use super::leader::Leader;
@@ -24,6 +27,7 @@ use crate::forward::{ForwardReply, ForwardRequest};
 pub struct Reconfiguration {
     pub(super) changes: Arc<Changes>,
     pub(super) admissions: Admissions,
+    pub(super) applications: Applications,
     transfer: LeaderTransfer,
 }
 
@@ -32,7 +36,8 @@ impl Reconfiguration {
         let replica = leader.replica.clone();
         let changes =
             Arc::new(Changes { replica: replica.clone(), leader, operations, turn: Default::default() });
-        Self { admissions: Admissions { replica, changes: changes.clone() }, changes, transfer }
+        let admissions = Admissions { replica, changes: changes.clone(), unlogged: Default::default() };
+        Self { admissions, changes, applications: Applications::default(), transfer }
     }
 
     /// Writes the members' new addresses to the membership while this node leads. Runs until it is dropped.
@@ -47,9 +52,10 @@ impl Reconfiguration {
         let Self { admissions, transfer, .. } = self;
         match request {
             ForwardRequest::AddLearner(peer) => departures::add(admissions, peer, None, bound).await,
-            ForwardRequest::AddSuccessor { old, new } => {
-                departures::add(admissions, new, Some(old), bound).await
-            }
+            ForwardRequest::AddSuccessor { old, new } => match admissions.bar(&[old].into()).await {
+                Ok(()) => departures::add(admissions, new, Some(old), bound).await,
+                Err(error) => Attempt::of_refusal(error),
+            },
             ForwardRequest::IssueTicket { hash, ttl_ms, uses } => {
                 admissions.issue_ticket(hash, ttl_ms, uses).await
             }
@@ -58,9 +64,9 @@ impl Reconfiguration {
                 let joined = match (redeemed, call.info) {
                     // The node runs by now, so it can be added.
                     (Attempt::Done(Ok(node_id)), Some(info)) => {
-                        departures::add(admissions, Peer { node_id, info }, None, bound)
-                            .await
-                            .map(|_| node_id)
+                        let peer = Peer { node_id, info };
+                        admissions.replica.peers.make_way_for(&peer);
+                        departures::add(admissions, peer, None, bound).await.map(|_| node_id)
                     }
                     (redeemed, _) => redeemed,
                 };
@@ -70,18 +76,27 @@ impl Reconfiguration {
             ForwardRequest::TransferLeader(to) => {
                 Attempt::Done(transfer.hand_over(to).await.map(|node_id| ForwardReply::Leads { node_id }))
             }
-            ForwardRequest::ChangeMembership(change) => match transfer.leave_the_lead(&change).await {
-                Err(refusal) => Attempt::of_refusal(refusal),
-                Ok(true) => Attempt::NotDelivered(
-                    "the leader is transferring the leadership before it is removed as a voter".to_owned(),
-                ),
-                Ok(false) => {
-                    // A vote belongs to one data directory, which must be recorded first.
-                    admissions.note_members().await;
-                    departures::change(admissions, change, bound).await
-                }
+            ForwardRequest::Apply(call) => self.applications.decide(*call).await.map(ForwardReply::Decided),
+            ForwardRequest::ChangeMembership(change) => match admissions.bar(&change.remove).await {
+                Ok(()) => self.change(change, bound).await,
+                Err(error) => Attempt::of_refusal(error),
             },
+            ForwardRequest::Reconcile(change) => self.change(change, bound).await,
             other => panic!("{other:?} is no control call"),
+        }
+    }
+
+    async fn change(&self, change: MembershipChange, bound: Duration) -> Attempt<ForwardReply> {
+        match self.transfer.leave_the_lead(&change).await {
+            Err(refusal) => Attempt::of_refusal(refusal),
+            Ok(true) => Attempt::NotDelivered(
+                "the leader is transferring the leadership before it is removed as a voter".to_owned(),
+            ),
+            Ok(false) => {
+                // A vote belongs to one data directory, which must be recorded first.
+                self.admissions.note_members().await;
+                departures::change(&self.admissions, change, bound).await
+            }
         }
     }
 }

@@ -15,6 +15,8 @@ use aspen_store::types::Vote;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::declarations::Declarations;
+use super::own_findings::OwnFindings;
 use super::{deadline, millis, stopping, unreadable};
 use crate::RaftHandle;
 use crate::consensus::disk_reports::{self, DiskReports, Unwell};
@@ -44,6 +46,12 @@ pub struct Replica {
     pub(super) removed: AtomicBool,
     /// Cleared while this node's disk or its removal keeps it out of elections.
     pub(super) may_campaign: AtomicBool,
+    /// Set once a leader has answered that this node's ID was removed.
+    pub(super) is_told_removed: AtomicBool,
+    /// What the settings of this node and of others declare.
+    pub declarations: Declarations,
+    /// The problems that only this node can see.
+    pub findings: OwnFindings,
 }
 
 impl Replica {
@@ -139,6 +147,20 @@ impl Replica {
         observe::look(&self.raft, |metrics| metrics.id)
     }
 
+    /// The name of a member. Below cluster version 4 the state has none, so reports and this node's list count too.
+    pub fn name_of(&self, node_id: NodeId) -> Option<String> {
+        let own = self.declarations.own();
+        let key =
+            observe::look(&self.raft, |it| it.membership_config.get_node(&node_id).map(|it| it.public_key));
+        let names = [
+            (node_id == self.node_id()).then(|| own.name.clone()),
+            key.and_then(|key| self.reader.machine(&key).ok()?).map(|machine| machine.name),
+            self.declarations.reported_name(node_id),
+            key.and_then(|key| own.listing(key)?.name.clone()),
+        ];
+        names.into_iter().flatten().find(|name| !name.is_empty())
+    }
+
     /// Corrects a report of a missing quorum if the cause lies in this node.
     pub(crate) fn with_own_cause(&self, error: KvError) -> KvError {
         let KvError::NoQuorum { waited_ms, reason } = error else { return error };
@@ -164,7 +186,7 @@ impl Replica {
 
     /// Whether this node was removed, as far as it knows.
     pub(crate) fn is_removed(&self) -> bool {
-        self.removed.load(Ordering::Acquire)
+        self.removed.load(Ordering::Acquire) || self.is_told_removed.load(Ordering::Acquire)
     }
 
     /// Refuses what a removed node cannot serve, now or later. Its state is of the past, so stale reads are too.

@@ -7,7 +7,7 @@
 //! - An id is never allotted twice, nor one that a member has had.
 //! - At most `JOIN_TICKETS_MAX_COUNT` tickets and `PEERS_MAX_COUNT` nodes are kept, and the
 //!   keys of `FORMER_MEMBERS_MAX_COUNT` former members.
-//! - Only members have departures.
+//! - Only members have departures. Only members and former members have machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,7 @@ use crate::metadata::PEERS_MAX_COUNT;
 use crate::mvcc::admissions::{self, Departure, FormerMember, IssuedTicket};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head;
+use crate::mvcc::machine::Machine;
 use crate::mvcc::table::Table;
 use crate::types::StoredMembership;
 
@@ -50,8 +51,20 @@ impl Applier<'_> {
         match admission.op.as_ref().expect("a leader says what is to be decided") {
             Op::IssueTicket(issue) => self.issue(issue, now_ms)?,
             Op::RedeemTicket(redemption) => {
-                let NodeId(node_id) = self.redeem(redemption, now_ms)?;
+                let NodeId(node_id) = self.redeem(redemption, None, now_ms)?;
                 return Ok(AdmissionReply { node_id });
+            }
+            Op::RedeemListed(listed) => {
+                let redemption = listed.redemption.as_ref().expect("a leader names the ticket");
+                let NodeId(node_id) = self.redeem(redemption, Some(NodeId(listed.node_id)), now_ms)?;
+                return Ok(AdmissionReply { node_id });
+            }
+            Op::RecordMachines(records) => {
+                for (key, machine) in records.machines.iter().cloned().map(Machine::of) {
+                    if self.members()?.get(&machine.node_id) == Some(&key) {
+                        self.put_row(&admissions::machine_key(&key), &machine);
+                    }
+                }
             }
             Op::RevokeTicket(revocation) => self.revoke(TicketId::of_message(&revocation.id))?,
             Op::RecordMembers(record) => {
@@ -108,6 +121,9 @@ impl Applier<'_> {
         let excess = out.len().saturating_sub(FORMER_MEMBERS_MAX_COUNT);
         for (public_key, _) in back.into_iter().chain(out.into_iter().take(excess)) {
             self.tables.remove(Table::Admissions, &admissions::former_key(&public_key));
+            if !keys.contains(&public_key) && admissions::machine(self.tables, &public_key)?.is_some() {
+                self.tables.remove(Table::Admissions, &admissions::machine_key(&public_key));
+            }
         }
         Ok(())
     }
@@ -137,7 +153,12 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn redeem(&mut self, redemption: &TicketRedemption, now_ms: u64) -> Result<NodeId, Failure> {
+    fn redeem(
+        &mut self,
+        redemption: &TicketRedemption,
+        listed: Option<NodeId>,
+        now_ms: u64,
+    ) -> Result<NodeId, Failure> {
         let hash = SecretHash::of_message(&redemption.secret_hash);
         let public_key = PublicKey::of_message(&redemption.public_key);
         let (incarnation, wants_vote) = (redemption.incarnation, redemption.wants_vote);
@@ -168,14 +189,19 @@ impl Applier<'_> {
         if nodes.len() >= max {
             return Err(refused(JoinRefusal::TooManyNodes { max }));
         }
-        let next = self.highest_id()?.0.checked_add(1);
-        let node_id = NodeId(next.ok_or_else(|| refused(JoinRefusal::NoIdLeft))?);
+        let (highest, members) = (self.highest_id()?, self.members()?);
+        let is_free = |id: &NodeId| {
+            !members.contains_key(id)
+                && nodes.iter().all(|(other, it)| other != id || it.public_key == public_key)
+        };
+        let node_id = listed.filter(is_free).or(highest.0.checked_add(1).map(NodeId));
+        let node_id = node_id.ok_or_else(|| refused(JoinRefusal::NoIdLeft))?;
         if let Some((earlier, _)) = known {
             // It began to join with another directory, and never was a member.
             self.tables.remove(Table::Admissions, &admissions::node_key(*earlier));
         }
         self.put_row(&admissions::ticket_key(&hash), &IssuedTicket { uses_left, ..ticket });
-        head::store_highest_id(self.tables, node_id);
+        head::store_highest_id(self.tables, node_id.max(highest));
         let ticket = Some(hash);
         let admitted = Admitted {
             public_key,

@@ -1,6 +1,6 @@
 //! Who may join the cluster, in [`Table::Admissions`]: a row for each ticket, one for each node that was
-//! let in, one for each key that was a member's and is none, one for each member that is to leave, and one for the
-//! cluster's version, which says what nodes must support.
+//! let in, one for each key that was a member's and is none, one for each member that is to leave, one for each
+//! machine, and one for the cluster's version, which says what nodes must support.
 //!
 //! # Invariants
 //! Everything here is on disk. Structures are never changed; a new form gets a new kind of row.
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding;
 use super::error::StateError;
+use super::machine::Machine;
 use super::table::Table;
 use super::tables::{TableWriter, Tables};
 
@@ -23,6 +24,7 @@ const NODE: u8 = b'n';
 const FORMER: u8 = b'f';
 const VERSION: u8 = b'v';
 const DEPARTURE: u8 = b'd';
+const MACHINE: u8 = b'm';
 
 /// A ticket that was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +79,18 @@ pub(crate) fn former_key(public_key: &PublicKey) -> Vec<u8> {
 /// The key of a departure's row.
 pub(crate) fn departure_key(node_id: NodeId) -> Vec<u8> {
     [&[DEPARTURE][..], &node_id.0.to_be_bytes()].concat()
+}
+
+/// The key of a machine's row.
+pub(crate) fn machine_key(public_key: &PublicKey) -> Vec<u8> {
+    [&[MACHINE][..], &public_key.0].concat()
+}
+
+/// The machine with a key, if it is recorded.
+pub(crate) fn machine(tables: &Tables, public_key: &PublicKey) -> Result<Option<Machine>, StateError> {
+    let key = machine_key(public_key);
+    let Some(sealed) = tables.get(Table::Admissions, &key)? else { return Ok(None) };
+    Ok(Some(encoding::unseal_open(Table::Admissions, &key, &sealed)?.0))
 }
 
 /// The key of the row with the cluster's version.
@@ -215,6 +229,10 @@ pub(crate) fn check(key: &[u8], sealed: &[u8]) -> Result<(), StateError> {
         Some(&DEPARTURE) => {
             node_id(key)?;
             encoding::unseal_open::<Departure>(Table::Admissions, key, sealed).map(drop)
+        }
+        Some(&MACHINE) => {
+            public_key(key)?;
+            encoding::unseal_open::<Machine>(Table::Admissions, key, sealed).map(drop)
         }
         Some(&VERSION) if key == VERSION_KEY => {
             encoding::unseal_open::<ClusterVersion>(Table::Admissions, key, sealed).map(drop)

@@ -13,6 +13,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use aspen_model::Peer;
+
 use super::verify::snapshots::SnapshotFacts;
 use super::verify::{self, Check, Outcome, Report, Survey, VerifyError, state};
 use crate::corruption::Corruption;
@@ -65,6 +67,10 @@ pub struct Plan {
     pub report: Report,
     /// What to do about it.
     pub action: Action,
+    /// The last entry that the intact files show to be committed.
+    pub committed: Option<LogId>,
+    /// The members in the state, if that is intact.
+    pub members: Vec<Peer>,
     log: Option<LogSurvey>,
     base: Option<SnapshotFacts>,
 }
@@ -120,7 +126,11 @@ pub struct Repaired {
 pub fn plan(dir: &Path) -> Result<Plan, VerifyError> {
     let survey = verify::survey(dir)?;
     let (action, base) = decide(&survey);
-    Ok(Plan { report: survey.report, action, log: survey.log, base })
+    let (state, log) = (survey.state.as_ref(), survey.log.as_ref());
+    let committed = state.and_then(|state| state.applied).max(log.and_then(|log| log.facts.committed));
+    let members = state.into_iter().flat_map(|state| state.membership.nodes());
+    let members = members.map(|(node_id, info)| Peer { node_id: *node_id, info: info.clone() }).collect();
+    Ok(Plan { report: survey.report, action, committed, members, log: survey.log, base })
 }
 
 /// Whether what a file held cannot be had from it.
@@ -202,6 +212,13 @@ fn base(log: &LogSurvey, snapshots: &[SnapshotFacts]) -> Result<Option<SnapshotF
 }
 
 impl Plan {
+    /// Whether it rebuilds the state from a log that is known to be complete. If the log's end was overwritten, the corrupt
+    /// state may have held later writes.
+    pub fn is_lossless(&self) -> bool {
+        matches!(self.action, Action::RebuildState { .. })
+            && self.log.as_ref().is_some_and(|log| log.unmarked_end.is_none())
+    }
+
     /// Does it. `progress` is told how many of how many entries are applied.
     ///
     /// # Errors

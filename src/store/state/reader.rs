@@ -28,6 +28,7 @@ use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::AuthMark;
 use crate::mvcc::listing::Listing;
+use crate::mvcc::machine::Machine;
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 use crate::snapshot::{Receiving, SnapshotData, SnapshotError};
@@ -117,6 +118,23 @@ impl StateReader {
     pub fn former_members(&self) -> Result<Vec<PublicKey>, StateError> {
         let former = admissions::former_members(&self.state.admissions())?;
         Ok(former.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// The last node ID of each of them.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn former_ids(&self) -> Result<BTreeMap<PublicKey, NodeId>, StateError> {
+        let former = admissions::former_members(&self.state.admissions())?;
+        Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
+    }
+
+    /// The machine with a key, as of the newest applied state. It never waits for the disk.
+    ///
+    /// # Errors
+    /// If its row is corrupt.
+    pub fn machine(&self, key: &PublicKey) -> Result<Option<Machine>, StateError> {
+        admissions::machine(&self.state.admissions(), key)
     }
 
     /// Whether the newest applied state has a ticket with this secret, expired or not.

@@ -77,7 +77,7 @@ const STATE_CHECK_AT_OPEN_MAX_BYTES: u64 = 256 * 1024 * 1024;
 /// The file in a data directory. Must stay stable.
 pub const STATE_FILE: &str = "state.redb";
 pub(crate) const NEW_STATE_FILE: &str = "state.redb.new";
-pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
+pub const SNAPSHOT_DIR: &str = "snapshots";
 
 /// Opens the state in a data directory, or begins an empty one. The directory must be this process's
 /// alone.

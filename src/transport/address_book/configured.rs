@@ -5,7 +5,7 @@
 //! - The list overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
 //! - No entry takes away the address at which a member was last reached.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
@@ -53,6 +53,47 @@ impl AddressBook {
             |peer: &&Peer| state.info(peer.node_id).is_none_or(|now| now.public_key != peer.info.public_key);
         let replaced = before.iter().filter(is_replaced).map(|peer| peer.info.public_key).collect();
         AppliedPeers { ignored, replaced }
+    }
+
+    /// Sets the keys that the settings declare as members.
+    pub fn set_listed(&self, keys: BTreeSet<PublicKey>) {
+        self.lock().listed = keys;
+        self.notify();
+    }
+
+    pub(crate) fn is_listed(&self, key: &PublicKey) -> bool {
+        self.lock().listed.contains(key)
+    }
+
+    /// Gives the entries of members their current IDs, because a machine that has healed keeps its entry. It drops the
+    /// listed keys that cannot have the ID of their entry, and must apply for one. A node that `came_in` and has no log yet
+    /// takes its stored peers for the members.
+    pub fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
+        let state = self.lock();
+        let was_member =
+            |key: &PublicKey| state.once_members.contains(key) || came_in && state.once_members.is_empty();
+        peers.retain_mut(|Peer { node_id, info }| {
+            let key = info.public_key;
+            let own = (key == self.0.own.1).then_some(self.0.own.0);
+            if let Some(current) = own.or(state.node_of(&key).filter(|_| was_member(&key))) {
+                *node_id = current;
+                return true;
+            }
+            let is_taken =
+                *node_id == self.0.own.0 || state.info(*node_id).is_some_and(|it| was_member(&it.public_key));
+            !(state.listed.contains(&key) && (is_taken || state.once_members.contains(&key)))
+        });
+    }
+
+    /// Removes the declarations that have only the ID or only the key of a node, and returns their keys.
+    pub(crate) fn make_way_for(&self, peer: &Peer) -> Vec<PublicKey> {
+        let mut state = self.lock();
+        let is_in_the_way = |id: &NodeId, info: &mut NodeInfo| {
+            (*id == peer.node_id) != (info.public_key == peer.info.public_key)
+        };
+        let keys = state.declared.extract_if(.., is_in_the_way).map(|(_, info)| info.public_key).collect();
+        state.forget_what_strangers_said();
+        keys
     }
 
     pub(super) fn declare_configured(&self, mut peer: Peer) -> Result<(), DeclareError> {
@@ -112,7 +153,7 @@ impl State {
                 self.declared.insert(node_id, info);
                 continue;
             };
-            if self.configured.contains(&key) {
+            if self.configured.contains(&key) && !self.listed.contains(&key) {
                 tracing::warn!("{}", IgnoredPeer { node_id, reason });
             }
             if self.node_of(&key).is_none() {

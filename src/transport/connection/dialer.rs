@@ -239,6 +239,10 @@ impl Dialer {
             if let Some(node_id) = refusal.unfit_node() {
                 return Err(LinkError::Unfit { node_id, reason: refusal.to_string() });
             }
+            if matches!(refusal, Refusal::NotYou { .. }) {
+                // It may have been away while this machine got a new ID, which vouchers prove.
+                self.links.note_shut_out(target);
+            }
             let is_astray = matches!(refusal, Refusal::OtherCluster { .. });
             return Err(self.refused(target, refusal.to_string(), is_astray));
         }

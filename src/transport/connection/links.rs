@@ -94,8 +94,12 @@ impl Links {
         let Some(ConnectionError::ApplicationClosed(close)) = reason else { return };
         let is_refusal = close.error_code == VarInt::from_u32(REFUSED);
         if is_refusal && (*close.reason == *REMOVED || *close.reason == *STRANGER.as_bytes()) {
-            lock(&self.shut_out_by).insert(peer);
+            self.note_shut_out(peer);
         }
+    }
+
+    pub(super) fn note_shut_out(&self, peer: NodeId) {
+        lock(&self.shut_out_by).insert(peer);
     }
 
     pub(crate) fn note_let_in(&self, peer: NodeId) {

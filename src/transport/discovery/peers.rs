@@ -77,6 +77,10 @@ impl Peers for KnownPeers {
         }
     }
 
+    fn make_way_for(&self, peer: &Peer) {
+        self.dialer.cut_off(&self.dialer.book().make_way_for(peer));
+    }
+
     async fn greet(&self, node_id: NodeId) -> bool {
         // Within the connect timeout.
         let is_met = self.dialer.connection(node_id, ConnectionClass::Control).await.is_ok();

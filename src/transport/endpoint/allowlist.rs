@@ -15,7 +15,7 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_of,
+    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_of,
 };
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
@@ -137,8 +137,8 @@ impl EndpointHooks for HandshakeCheck {
         if !self.allowed_keys.knows(&key) {
             self.unknown_count.fetch_add(1, Ordering::Relaxed);
         }
-        // Unknown peers may use only these protocols, which ask them for a ticket, a voucher or the cluster secret.
-        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_VOUCHER].contains(&protocol_of(connection)) {
+        // Unknown peers may use only these protocols, which ask them for a ticket, a declared key, a voucher or the cluster secret.
+        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_APPLY, ALPN_VOUCHER].contains(&protocol_of(connection)) {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.admits(&key, connection.alpn()) {
@@ -152,7 +152,9 @@ impl EndpointHooks for HandshakeCheck {
         metrics::counter!("aspen_transport_rejected_total").increment(1);
         let reason = reason(connection.alpn());
         if let Some(call) = self.log.line_for(key) {
-            if self.allowed_keys.book.is_alone_and_never_knew(&key) {
+            if self.allowed_keys.book.is_listed(&key) {
+                tracing::debug!(%key, "rejected a connection from a declared machine that is not a member");
+            } else if self.allowed_keys.book.is_alone_and_never_knew(&key) {
                 tracing::warn!(%key, "rejected a connection: {reason}; {}", self.what_it_may_mean(call));
             } else if self.allowed_keys.book.was_member(&key) {
                 tracing::info!(%key, "rejected a connection from a removed member");

@@ -48,8 +48,8 @@ const FULL: &str = "this relay has reached its connection limit";
 pub struct RelayServer {
     /// Knows the keys that are admitted.
     pub endpoint: Arc<NodeEndpoint>,
-    /// Knows the tickets, and the nodes that are joining.
-    pub reader: StateReader,
+    /// Knows the tickets, and the nodes that are joining. A node whose data is corrupt has none.
+    pub reader: Option<StateReader>,
     /// Where it listens.
     pub listener: TcpListener,
 }
@@ -80,7 +80,7 @@ impl RelayServer {
 /// Decides who may use the relay, and knows who does.
 struct RelayAccess {
     endpoint: Arc<NodeEndpoint>,
-    reader: StateReader,
+    reader: Option<StateReader>,
     clients: Mutex<HashMap<ConnectionId, RelayClient>>,
 }
 
@@ -151,6 +151,12 @@ impl RelayAccess {
         if client.id == endpoint.iroh.id() || endpoint.allowed_keys.knows(&key) {
             return true;
         }
+        let Some(reader) = reader else { return false };
+        // It needs the relay to apply for an ID, or to learn why it gets none.
+        let may_apply = || {
+            endpoint.book.is_listed(&key)
+                || reader.machine(&key).ok().flatten().is_some_and(|it| it.returns_to_vote.is_some())
+        };
         // Members are in the book, and those who were one must not come in by what is left of them here.
         let is_on_its_way = || {
             let nodes = reader.admitted();
@@ -161,7 +167,7 @@ impl RelayAccess {
             tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
                 || RelayPass::is_good(shown, &key, &endpoint.access.unexpired_tickets())
         };
-        client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way()
+        client.shown.as_ref().is_some_and(holds_ticket) || is_on_its_way() || may_apply()
     }
 
     /// Cuts off who is let in no more. It never ends.

@@ -24,7 +24,9 @@ use crate::handlers::Handlers;
 use crate::ticket::node::public_key;
 use crate::tunnel::{HELLO_MAX_BYTES, Hello};
 use crate::wire::frame::read_first_within;
-use crate::wire::messages::{ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_named};
+use crate::wire::messages::{
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_named,
+};
 
 /// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
@@ -72,6 +74,9 @@ impl Screening {
                 // This node may not have applied the ticket yet.
                 _ => Some((BUSY, "this node does not know the ticket".to_owned())),
             },
+            ALPN_APPLY if self.endpoint.book.is_listed(&key) || self.endpoint.book.was_member(&key) => {
+                return true;
+            }
             ALPN_CLIENT => self.refusal_of_client(connection, &key).await,
             ALPN_NAME => {
                 by_name::refusal(names, connection).await.map(|(code, reason)| (code, reason.to_owned()))

@@ -34,7 +34,9 @@ impl Relay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
         let (endpoint, reader) = (node.transport.endpoint.clone(), node.reader.clone());
-        tokio::spawn(crate::relay::RelayServer { endpoint, reader, listener }.run(stop.clone()));
+        tokio::spawn(
+            crate::relay::RelayServer { endpoint, reader: Some(reader), listener }.run(stop.clone()),
+        );
         Self { addr, node, stop: stop.drop_guard() }
     }
 

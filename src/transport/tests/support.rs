@@ -107,7 +107,9 @@ impl ForwardHandler for Service {
                 Ok(ForwardReply::LeaseTime(None))
             }
             ForwardRequest::Propose(_) => std::future::pending().await,
-            ForwardRequest::ChangeMembership(_) => panic!("the handler was told to panic"),
+            ForwardRequest::ChangeMembership(_) | ForwardRequest::Reconcile(_) | ForwardRequest::Apply(_) => {
+                panic!("the handler was told to panic")
+            }
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
 pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
 /// Nodes that know a host name and the cluster secret.
 pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
+/// Machines that apply for a node ID by their key.
+pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
 /// Members that show their vouchers to one that does not know them.
 pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
 /// Sessions between the node servers of members.
@@ -40,8 +42,17 @@ pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
 /// Calls to agents, with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
-pub(crate) const ALPNS: [&[u8]; 8] =
-    [ALPN_RAFT, ALPN_SNAPSHOT, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, ALPN_ACTOR, ALPN_AGENT];
+pub(crate) const ALPNS: [&[u8]; 9] = [
+    ALPN_RAFT,
+    ALPN_SNAPSHOT,
+    ALPN_CLIENT,
+    ALPN_JOIN,
+    ALPN_NAME,
+    ALPN_APPLY,
+    ALPN_VOUCHER,
+    ALPN_ACTOR,
+    ALPN_AGENT,
+];
 
 /// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
 /// for other messages, which `legacy.rs` recognizes.
@@ -152,11 +163,11 @@ pub(crate) enum Refusal {
     #[error("this node belongs to no cluster yet, the caller looks for cluster {0}")]
     NoCluster(ClusterId),
     #[error(
-        "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     OtherIncarnation { node_id: NodeId },
     #[error(
-        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     RolledBack { node_id: NodeId },
     #[error(

@@ -1,22 +1,19 @@
-//! A member admits a node that has proved the secret: it removes the member that the node replaces, and issues a ticket.
-//!
-//! The old member goes first. With both in the membership, a cluster of three would need three of four voters.
+//! A member issues a ticket to a node that has proved the secret. The reconciler replaces the member that had its name.
 
 use std::sync::Arc;
 
-use aspen_model::{ClusterError, KvError, Member, MembershipChange, PublicKey, Role};
+use aspen_model::{ClusterError, KvError, Member, PublicKey, Role};
 use aspen_raft::backend::ClusterController;
-use aspen_raft::peers::Peers;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
+use aspen_store::mvcc::error::StateError;
 use aspen_transport::Dialer;
-use aspen_transport::discovery::peers::KnownPeers;
 use aspen_transport::ticket::join::JoinSecret;
 
 /// Lifetime of a ticket. The node redeems it at once, and retries for a minute.
 const TICKET_TTL_MS: u64 = 5 * 60 * 1_000;
 
-/// Time for which the leader must not have heard from a member before it is replaced: several heartbeats.
+/// Time for which the leader must not have heard from a member before another node gets its name: several heartbeats.
 const UNRESPONSIVE_AFTER_MS: u64 = 3_000;
 
 /// The user that the audit log names.
@@ -41,20 +38,16 @@ impl Admission {
     ) -> Result<JoinSecret, String> {
         // This read is linearizable, so the membership and the removed keys below are current.
         self.cluster.tickets().await.map_err(explain)?;
-        let members = self.cluster.status().members;
-        let removed = self.services.replica.reader().former_members().map_err(|error| error.to_string())?;
-        let same_key = members.iter().find(|member| member.public_key == Some(key));
-        if same_key.is_some() || removed.contains(&key) {
-            let owner =
-                same_key.map_or("a removed member".to_owned(), |member| format!("node {}", member.node_id));
+        if self.is_barred(key).map_err(|error| error.to_string())? {
             return Err(format!(
-                "the key {key} belongs to {owner}, and the cluster secret admits only new keys. Start the node on an empty data directory without secret_key_file, so that it generates one"
+                "an operator has removed the key {key}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
             ));
         }
-        for old in
-            members.iter().filter(|member| member.public_key.is_some_and(|key| replaces.contains(&key)))
-        {
-            self.remove(old, name).await?;
+        let has_name = |member: &&Member| {
+            member.public_key.is_some_and(|other| other != key && replaces.contains(&other))
+        };
+        for old in self.cluster.status().members.iter().filter(has_name) {
+            self.ensure_silent(old, name)?;
         }
         let secret = JoinSecret::random();
         self.cluster.issue_ticket(secret.hash(), TICKET_TTL_MS, 1).await.map_err(explain)?;
@@ -62,23 +55,24 @@ impl Admission {
         Ok(secret)
     }
 
-    async fn remove(&self, old: &Member, name: &str) -> Result<(), String> {
+    fn is_barred(&self, key: PublicKey) -> Result<bool, StateError> {
+        let (replica, reader) = (&self.services.replica, self.services.replica.reader());
+        let Some(former) = reader.former_ids()?.remove(&key) else { return Ok(false) };
+        let is_released = reader.machine(&key)?.is_some_and(|machine| machine.has_released(former));
+        let is_joining = reader.admitted()?.iter().any(|(_, node)| node.public_key == key);
+        Ok(!is_released && !is_joining && !replica.declarations.own().lost.contains(&former))
+    }
+
+    fn ensure_silent(&self, old: &Member, name: &str) -> Result<(), String> {
         let node_id = old.node_id;
         let responds = old.role == Role::Leader
             || node_id == self.dialer.node_id()
-            || old.last_heard_ms.is_some_and(|ago_ms| ago_ms < UNRESPONSIVE_AFTER_MS)
-            || KnownPeers::new(self.dialer.clone()).greet(node_id).await;
+            || old.last_heard_ms.is_some_and(|ago_ms| ago_ms < UNRESPONSIVE_AFTER_MS);
         if responds {
             return Err(format!(
                 "{name} is the name of node {node_id}, which has responded within the last seconds. If that node still runs, stop it, or give the new one its own name"
             ));
         }
-        let change = MembershipChange { remove: [node_id].into(), ..MembershipChange::default() };
-        self.cluster.change_membership(change).await.map_err(explain)?;
-        tracing::warn!(
-            "removed node {node_id}: it does not respond, and its name {name} leads to a node without data"
-        );
-        self.services.audit.note(AUDIT_USER, "member remove", &format!("node {node_id}, replaced at {name}"));
         Ok(())
     }
 }

@@ -20,14 +20,16 @@ use aspen_transport::address_book::{AddressBook, DeclareError};
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
 use aspen_transport::bootstrap::by_name::server::NameServer;
 use aspen_transport::bootstrap::by_name::{Answer, Request, Standing};
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, try_join_all};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::NAMES_POLL_INTERVAL_MS;
 use super::admission::Admission;
 use super::decision::{Decision, decide};
 use super::newcomer::DIALED_AS_VALID_MS;
 use super::poll::{self, Reached};
-use super::{InitialCluster, NAMES_POLL_INTERVAL_MS};
+use crate::declaration::{InitialCluster, MemberSettings};
 
 /// Pause between two polls of a name whose member is not connected.
 const MEMBER_POLL_INTERVAL_MS: u64 = 2_000;
@@ -46,10 +48,27 @@ pub(crate) fn declare_initial_members(book: &AddressBook, metadata: &Metadata) -
     others.into_iter().try_for_each(|peer| book.declare(peer))
 }
 
+/// Serves and follows the names in force, which a reload can change. Runs until it is dropped, or until the node must restart.
+pub(crate) async fn keep(
+    member: impl Fn(InitialCluster) -> NamedMember,
+    mut settings: watch::Receiver<MemberSettings>,
+    server: watch::Sender<Option<Arc<NameServer>>>,
+) -> Result<(), anyhow::Error> {
+    loop {
+        let member = settings.borrow_and_update().names.clone().map(&member);
+        server.send_replace(member.as_ref().map(|member| Arc::new(member.server())));
+        tokio::select! {
+            Some(Err(error)) = OptionFuture::from(member.map(NamedMember::run)) => return Err(error),
+            changed = settings.changed() => changed?,
+        }
+    }
+}
+
 /// A running node that has `initial_cluster`.
 #[derive(Clone)]
 pub(crate) struct NamedMember {
     pub names: InitialCluster,
+    pub settings: watch::Receiver<MemberSettings>,
     pub metadata: Metadata,
     pub raft: RaftHandle,
     pub dialer: Dialer,
@@ -59,7 +78,7 @@ pub(crate) struct NamedMember {
 
 impl NamedMember {
     /// Answers other nodes.
-    pub fn server(&self) -> NameServer {
+    fn server(&self) -> NameServer {
         let member = self.clone();
         NameServer::new(self.names.secret.clone(), move |key, request| {
             let member = member.clone();
@@ -71,6 +90,11 @@ impl NamedMember {
         let Request::Admit { name, mut replaces } = request else {
             return self.standing().await.map(Answer::Standing);
         };
+        if !self.names.texts().contains(&name) {
+            return Err(format!(
+                "its initial_cluster does not list {name}. Give it the new list, and reload it"
+            ));
+        }
         replaces.extend(self.metadata.roster().keys.get(&name));
         let Self { cluster, services, dialer, .. } = self.clone();
         let secret = Admission { cluster, services, dialer }.admit(key, &name, &replaces).await?;
@@ -95,7 +119,7 @@ impl NamedMember {
     }
 
     /// Runs until it is dropped, or until the node must restart.
-    pub async fn run(self) -> Result<(), anyhow::Error> {
+    async fn run(self) -> Result<(), anyhow::Error> {
         let caller = Caller::new(&self.dialer.endpoint, self.names.secret.clone());
         let mut names = self.names.polled();
         self.resolve_recorded_names();
@@ -189,6 +213,7 @@ impl NamedMember {
             self.cluster.status().members.iter().filter_map(|it| it.public_key).collect();
         let names = self.names.texts();
         self.change_roster(move |roster| assign(&mut roster.keys, &names, &members, name, key)).await?;
+        self.settings.borrow().declare(&self.metadata, &self.services.replica);
         self.resolve_recorded_names();
         Ok(())
     }

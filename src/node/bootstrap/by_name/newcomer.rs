@@ -18,10 +18,10 @@ use aspen_transport::bootstrap::by_name::waiting_port::WaitingPort;
 use aspen_transport::bootstrap::by_name::{Answer, Request};
 use aspen_transport::ticket::join::JoinTicket;
 use aspen_transport::{BindError, LinkTimeouts};
-use tokio_util::sync::CancellationToken;
 
 use super::decision::{Decision, Existing, decide, disagreeing};
-use super::{InitialCluster, NAMES_POLL_INTERVAL_MS, poll};
+use super::{NAMES_POLL_INTERVAL_MS, poll};
+use crate::declaration::InitialCluster;
 use crate::identity::Identity;
 
 /// Time for which a node believes that a name leads to it, after another node reached it under that name. It is longer
@@ -42,9 +42,6 @@ pub enum NewcomerError {
     /// The outcome could not be stored.
     #[error(transparent)]
     Metadata(#[from] aspen_store::metadata::MetadataError),
-    /// The node was asked to stop.
-    #[error("the node was stopped while it waited for its cluster")]
-    Stopped,
 }
 
 /// A node whose metadata has no ID.
@@ -61,11 +58,7 @@ type DialedAs = Arc<Mutex<BTreeMap<String, Instant>>>;
 
 impl Newcomer<'_> {
     /// Waits, and then stores the node's ID among the initial members, or its join ticket.
-    pub(crate) async fn settle(
-        &self,
-        metadata: Metadata,
-        stop: &CancellationToken,
-    ) -> Result<(), NewcomerError> {
+    pub(crate) async fn settle(&self, metadata: Metadata) -> Result<(), NewcomerError> {
         let (key, secret) = (self.identity.secret_key().clone(), self.cluster.secret.clone());
         let port = WaitingPort::bind(key, self.bind_addr, &self.timeouts, secret).await?;
         tracing::info!("this node is new, and looks for its cluster at {}", self.cluster.texts().join(", "));
@@ -73,7 +66,6 @@ impl Newcomer<'_> {
         let settled = tokio::select! {
             settled = self.wait(&port.caller, &dialed_as) => Ok(settled),
             () = port.serve(self.server(dialed_as.clone())) => Err(NewcomerError::PortClosed),
-            () = stop.cancelled() => Err(NewcomerError::Stopped),
         };
         port.close().await;
         match settled? {

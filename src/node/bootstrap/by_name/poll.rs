@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 /// A node that a name leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reached {
+pub(crate) enum Reached {
     /// This node.
     Own,
     /// A node that has proved the secret.
@@ -17,13 +17,13 @@ pub(super) enum Reached {
 }
 
 /// A name, and the nodes that it leads to. There is at least one entry.
-pub(super) type Polled = (String, Vec<Reached>);
+pub(crate) type Polled = (String, Vec<Reached>);
 
-pub(super) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {
+pub(crate) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {
     join_all(names.iter_mut().map(|name| one(caller, name))).await
 }
 
-pub(super) async fn one(caller: &Caller, polled: &mut PolledName) -> Polled {
+pub(crate) async fn one(caller: &Caller, polled: &mut PolledName) -> Polled {
     let name = polled.name.to_string();
     let nodes = match caller.find(polled).await {
         Ok(nodes) => nodes,

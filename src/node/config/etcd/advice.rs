@@ -10,7 +10,6 @@ use crate::config::flags::Flags;
 
 /// Flags without their dashes, and the advice for them. A `*` stands for any ending. The first match counts.
 const ADVICE: &[(&[&str], &str)] = &[
-    (&["name"], "leave it out, because members have numeric IDs, which the cluster assigns"),
     (&["config-file"], "write the settings as TOML and pass --config, or pass them as flags (docs/etcd.md)"),
     (&["listen-peer-urls"], "use --iroh-addr IP:PORT, which is a UDP port"),
     (&["initial-advertise-peer-urls"], "leave it out, because nodes announce their own addresses"),
@@ -125,7 +124,10 @@ pub fn refusals(arguments: impl IntoIterator<Item = OsString>) -> Vec<String> {
 pub(crate) fn is_configuration(text: &str) -> bool {
     let keys = text.lines().filter_map(|line| Some(line.split_once(':')?.0.trim_matches([' ', '{', '"'])));
     keys.filter(|key| !key.contains([' ', '=', '#'])).any(|key| {
-        YAML_TABLES.contains(&key) || advice(key).is_some() || (key.contains('-') && is_accepted(key))
+        YAML_TABLES.contains(&key)
+            || key == "name"
+            || advice(key).is_some()
+            || (key.contains('-') && is_accepted(key))
     })
 }
 
@@ -143,11 +145,17 @@ mod tests {
 
     #[test]
     fn every_unsupported_flag_is_named_without_its_value() {
-        let arguments =
-            ["--name", "proxy", "--data-dir=x", "-initial-cluster-token=hidden", "--peer", "--peer-key-file"];
+        let arguments = [
+            "--wal-dir",
+            "proxy",
+            "--data-dir=x",
+            "-initial-cluster-token=hidden",
+            "--peer",
+            "--peer-key-file",
+        ];
         let refusals = refusals(arguments.map(OsString::from));
         let flags: Vec<_> = refusals.iter().map(|refusal| refusal.split(' ').nth(2).unwrap()).collect();
-        assert_eq!(flags, ["--name", "--initial-cluster-token", "--peer-key-file"]);
+        assert_eq!(flags, ["--wal-dir", "--initial-cluster-token", "--peer-key-file"]);
         assert!(!refusals.concat().contains("hidden"));
     }
 }

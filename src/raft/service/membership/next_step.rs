@@ -1,150 +1,244 @@
-//! The next step towards the membership that was asked for, as a pure function of the replicated state.
+//! The next step towards the membership that is declared or was requested, as a pure function of the leader's view.
+//!
+//! # Invariants
+//! - Silence alone removes nobody: the member's machine has joined again, or the lists have dropped it.
+//! - A dropped voter leaves only in exchange for a declared learner, or while more declared members vote than are listed. So
+//!   a mistyped entry removes nobody, and only a shorter list lowers the number of failures that the cluster survives.
+//! - After a promotion to three or more voters, the cluster survives the loss of the promoted node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use aspen_model::{MembershipChange, NodeId};
-use aspen_store::mvcc::error::StateError;
-use aspen_store::types::StoredMembership;
+use aspen_model::{ClusterVersion, Finding, NodeId, Severity};
 
-use crate::service::replica::Replica;
+use super::step::{Step, Why};
+use super::verdict::{self, HEALINGS_FREE_COUNT};
+use super::view::{Contact, Seen, View};
 
-/// The changes that the state records as asked for.
-#[derive(Debug, Default)]
-pub(super) struct Intents {
-    /// Members that joined with a ticket, and have not got their vote.
-    want_votes: BTreeSet<NodeId>,
-    /// Members that are to leave, each with the node that replaces it.
-    departures: BTreeMap<NodeId, Option<NodeId>>,
+/// Host names that many machines have after their installation.
+const DEFAULT_HOST_NAMES: [&str; 4] = ["", "localhost", "localhost.localdomain", "nixos"];
+
+/// The step that is due, and what else the reconciler waits for.
+pub(super) fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
+    let mut plan = Plan { view, findings: Vec::new(), successors: BTreeSet::new() };
+    let steps = [plan.completion(), plan.superseded(), plan.dropped(), plan.promotion()];
+    plan.report_lists();
+    plan.report_repeated_healing();
+    (steps.into_iter().flatten().next(), plan.findings)
 }
 
-impl Intents {
-    pub(super) fn of(replica: &Replica) -> Result<Self, StateError> {
-        let members = replica.recorded_members()?.into_iter();
-        let want_votes = members.filter(|(_, known)| known.is_some_and(|known| known.wants_vote));
-        Ok(Self {
-            want_votes: want_votes.map(|(id, _)| id).collect(),
-            departures: replica.reader.departures()?,
+struct Plan<'a> {
+    view: &'a View,
+    findings: Vec<Finding>,
+    /// The learners that get a vote only in exchange for another one.
+    successors: BTreeSet<NodeId>,
+}
+
+impl<'a> Plan<'a> {
+    fn waits(&mut self, message: String, action: impl Into<String>) {
+        self.findings.push(Finding::new(Severity::Warning, "membership_waits", message, action));
+    }
+
+    fn catches_up(&mut self, new: &Seen, then: &str) {
+        let message = format!("{} {then} once it has caught up", new.label());
+        let action = format!("wait. If that node is gone, run `aspen member remove {}`", new.id);
+        self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action));
+    }
+
+    /// The learners that are to get a vote.
+    fn candidates(&self) -> Vec<&'a Seen> {
+        let view = self.view;
+        let is_free =
+            |it: &&Seen| !view.votes(it) && !view.is_dropped(it) && !self.successors.contains(&it.id);
+        view.members.values().filter(|it| it.wants_vote()).filter(is_free).collect()
+    }
+
+    fn completion(&mut self) -> Option<Step> {
+        let view = self.view;
+        if view.is_joint {
+            #[cfg(madsim)]
+            if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::JointNotFinished) {
+                self.successors.extend(view.members.keys());
+                return None;
+            }
+            return Some(Step::FinishJoint);
+        }
+        if !view.voters.contains(&view.leader) {
+            return Some(Step::TransferLeadership);
+        }
+        view.departures.iter().find_map(|(old, successor)| {
+            let old = view.members.get(old)?;
+            let remove = |new| Some(Step::Remove { old: vec![old.id], new, why: Why::Requested });
+            // A voter without a successor: the removal was interrupted before it changed anything.
+            let Some(new) = successor else { return remove(None).filter(|_| !view.votes(old)) };
+            let new = view.members.get(new)?;
+            if view.votes(new) {
+                return remove(None).filter(|_| !view.votes(old));
+            }
+            if new.contact == Contact::Steady {
+                return remove(view.votes(old).then_some(new.id));
+            }
+            self.catches_up(new, &format!("replaces {}", old.label()));
+            None
         })
     }
 
-    /// Whether a learner is to become a voter.
-    pub(super) fn promotes(&self, learner: NodeId, voters: &BTreeSet<NodeId>) -> bool {
-        self.want_votes.contains(&learner)
-            || voters.iter().any(|old| self.departures.get(old) == Some(&Some(learner)))
+    /// Replaces a member whose machine has joined again with a new key.
+    fn superseded(&mut self) -> Option<Step> {
+        let view = self.view;
+        let mut step = None;
+        for old in
+            view.members.values().filter(|old| !old.answers() && !view.departures.contains_key(&old.id))
+        {
+            let mut newer = view.members.values().rev().filter(|new| new.id > old.id && new.answers());
+            let Some(new) = newer.find(|new| is_same_machine(view, old, new)) else { continue };
+            let takes_vote = view.votes(old) && !view.votes(new);
+            if takes_vote && !new.wants_vote() {
+                continue;
+            }
+            self.successors.insert(new.id);
+            let forbids_healing = new.declaration.as_ref().is_some_and(|it| it.forbids_healing);
+            if let Some((reason, action)) = verdict::obstacle(view, old, forbids_healing) {
+                self.waits(format!("{} does not replace {} yet: {reason}", new.label(), old.label()), action);
+            } else if old.contact == Contact::Silent && (new.contact == Contact::Steady || !view.votes(old)) {
+                let why = Why::Superseded(new.id);
+                step.get_or_insert(Step::Remove {
+                    old: vec![old.id],
+                    new: takes_vote.then_some(new.id),
+                    why,
+                });
+            } else {
+                self.catches_up(new, &format!("replaces {}", old.label()));
+            }
+        }
+        step
     }
-}
 
-/// One step of the reconciler.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    FinishJoint,
-    /// The leader has lost its vote.
-    TransferLeadership,
-    Promote(NodeId),
-    Replace {
-        old: NodeId,
-        new: NodeId,
-    },
-    Remove(NodeId),
-}
-
-impl Step {
-    /// The step as a change that an operator could request, if it is one.
-    pub(super) fn change(&self) -> Option<MembershipChange> {
-        let (promote, remove) = match *self {
-            Self::FinishJoint | Self::TransferLeadership => return None,
-            Self::Promote(new) => ([new].into(), [].into()),
-            Self::Replace { old, new } => ([new].into(), [old].into()),
-            Self::Remove(old) => ([].into(), [old].into()),
+    /// Removes the members that the lists have dropped.
+    fn dropped(&mut self) -> Option<Step> {
+        let (view, setting) = (self.view, self.view.setting());
+        let mut ready = Vec::new();
+        for old in view.members.values().filter(|member| view.is_dropped(member)) {
+            let message = format!("{} is no longer declared in `{setting}`", old.label());
+            if view.version < ClusterVersion::FOURTH {
+                let action = format!("run `aspen member remove {}`", old.id);
+                self.waits(
+                    format!("{message}, but lists remove members only from cluster version 4 on"),
+                    action,
+                );
+            } else if old.contact == Contact::Silent || old.agrees_to_leave() {
+                ready.push(old);
+            } else {
+                self.waits(
+                    format!("{message}, but runs with the old list"),
+                    "give it the new list, or stop it",
+                );
+            }
+        }
+        ready.sort_by_key(|old| (view.votes(old), old.contact, old.id == view.leader));
+        let first = *ready.first()?;
+        let remove = |old, new| Some(Step::Remove { old, new, why: Why::Dropped });
+        if !view.votes(first) {
+            return remove(vec![first.id], None);
+        }
+        let is_fit = |new: &&Seen| new.contact == Contact::Steady && new.machine.entry.is_some();
+        if let Some(new) = self.candidates().into_iter().find(is_fit) {
+            return remove(vec![first.id], Some(new.id));
+        }
+        let declared = view.voting().filter(|voter| voter.machine.entry.is_some()).count();
+        let excess = view.declared_count().map_or(0, |count| declared.saturating_sub(count));
+        let old: Vec<NodeId> = ready.iter().take(excess).map(|old| old.id).collect();
+        // The operator may switch off a dropped voter at any time, so the rest must not depend on one.
+        let staying = view.voting().filter(|voter| voter.answers() && !view.is_dropped(voter)).count();
+        let (until, action) = if old.is_empty() {
+            ("a declared machine takes its place", "start the new machine, or correct the list")
+        } else if staying <= (view.voters.len() - old.len()) / 2 {
+            ("the declared voters are a majority without it", "start them, and give all members the new list")
+        } else {
+            return remove(old, None);
         };
-        Some(MembershipChange { promote, remove, ..MembershipChange::default() })
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::FinishJoint => f.write_str("finish the joint membership"),
-            Self::TransferLeadership => f.write_str("transfer the leadership to a voter"),
-            Self::Promote(new) => write!(f, "promote {new}"),
-            Self::Replace { old, new } => write!(f, "replace {old} with {new}"),
-            Self::Remove(old) => write!(f, "remove {old}"),
-        }
-    }
-}
-
-/// The step that is due under a committed membership. `steady` are the learners that are fit to vote.
-pub(super) fn next_step(
-    leader: NodeId,
-    membership: &StoredMembership,
-    intents: &Intents,
-    steady: &BTreeSet<NodeId>,
-) -> Option<Step> {
-    let [voters] = &membership.get_joint_config()[..] else {
-        #[cfg(madsim)]
-        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::JointNotFinished) {
-            return None;
-        }
-        return Some(Step::FinishJoint);
-    };
-    if !voters.contains(&leader) {
-        return Some(Step::TransferLeadership);
-    }
-    let departure = |(&old, &successor): (&NodeId, &Option<NodeId>)| match (voters.contains(&old), successor)
-    {
-        (true, Some(new)) => steady.contains(&new).then_some(Step::Replace { old, new }),
-        // The removal was interrupted before it changed anything.
-        (true, None) => None,
-        (false, Some(new)) if !steady.contains(&new) && !voters.contains(&new) => None,
-        (false, _) => Some(Step::Remove(old)),
-    };
-    let promotion = || intents.want_votes.intersection(steady).next().copied().map(Step::Promote);
-    intents.departures.iter().find_map(departure).or_else(promotion)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The step of leader 1 among the members 1 to 5, of which 5 has joined with a ticket.
-    fn step(sets: &[&[u64]], departure: Option<(u64, Option<u64>)>, steady: &[u64]) -> String {
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        let membership = openraft::Membership::new_with_defaults(
-            sets.iter().map(|set| ids(set)).collect(),
-            (1..=5).map(NodeId),
+        self.waits(
+            format!("{} is no longer declared in `{setting}`, and votes until {until}", first.label()),
+            action,
         );
-        let departures = departure.map(|(old, new)| (NodeId(old), new.map(NodeId))).into_iter().collect();
-        let intents = Intents { want_votes: ids(&[5]), departures };
-        let step = next_step(NodeId(1), &StoredMembership::new(None, membership), &intents, &ids(steady));
-        step.map_or("wait".to_owned(), |step| step.to_string())
+        None
     }
 
-    #[test]
-    fn a_joint_membership_and_a_leader_without_a_vote_come_first() {
-        assert_eq!(step(&[&[1, 2], &[1, 2, 3]], None, &[5]), "finish the joint membership");
-        assert_eq!(step(&[&[2, 3]], None, &[5]), "transfer the leadership to a voter");
+    fn promotion(&mut self) -> Option<Step> {
+        let view = self.view;
+        let (steady, behind): (Vec<_>, Vec<_>) =
+            self.candidates().into_iter().partition(|it| it.contact == Contact::Steady);
+        behind.iter().for_each(|new| self.catches_up(new, "gets a vote"));
+        let ids: Vec<NodeId> = steady.iter().map(|new| new.id).collect();
+        let first = *steady.first()?;
+        let grows_to_two =
+            view.voters.len() == 1 && (first.machine.entry.is_none() || view.declared_count() < Some(3));
+        let mut groups = (1..=ids.len()).map(|count| &ids[..count]);
+        if let Some(group) = groups.find(|group| grows_to_two || view.tolerance(group, &[]) >= Some(1)) {
+            return Some(Step::Promote(group.to_vec()));
+        }
+        let action = match view.voting().find(|voter| !voter.answers()) {
+            Some(down) if down.machine.entry.is_some() => {
+                format!("start {}, or take it out of `{}`", down.label(), view.setting())
+            }
+            Some(down) => format!("start {}, or run `aspen member remove {}`", down.label(), down.id),
+            None => "start a third declared machine".to_owned(),
+        };
+        self.waits(
+            format!(
+                "{} stays a learner, because as a voter its failure would cost the quorum",
+                first.label()
+            ),
+            action,
+        );
+        None
     }
 
-    #[test]
-    fn only_a_steady_learner_that_wants_a_vote_is_promoted() {
-        assert_eq!(step(&[&[1, 2, 3]], None, &[4]), "wait");
-        assert_eq!(step(&[&[1, 2, 3]], None, &[4, 5]), "promote 5");
+    /// Reports the differences between the lists and the membership that no step removes.
+    fn report_lists(&mut self) {
+        let (view, setting) = (self.view, self.view.setting());
+        let listed = || view.voting().filter_map(Seen::list).flatten();
+        let by_entry: BTreeMap<_, _> = listed().map(|listed| (listed.entry(), listed.label())).collect();
+        let present = listed().filter(|listed| view.members.values().any(|member| member.is(listed)));
+        let present: BTreeSet<String> = present.map(|listed| listed.entry()).collect();
+        for (_, label) in by_entry.iter().filter(|(entry, _)| !present.contains(*entry)) {
+            let message = format!("{label} is declared in `{setting}`, but is not a member");
+            let action = "start it with the same list, or take it off the lists. If it runs, its log says what it waits for";
+            self.findings.push(Finding::new(Severity::Warning, "declared_not_member", message, action));
+        }
+        for member in view.members.values().filter(|it| view.is_unlisted(it) && !view.is_dropped(it)) {
+            let message = format!("{} is a member, but is not declared in `{setting}`", member.label());
+            let action = format!("add it to the lists, or run `aspen member remove {}`", member.id);
+            self.findings.push(Finding::new(Severity::Note, "member_not_declared", message, action));
+        }
     }
 
-    #[test]
-    fn a_removal_is_completed_only_if_it_has_taken_the_vote() {
-        assert_eq!(step(&[&[1, 2, 3]], Some((3, None)), &[]), "wait");
-        assert_eq!(step(&[&[1, 2]], Some((3, None)), &[]), "remove 3");
+    fn report_repeated_healing(&mut self) {
+        let view = self.view;
+        for member in
+            view.members.values().filter(|it| verdict::healings(view, it).count() >= HEALINGS_FREE_COUNT)
+        {
+            let message = format!(
+                "{} has lost its data {HEALINGS_FREE_COUNT} times or more within an hour",
+                member.label()
+            );
+            let action = "check its disk and its memory, that its data directory survives a reboot, and that no copy of the machine runs";
+            self.findings.push(Finding::new(Severity::Warning, "repeated_healing", message, action));
+        }
     }
+}
 
-    #[test]
-    fn a_replacement_is_completed_once_the_successor_is_fit() {
-        assert_eq!(step(&[&[1, 2, 3]], Some((3, Some(4))), &[]), "wait");
-        assert_eq!(step(&[&[1, 2, 3]], Some((3, Some(4))), &[4]), "replace 3 with 4");
-        assert_eq!(step(&[&[1, 2, 3, 4]], Some((3, Some(4))), &[]), "wait");
-        assert_eq!(step(&[&[1, 2, 4]], Some((3, Some(4))), &[]), "remove 3");
-        assert_eq!(step(&[&[1, 2]], Some((3, Some(4))), &[]), "wait");
-        assert_eq!(step(&[&[1, 2]], Some((3, Some(4))), &[4]), "remove 3");
+/// Whether a newer member runs on the machine of an older one. Without lists, that shows only while it joins: by a name or by
+/// addresses that no other running member has.
+fn is_same_machine(view: &View, old: &Seen, new: &Seen) -> bool {
+    if let (Some(one), Some(other)) = (&old.machine.entry, &new.machine.entry) {
+        return one == other;
     }
+    let addresses = |member: &Seen| member.info.addresses.iter().copied().collect::<BTreeSet<_>>();
+    let has_name =
+        |it: &Seen| it.machine.name == old.machine.name && !DEFAULT_HOST_NAMES.contains(&&*it.machine.name);
+    let has_addresses = |it: &Seen| addresses(it) == addresses(old) && !it.info.addresses.is_empty();
+    let only_new = |has: &dyn Fn(&Seen) -> bool| {
+        view.members.values().filter(|it| it.answers() && has(it)).map(|it| it.id).eq([new.id])
+    };
+    (new.wants_vote() || old.machine.is_released) && (only_new(&has_name) || only_new(&has_addresses))
 }

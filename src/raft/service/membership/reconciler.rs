@@ -1,121 +1,240 @@
-//! Completes membership changes, and raises the cluster's version, while this node leads.
+//! Brings the membership in line with what members declare and operators have requested, while this node leads (ADR 0056).
 //!
-//! `next_step` decides from the replicated state alone, so a new leader continues where the last one stopped. The
-//! Raft actor runs each change, in turn with those that operators request.
+//! Each round reads a `View`, and takes at most one step. `next_step` and `verdict` decide from that view alone, so a new
+//! leader continues where the last one stopped. The Raft actor runs the rounds, and each change in turn with those that
+//! operators request.
 //!
 //! # Invariants
-//! A node gets its vote only after it has been caught up and reachable for `PROMOTION_AFTER_MS` without a break, and
-//! after its data directory was recorded.
+//! - A view has all entries that earlier leaders committed, and a committed membership.
+//! - A member is removed only on declarations that were reported in the same round.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{ClusterError, NodeId, limits};
+use aspen_model::{ClusterError, Declaration, Finding, NodeId, Severity, limits};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, MissedTickBehavior};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep};
 
-use super::next_step::{Intents, Step, next_step};
-use crate::consensus::membership::{PROMOTION_LAG_MAX_ENTRIES, matched_index};
-use crate::consensus::observe::{self, Metrics, Route};
+use self::applicants::Applicants;
+use super::next_step::next_step;
+use super::step::Step;
+use super::view::{Contact, Contacts, View};
+use crate::consensus::observe::{self, Metrics};
 use crate::consensus::operations::Operation;
 use crate::forward::ForwardRequest;
-use crate::service::Services;
 use crate::service::reconfiguration::version::{self, Starts};
-use crate::service::replica::Replica;
+use crate::service::{Services, deadline};
 
-/// Pause between two checks for a step to take.
-const CHECK_INTERVAL_MS: u64 = 500;
+mod applicants;
+
+/// Pause between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pause between two polls of the members while all of them are steady, and nothing is to be done.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Pause after a step has failed, in which requested changes get their turn.
-const RETRY_PAUSE_MS: u64 = 2_000;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
-/// A voter that comes and goes would weaken the quorum.
-const PROMOTION_AFTER_MS: u64 = 3_000;
+/// The source of the reconciler's findings.
+const SOURCE: &str = "reconciler";
 
-/// Takes the steps that are due, while this node leads. Runs until it is dropped.
+/// Asks the members for their declarations, and ends within a second.
+pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Declaration>> + Send + Sync>;
+
+/// Runs a reconciler without an actor, for members that declare nothing, until it is dropped.
 pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
+    let mut reconciler = Reconciler::new(services, Arc::new(|| Box::pin(async { BTreeMap::new() })));
     Box::pin(async move {
-        let Services { replica, reconfiguration, .. } = &services;
-        let (mut steady, mut starts) = (Steady::default(), Starts::default());
-        let (mut was_due, mut failed) = (None, None);
-        let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
-            if replica.route() != Route::Local {
-                steady = Steady::default();
-                starts.observe(replica);
-                continue;
-            }
-            reconfiguration.admissions.note_members().await;
-            version::raise(&reconfiguration.admissions, &mut starts).await;
-            let due = due_step(replica, &mut steady);
-            let is_overdue = std::mem::replace(&mut was_due, due.clone()) == due;
-            // A requested change passes through the same states, and completes itself within a moment.
-            let Some(step) = due.filter(|step| is_overdue || matches!(step, Step::Promote(_))) else {
-                continue;
-            };
-            match take(&services, &step).await {
-                Ok(()) | Err(ClusterError::ChangeInProgress) => {}
-                Err(error) => {
-                    if failed.replace(step.clone()).as_ref() != Some(&step) {
-                        tracing::warn!("the leader could not {step} yet, and keeps trying: {error}");
-                    }
-                    tokio::time::sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
-                }
-            }
+            reconciler.round().await;
         }
     })
 }
 
-fn due_step(replica: &Replica, steady: &mut Steady) -> Option<Step> {
-    let metrics = observe::metrics(&replica.raft);
-    let steady = steady.update(&metrics, Duration::from_millis(replica.timings.election_timeout_max_ms));
-    // The state must include all that earlier leaders committed, and the membership.
-    let applied = metrics.last_applied.filter(|applied| applied.leader_id == *metrics.vote.leader_id())?;
-    if Some(applied) < *metrics.membership_config.log_id() {
-        return None;
-    }
-    next_step(metrics.id, &metrics.membership_config, &Intents::of(replica).ok()?, &steady)
+/// The reconciler of one node.
+pub struct Reconciler {
+    services: Services,
+    poll: Poll,
+    starts: Starts,
+    tenure: Tenure,
 }
 
-async fn take(
-    Services { state, reconfiguration, audit, .. }: &Services,
-    step: &Step,
-) -> Result<(), ClusterError> {
-    let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
-    let attempt = match (step, step.change()) {
-        (_, Some(change)) => state.router.lead(&ForwardRequest::ChangeMembership(change), timeout_ms).await,
-        (Step::TransferLeadership, _) => {
-            state.router.lead(&ForwardRequest::TransferLeader(None), timeout_ms).await
-        }
-        _ => reconfiguration.changes.run(Operation::FinishJoint, Duration::from_millis(timeout_ms)).await,
-    };
-    attempt.into_result(0)?;
-    match step {
-        Step::Promote(node_id) => tracing::info!("node {node_id} has caught up and was promoted to voter"),
-        _ => tracing::info!("completed an interrupted membership change with this step: {step}"),
-    }
-    audit.note("leader", "member change", &step.to_string());
-    Ok(())
-}
-
-/// Since when each learner has been caught up and reachable.
+/// What a leader has observed in its term.
 #[derive(Default)]
-struct Steady(BTreeMap<NodeId, Instant>);
+struct Tenure {
+    term: u64,
+    contacts: Contacts,
+    applicants: Applicants,
+    /// The voters, and until when they need no poll.
+    idle: Option<(BTreeSet<NodeId>, Instant)>,
+    /// The step that is due, and since when.
+    due: Option<(Step, Instant)>,
+    /// Why that step has failed.
+    failure: Option<ClusterError>,
+}
 
-impl Steady {
-    /// Returns the learners that have been so for long enough.
-    fn update(&mut self, metrics: &Metrics, answered_within: Duration) -> BTreeSet<NodeId> {
-        let now = Instant::now();
-        let close = metrics.last_log_index.unwrap_or(0).saturating_sub(PROMOTION_LAG_MAX_ENTRIES);
-        let is_steady = |id: &NodeId| {
-            observe::answers(metrics, *id, answered_within) && matched_index(metrics, *id) >= Some(close)
-        };
-        let steady = metrics.membership_config.membership().learner_ids().filter(is_steady);
-        self.0 = steady.map(|id| (id, self.0.get(&id).copied().unwrap_or(now))).collect();
-        let long_enough = Duration::from_millis(PROMOTION_AFTER_MS);
-        self.0.iter().filter(|(_, since)| now - **since >= long_enough).map(|(id, _)| *id).collect()
+impl Reconciler {
+    /// A reconciler that has observed nothing yet.
+    pub fn new(services: Services, poll: Poll) -> Self {
+        Self { services, poll, starts: Starts::default(), tenure: Tenure::default() }
     }
+
+    /// Takes the step that is due if this node leads, and waits until the next round is due.
+    pub fn round(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Services { replica, reconfiguration, .. } = self.services.clone();
+            let mut changes = replica.raft.server_metrics();
+            drop(changes.borrow_and_update());
+            if !replica.is_leader() || self.tenure.term != replica.term() {
+                self.tenure = Tenure { term: replica.term(), ..Tenure::default() };
+                self.starts.observe(&replica);
+                replica.findings.set(SOURCE, Vec::new());
+                reconfiguration.admissions.unlogged().clear();
+                reconfiguration.applications.take();
+            }
+            if replica.is_leader()
+                && let Err(error) = self.lead().await
+            {
+                tracing::debug!("the reconciler skips a round: {error}");
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = changes.changed() => {
+                    replica.raft.wait(Some(ROUND_INTERVAL)).metrics(is_settled, "the membership is applied").await.ok();
+                }
+                () = reconfiguration.applications.arrived.notified() => {}
+                () = sleep(ROUND_INTERVAL) => {}
+            }
+        })
+    }
+
+    async fn lead(&mut self) -> Result<(), ClusterError> {
+        let Services { replica, reconfiguration, state, .. } = self.services.clone();
+        let admissions = &reconfiguration.admissions;
+        admissions.note_members().await;
+        version::raise(admissions, &mut self.starts).await;
+        let pending = reconfiguration.applications.take();
+        if !pending.is_empty() {
+            // A deposed leader would answer from an old membership.
+            state.await_linearizable(deadline()).await?;
+        } else if self.is_idle() {
+            return Ok(());
+        }
+        let mut declarations = (self.poll)().await;
+        declarations.insert(replica.node_id(), replica.declarations.own());
+        let (metrics, contacts) = self.observe();
+        if !is_settled(&metrics) || metrics.current_term != self.tenure.term {
+            pending.into_iter().for_each(|it| reconfiguration.applications.push(it));
+            return Ok(());
+        }
+        let mut view = View::of(admissions, &metrics, &contacts, declarations)?;
+        admissions.record_machines(view.update_machines()).await?;
+        let (step, mut findings) = next_step(&view);
+        let release = self.tenure.applicants.decide(&self.services, &view, pending).await?;
+        findings.extend(self.tenure.applicants.findings());
+        let step = release.or(step);
+        if self.tenure.due.as_ref().map(|(due, _)| due) != step.as_ref() {
+            (self.tenure.due, self.tenure.failure) = (step.map(|step| (step, Instant::now())), None);
+        }
+        self.publish(&view, findings);
+        let is_idle =
+            self.tenure.due.is_none() && view.members.values().all(|it| it.contact == Contact::Steady);
+        self.tenure.idle = is_idle.then(|| (view.voters.clone(), Instant::now() + IDLE_POLL_INTERVAL));
+        // A requested change passes through the same states, and completes itself within a moment.
+        let is_overdue =
+            |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= ROUND_INTERVAL;
+        let Some((step, _)) = self.tenure.due.clone().filter(is_overdue) else { return Ok(()) };
+        match self.take(&view, &metrics, &step).await {
+            Err(error) if error != ClusterError::ChangeInProgress && replica.is_leader() => {
+                self.tenure.failure.get_or_insert(error);
+                sleep(RETRY_PAUSE).await;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self) -> (Metrics, BTreeMap<NodeId, Contact>) {
+        let replica = &self.services.replica;
+        let metrics = observe::metrics(&replica.raft);
+        let election_timeout = Duration::from_millis(replica.timings.election_timeout_max_ms);
+        let contacts = self.tenure.contacts.update(&metrics, election_timeout);
+        (metrics, contacts)
+    }
+
+    fn is_idle(&mut self) -> bool {
+        let (metrics, contacts) = self.observe();
+        let Some((voters, until)) = &self.tenure.idle else { return false };
+        Instant::now() < *until
+            && metrics.membership_config.get_joint_config() == std::slice::from_ref(voters)
+            && contacts.values().all(|contact| *contact == Contact::Steady)
+    }
+
+    fn publish(&self, view: &View, mut findings: Vec<Finding>) {
+        if let Some((step, _)) = &self.tenure.due {
+            let step = step.describe(view);
+            findings.push(match &self.tenure.failure {
+                None => Finding::new(
+                    Severity::Note,
+                    "membership_changes",
+                    format!("the leader is about to {step}"),
+                    "wait",
+                ),
+                Some(error) => {
+                    let message = format!("the leader has failed to {step}, and keeps trying: {error}");
+                    Finding::new(Severity::Warning, "membership_waits", message, "resolve the other findings")
+                }
+            });
+        }
+        let news = self.services.replica.findings.set(SOURCE, findings);
+        for Finding { message, action, .. } in news.iter().filter(|it| it.severity != Severity::Note) {
+            tracing::warn!("{message}; {action}");
+        }
+    }
+
+    async fn take(&self, view: &View, seen: &Metrics, step: &Step) -> Result<(), ClusterError> {
+        let Services { replica, state, reconfiguration, audit, .. } = &self.services;
+        let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
+        reconfiguration.admissions.record_machines(step.records(view)).await?;
+        if observe::look(&replica.raft, |now| {
+            now.membership_config != seen.membership_config || now.vote != seen.vote
+        }) {
+            return Err(ClusterError::ChangeInProgress);
+        }
+        let attempt = match (step, step.change()) {
+            (_, Some(change)) => state.router.lead(&ForwardRequest::Reconcile(change), timeout_ms).await,
+            (Step::TransferLeadership, _) => {
+                state.router.lead(&ForwardRequest::TransferLeader(None), timeout_ms).await
+            }
+            _ => reconfiguration.changes.run(Operation::FinishJoint, Duration::from_millis(timeout_ms)).await,
+        };
+        attempt.into_result(0)?;
+        let text = step.describe(view);
+        match step {
+            Step::Promote(new) => new.iter().for_each(|id| {
+                tracing::info!("{} has caught up and was promoted to voter", view.members[id].label())
+            }),
+            _ if step.is_completion() => {
+                tracing::info!("completed an interrupted membership change with this step: {text}")
+            }
+            _ => tracing::info!("the reconciler has taken this step: {text}"),
+        }
+        count_step(step.kind());
+        audit.note("leader", "member change", &text);
+        Ok(())
+    }
+}
+
+/// Counts a step that this node has taken by itself.
+pub fn count_step(kind: &'static str) {
+    metrics::counter!("aspen_automatic_steps_total", "step" => kind).increment(1);
+}
+
+/// Whether the state includes the membership, and all that earlier leaders committed.
+fn is_settled(metrics: &Metrics) -> bool {
+    metrics.last_applied.is_some_and(|applied| applied.leader_id == *metrics.vote.leader_id())
+        && metrics.last_applied >= *metrics.membership_config.log_id()
 }

@@ -43,7 +43,7 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
             replica.removed.store(by.is_some(), Ordering::Release);
             match by {
                 Some(by) if !before => tracing::error!(
-                    "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. Stop it; to add the machine again, join it with an empty data directory and a new ticket (`aspen ticket new`, then `aspen-node --join TICKET`)",
+                    "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. `aspen status` on it says how the machine can return",
                     replica.node_id(),
                     join(&by)
                 ),

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_model::{ClusterStatus, DiskState, DiskStatus, KvError, Member, NodeId, NodeInfo, NodeState, Role};
+use aspen_model::{
+    ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
+};
 use aspen_store::metadata::Metadata;
 use aspen_store::snapshot::Receiving;
 use bytesize::ByteSize;
 
+use super::applicant::WAITS_TO_JOIN;
 use super::bootstrap_status::BootstrapStatus;
-use super::next_step::Intents;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
 use crate::service::replica::Replica;
@@ -39,6 +41,10 @@ pub(super) fn status(
             }
         };
     }
+    let waits = replica.findings.first_of(WAITS_TO_JOIN).filter(|_| state != NodeState::Stopping);
+    if let Some(Finding { message, action, .. }) = &waits {
+        detail = format!("{message}; {action}");
+    }
     if let Some(Receiving { received_bytes, total_bytes }) = replica.reader.receiving_snapshot() {
         let (received, total) = (ByteSize(received_bytes), ByteSize(total_bytes));
         let transfer = format!("has received {received} of the leader's snapshot of {total}");
@@ -58,6 +64,8 @@ pub(super) fn status(
     }
     if let Some(trouble) = replica.peers.refusal().or_else(|| replica.peers.trouble())
         && !matches!(state, NodeState::Removed | NodeState::Stopping)
+        && waits.is_none()
+        && !detail.contains(&trouble)
     {
         detail = format!("{detail}; {trouble}");
     }
@@ -123,7 +131,11 @@ pub(super) fn awaits_vote(replica: &Replica) -> bool {
     let knows = committed.get_node(&own).is_some() && (applied >= *committed.log_id() || is_recorded());
     // The membership is read last, because the intent ends when a joint membership is applied.
     !knows
-        || Intents::of(replica).is_ok_and(|intents| intents.promotes(own, voters))
+        || replica.reader.admitted().is_ok_and(|all| all.iter().any(|(id, it)| *id == own && it.wants_vote))
+        || replica
+            .reader
+            .departures()
+            .is_ok_and(|all| voters.iter().any(|old| all.get(old) == Some(&Some(own))))
         || observe::look(&replica.raft, |metrics| {
             metrics.membership_config.voter_ids().any(|voter| voter == own)
         })
@@ -245,6 +257,7 @@ fn members(replica: &Replica, views: &LeaderViews, metrics: &Metrics) -> Vec<Mem
         .nodes()
         .map(|(node_id, info)| Member {
             supports_version: recorded.get(node_id).copied().flatten().map(|known| known.supports),
+            name: replica.name_of(*node_id),
             ..member(views, metrics, &voters, *node_id, info)
         })
         .collect();
@@ -279,5 +292,6 @@ fn member(
         matched_index: progress.matched_index,
         last_heard_ms: progress.last_heard_ms,
         supports_version: None,
+        name: None,
     }
 }

@@ -3,7 +3,8 @@
 //! # Invariants
 //! A secret that the state does not know costs no entry in the log.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use aspen_model::clock::now_ms;
 use aspen_model::reply::Outcome;
@@ -13,6 +14,7 @@ use aspen_model::{
 };
 use aspen_store::metadata::rollback::Process;
 use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::mvcc::machine::Machine;
 use bytes::Bytes;
 
 use super::changes::Changes;
@@ -28,6 +30,8 @@ pub(super) const JUST_ELECTED: &str =
 pub(crate) struct Admissions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) changes: Arc<Changes>,
+    /// The machines, while the cluster's version has no rows for them.
+    pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
 }
 
 impl Admissions {

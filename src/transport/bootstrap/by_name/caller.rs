@@ -32,6 +32,11 @@ impl PolledName {
     pub fn new(name: HostName) -> Self {
         Self { name, lookup: None }
     }
+
+    /// Its addresses; none if it does not resolve.
+    pub fn addresses(&mut self) -> BoxFuture<'_, Vec<SocketAddr>> {
+        Box::pin(async move { resolve(&self.name, &mut self.lookup).await.unwrap_or_default() })
+    }
 }
 
 /// The calling side of an endpoint.

@@ -45,6 +45,13 @@ impl ClusterSecret {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
+    /// Sixteen bits by which members compare their secrets. They are too few to confirm a guess.
+    pub fn check(&self) -> u16 {
+        u16::from_be_bytes(
+            *hmac::sign(&self.0, b"check").as_ref().first_chunk().expect("SHA-256 has 32 bytes"),
+        )
+    }
+
     pub(super) fn prove(&self, role: Role, binding: &Binding) -> [u8; 32] {
         let tag = hmac::sign(&self.0, &[&[role as u8], &binding.0[..]].concat());
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")

@@ -1,0 +1,73 @@
+//! What the settings of a node say about its machine and about the members of its cluster.
+//!
+//! It travels in reports, as JSON. These types may get more fields, each with a default.
+
+use serde::{Deserialize, Serialize};
+
+use super::{NodeId, PublicKey};
+
+/// The settings of one node that the leader's reconciler acts on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Declaration {
+    /// The name of its machine.
+    pub name: String,
+    /// The machines that should be members: `initial_cluster`, or `peers` with a static bootstrap. A list of keys may
+    /// leave out the node itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub list: Option<Vec<Listed>>,
+    /// Sixteen bits of a hash of its cluster secret, which show whether two secrets differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_check: Option<u16>,
+    /// Whether its setting `healing` is off.
+    pub forbids_healing: bool,
+    /// Its setting `healing_backoff_s`.
+    pub healing_backoff_s: u64,
+    /// The members that `aspen-node recover` on this node has removed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<NodeId>,
+}
+
+/// A machine in a list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Listed {
+    /// Its host and port, in a list of hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// Its declared key, or the key of the member that the host has last led to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<PublicKey>,
+    /// The ID that it should get when it first joins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_id: Option<NodeId>,
+    /// Its declared name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl Listed {
+    /// What identifies it in any list: its host, or else its key.
+    pub fn entry(&self) -> String {
+        self.host.clone().or_else(|| self.public_key.map(|key| key.to_string())).unwrap_or_default()
+    }
+
+    /// What an operator knows it by.
+    pub fn label(&self) -> String {
+        let key = || self.public_key.map(|key| format!("the key {}", key.short()));
+        self.name.clone().or_else(|| self.host.clone()).or_else(key).unwrap_or_default()
+    }
+}
+
+impl Declaration {
+    /// The entry of its list that has a key.
+    pub fn listing(&self, key: PublicKey) -> Option<&Listed> {
+        self.list.iter().flatten().find(|listed| listed.public_key == Some(key))
+    }
+
+    /// The setting that holds its list.
+    pub fn setting(&self) -> Option<&'static str> {
+        let has_hosts = self.list.as_ref()?.iter().any(|listed| listed.host.is_some());
+        Some(if has_hosts { "initial_cluster" } else { "peers" })
+    }
+}

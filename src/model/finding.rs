@@ -1,0 +1,40 @@
+//! A problem that `aspen doctor` reports.
+
+use serde::{Deserialize, Serialize};
+
+/// How urgent a finding is, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The cluster cannot serve, or its data is in doubt.
+    Critical,
+    /// The cluster tolerates fewer failures than it should.
+    Warning,
+    /// It does not affect which failures the cluster survives.
+    Note,
+}
+
+/// A problem and its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The stable name of its kind.
+    pub code: String,
+    /// What is wrong.
+    pub message: String,
+    /// What to do about it.
+    pub action: String,
+}
+
+impl Finding {
+    /// A finding with these parts.
+    pub fn new(
+        severity: Severity,
+        code: &str,
+        message: impl Into<String>,
+        action: impl Into<String>,
+    ) -> Self {
+        Self { severity, code: code.to_owned(), message: message.into(), action: action.into() }
+    }
+}

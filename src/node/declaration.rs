@@ -1,0 +1,96 @@
+//! The settings that say who this machine is and who its members are, as the node declares them to the leader.
+
+mod initial_cluster;
+
+use aspen_model::{Declaration, Listed, Peer, PublicKey};
+use aspen_raft::service::replica::Replica;
+use aspen_store::metadata::Metadata;
+
+pub(crate) use self::initial_cluster::InitialCluster;
+use crate::config::{Config, ConfigError, Healing};
+
+/// The end of a host with the default UDP port, which names leave out.
+const DEFAULT_PORT: &str = ":4601";
+
+/// The settings in force, with their lists parsed. A reload replaces them.
+#[derive(Clone)]
+pub(crate) struct MemberSettings {
+    pub config: Config,
+    /// One for each entry of `config.peers`.
+    pub peers: Vec<Peer>,
+    pub names: Option<InitialCluster>,
+    host_name: String,
+}
+
+impl MemberSettings {
+    /// Reads the cluster secret. It blocks.
+    pub fn of(config: &Config, peers: Vec<Peer>) -> Result<Self, ConfigError> {
+        Ok(Self { config: config.clone(), peers, names: InitialCluster::of(config)?, host_name: host_name() })
+    }
+
+    /// Puts them into this node's reports.
+    pub fn declare(&self, metadata: &Metadata, replica: &Replica) {
+        let (config, list) = (&self.config, self.list(metadata));
+        let name = self.name(&list, metadata.public_key());
+        replica.declarations.change(|own| {
+            *own = Declaration {
+                name,
+                list: config.declares_members().then_some(list),
+                secret_check: self.names.as_ref().map(|names| names.secret.check()),
+                forbids_healing: config.healing == Healing::Off,
+                healing_backoff_s: config.healing_backoff_s,
+                lost: std::mem::take(&mut own.lost),
+            };
+        });
+    }
+
+    fn list(&self, metadata: &Metadata) -> Vec<Listed> {
+        let keys = metadata.roster().keys;
+        let by_host = self.names.iter().flat_map(InitialCluster::texts).map(|host| Listed {
+            public_key: keys.get(&host).copied(),
+            name: Some(host.trim_end_matches(DEFAULT_PORT).to_owned()),
+            host: Some(host),
+            node_id: None,
+        });
+        let by_key = self.peers.iter().zip(&self.config.peers).map(|(peer, setting)| Listed {
+            public_key: Some(peer.info.public_key),
+            name: setting.name().map(str::to_owned),
+            host: None,
+            node_id: Some(peer.node_id),
+        });
+        let mut list: Vec<Listed> = by_host.chain(by_key).collect();
+        list.sort_by_cached_key(Listed::entry);
+        list.dedup_by_key(|listed| listed.entry());
+        list
+    }
+
+    fn name(&self, list: &[Listed], key: PublicKey) -> String {
+        let declared =
+            list.iter().find(|listed| listed.public_key == Some(key)).and_then(|listed| listed.name.clone());
+        self.config.name.clone().or(declared).unwrap_or_else(|| {
+            let host = self.host_name.clone();
+            // The port tells the nodes of one host apart, and a host that is a number from a node ID.
+            let name = match self.config.iroh_addr.port() {
+                0 => format!("{host}:{}", key.short()),
+                port => format!("{host}:{port}"),
+            };
+            if name.ends_with(DEFAULT_PORT) && !host.bytes().all(|byte| byte.is_ascii_digit()) {
+                host
+            } else {
+                name
+            }
+        })
+    }
+}
+
+/// The kernel's name for this host. A sandbox may hide that file, and then the configured name counts.
+fn host_name() -> String {
+    let read = |path: &str| {
+        let text = std::fs::read_to_string(path).ok()?;
+        let name = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
+        Some(name.replace(|c: char| c.is_whitespace() || c.is_control() || c == ',', "-"))
+    };
+    read("/proc/sys/kernel/hostname")
+        .or_else(|| read("/etc/hostname"))
+        .unwrap_or_else(|| "localhost".to_owned())
+}

@@ -1,0 +1,43 @@
+//! The hosts and the secret by which nodes find each other.
+
+use aspen_transport::address_book::host_names::HostName;
+use aspen_transport::bootstrap::by_name::Standing;
+use aspen_transport::bootstrap::by_name::caller::PolledName;
+use aspen_transport::bootstrap::by_name::secret::ClusterSecret;
+
+use crate::config::{Bootstrap, Config, ConfigError};
+
+/// The settings `initial_cluster` and `cluster_secret_file`.
+#[derive(Clone)]
+pub(crate) struct InitialCluster {
+    /// The names, sorted.
+    pub(crate) names: Vec<HostName>,
+    pub(crate) secret: ClusterSecret,
+    /// False with `bootstrap = "manual"`: the node only joins.
+    pub(crate) may_bootstrap: bool,
+}
+
+impl InitialCluster {
+    /// Reads the secret, if the settings list names. It blocks.
+    pub(crate) fn of(config: &Config) -> Result<Option<Self>, ConfigError> {
+        let Some(secret) = config.read_cluster_secret()? else { return Ok(None) };
+        Ok(Some(Self {
+            names: config.member_names(),
+            secret: ClusterSecret::new(secret.expose().as_bytes()),
+            may_bootstrap: config.bootstrap != Bootstrap::Manual,
+        }))
+    }
+
+    pub(crate) fn polled(&self) -> Vec<PolledName> {
+        self.names.iter().cloned().map(PolledName::new).collect()
+    }
+
+    pub(crate) fn texts(&self) -> Vec<String> {
+        self.names.iter().map(ToString::to_string).collect()
+    }
+
+    /// The standing of a node that has no log.
+    pub(crate) fn standing(&self, founders: Option<aspen_model::Founders>) -> Standing {
+        if self.may_bootstrap { Standing::New { names: self.texts(), founders } } else { Standing::Manual }
+    }
+}

@@ -1,0 +1,49 @@
+//! The peer port and the relay's port, as the settings describe them.
+
+use std::net::SocketAddr;
+
+use aspen_access::AccessList;
+use aspen_transport::endpoint::reach::Reach;
+use aspen_transport::{EndpointSettings, LinkTimeouts};
+use tokio::net::TcpListener;
+
+use crate::bootstrap::join::ComeIn;
+use crate::config::{Config, NetworkProfile};
+use crate::error::NodeError;
+use crate::identity::Identity;
+
+/// How the node reaches others.
+pub(crate) fn reach(config: &Config, identity: &Identity, come_in: Option<&ComeIn>) -> Reach {
+    let pass = come_in.map(|come_in| come_in.relay_pass(identity));
+    Reach { bind_addr: config.iroh_addr, relay: config.relay(), paths: config.iroh_paths, pass }
+}
+
+pub(crate) fn endpoint_settings(
+    config: &Config,
+    identity: &Identity,
+    reach: Reach,
+    http_addr: SocketAddr,
+    access: AccessList,
+) -> EndpointSettings {
+    EndpointSettings {
+        secret_key: identity.secret_key().clone(),
+        reach,
+        mdns: config.iroh_mdns,
+        timeouts: link_timeouts(config),
+        access,
+        http_addr: Some(http_addr),
+        serves_relay: config.serve_relay.is_some(),
+    }
+}
+
+pub(crate) fn link_timeouts(config: &Config) -> LinkTimeouts {
+    match config.network_profile {
+        NetworkProfile::Lan => LinkTimeouts::lan(),
+        NetworkProfile::Wan => LinkTimeouts::wan(),
+    }
+}
+
+pub(crate) async fn listen_for_relay(config: &Config) -> Result<Option<TcpListener>, NodeError> {
+    let Some(addr) = config.serve_relay else { return Ok(None) };
+    TcpListener::bind(addr).await.map(Some).map_err(|source| NodeError::Relay { addr, source })
+}

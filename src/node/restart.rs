@@ -1,0 +1,15 @@
+//! The request of a task that the node stop in order, and that its program be executed again.
+
+use std::sync::Arc;
+
+use tokio::sync::SetOnce;
+
+/// The reason, once a task has asked. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Restart(pub Arc<SetOnce<&'static str>>);
+
+impl Restart {
+    pub fn ask(&self, reason: &'static str) {
+        self.0.set(reason).ok();
+    }
+}

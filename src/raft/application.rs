@@ -1,0 +1,96 @@
+//! How a machine asks its cluster for a new node ID, and what the leader answers (ADR 0056).
+//!
+//! These types travel between nodes: fields and variants are only added at the end, and their names must stay stable.
+
+use std::fmt;
+
+use aspen_model::{Joiner, NodeId, SecretHash};
+use aspen_store::types::LogId;
+use serde::{Deserialize, Serialize};
+
+/// Why a machine applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// It has no log: it is new, or was wiped.
+    Empty,
+    /// Its files are corrupt.
+    Corrupt,
+    /// Members have seen it further than its data directory is.
+    RolledBack,
+    /// Its data directory belongs to another key.
+    NewKey,
+    /// It hears no leader, so its ID may have been removed.
+    NoLeader,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Empty => "its data directory is empty",
+            Self::Corrupt => "its data is corrupt",
+            Self::RolledBack => "its data directory was rolled back",
+            Self::NewKey => "it has a new key",
+            Self::NoLeader => "its data directory is that of an earlier member",
+        })
+    }
+}
+
+/// What a machine can still read in its data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    /// The directory's node ID and incarnation.
+    pub owner: Option<(NodeId, u64)>,
+    /// The last entry that it knows to be committed.
+    pub committed: Option<LogId>,
+}
+
+/// A machine's request for a new node ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Application {
+    /// Its key, and the incarnation that it will have under that ID.
+    pub joiner: Joiner,
+    /// Why it applies.
+    pub cause: Cause,
+    /// What it has now.
+    pub held: Held,
+    /// The number of its process, if that runs under the old ID and a member refuses it for having lost data.
+    pub refused_boot: Option<u64>,
+    /// Whether its setting `healing` is off.
+    pub forbids_healing: bool,
+}
+
+/// An application on its way to the leader. A member has checked the key, and hashed the secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyCall {
+    /// The application.
+    pub application: Application,
+    /// A secret that the machine has drawn. If its key admits it, that becomes its join ticket.
+    pub own_secret: SecretHash,
+    /// A join ticket that it has.
+    pub ticket: Option<SecretHash>,
+}
+
+/// The leader's answer to an application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Decision {
+    /// The removal of any old ID is committed. The machine sets its files aside, and joins like any node with a ticket.
+    Admitted {
+        /// Its new ID.
+        node_id: NodeId,
+        /// Whether its ticket was redeemed, and not its own secret.
+        by_ticket: bool,
+    },
+    /// It is a member as it is.
+    Member,
+    /// An operator has removed its key, which had this ID.
+    Barred(NodeId),
+    /// Neither the lists nor a ticket admit it. If it was a member, it had this ID.
+    NotDeclared(Option<NodeId>),
+    /// Not now.
+    Wait {
+        /// Why not.
+        reason: String,
+        /// What an operator can do.
+        action: String,
+    },
+}

@@ -1,0 +1,61 @@
+//! Advice on members that fits how the cluster was formed. It must never contradict the leader's reconciler.
+
+use aspen_model::{Declaration, NodeId};
+
+use super::topology::{Node, Topology};
+
+/// The codes by which the reconciler reports a change that it makes or expects.
+const CHANGE_CODES: [&str; 4] =
+    ["membership_changes", "membership_waits", "member_diverged", "declared_not_member"];
+
+/// The setting that lists the members. A cluster that was formed with tickets has none.
+fn setting(topology: &Topology<'_>) -> Option<&'static str> {
+    topology.voters().filter_map(Node::declaration).find_map(Declaration::setting)
+}
+
+/// The messages of the reconciler's findings that have one of these codes.
+fn reported<'a>(topology: &'a Topology<'a>, codes: &'a [&str]) -> impl Iterator<Item = &'a str> {
+    let findings = topology.nodes.iter().flat_map(Node::findings);
+    findings.filter(|finding| codes.contains(&finding.code.as_str())).map(|finding| finding.message.as_str())
+}
+
+fn mentions(message: &str, id: NodeId) -> bool {
+    message
+        .split(&format!("node {id}"))
+        .skip(1)
+        .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
+}
+
+/// How to get another voter, followed by `more` unless the reconciler is at work.
+pub(super) fn add_voter(topology: &Topology<'_>, more: &str) -> String {
+    if reported(topology, &CHANGE_CODES).next().is_some() {
+        return "the leader changes the voters by itself. The other findings say what it waits for"
+            .to_owned();
+    }
+    let learner = topology.nodes.iter().find(|node| !node.is_voter() && node.fault().is_none());
+    let add = match (setting(topology), learner) {
+        (Some(setting), _) => format!("add a machine to `{setting}` on all members and start it"),
+        (None, Some(learner)) => format!("promote a learner with `aspen member promote {}`", learner.id()),
+        (None, None) => "add a voter with `aspen ticket new` and `aspen-node --join TICKET`".to_owned(),
+    };
+    add + more
+}
+
+/// What to do about a member that does not answer.
+pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
+    let id = node.id();
+    let is_reported = |codes: &[&str]| reported(topology, codes).any(|message| mentions(message, id));
+    if is_reported(&CHANGE_CODES) {
+        return "follow the leader's finding about this member".to_owned();
+    }
+    if node.is_waiting() {
+        return "wait until the leader has given it a new ID, which needs a quorum. Its log says what it waits for".to_owned();
+    }
+    let replace = match setting(topology).filter(|_| !is_reported(&["member_not_declared"])) {
+        Some(setting) => format!("put another machine in its place in `{setting}`"),
+        None => format!("run `aspen member remove {id}` and add another"),
+    };
+    format!(
+        "start it, or check its network. If it is permanently lost and the others have a quorum, {replace}"
+    )
+}

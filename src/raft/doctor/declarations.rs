@@ -1,0 +1,51 @@
+//! Finds the lists and the secrets that differ between members. A member that declares none is not compared.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{Declaration, Finding, Listed, Severity};
+
+use super::topology::{Node, Topology};
+
+pub(super) fn lists(topology: &Topology<'_>) -> Option<Finding> {
+    let lists = || topology.nodes.iter().filter_map(|node| Some((node, node.declaration()?.list.as_ref()?)));
+    let entries: BTreeMap<String, &Listed> =
+        lists().flat_map(|(_, list)| list).map(|listed| (listed.entry(), listed)).collect();
+    let difference = |(entry, listed): (String, &Listed)| {
+        let (mut with, mut without) = (Vec::new(), Vec::new());
+        for (node, list) in lists() {
+            // A list of keys may leave out its own node.
+            let is_own_key = listed.host.is_none() && listed.public_key == node.member.public_key;
+            if list.iter().any(|listed| listed.entry() == entry) {
+                with.push(node.named());
+            } else if !is_own_key {
+                without.push(node.named());
+            }
+        }
+        (!without.is_empty()).then(|| {
+            format!("{} is listed on {}, but not on {}", listed.label(), with.join(", "), without.join(", "))
+        })
+    };
+    let differences: Vec<String> = entries.into_iter().filter_map(difference).collect();
+    let setting = topology.nodes.iter().filter_map(Node::declaration).find_map(Declaration::setting)?;
+    (!differences.is_empty()).then(|| {
+        let message = format!("`{setting}` differs between the members: {}", differences.join("; "));
+        let action = "give all members the same list, and reload them (`systemctl reload aspen`)";
+        Finding::new(Severity::Warning, "lists_differ", message, action)
+    })
+}
+
+pub(super) fn secrets(topology: &Topology<'_>) -> Option<Finding> {
+    let mut by_secret: BTreeMap<u16, Vec<String>> = BTreeMap::new();
+    for node in &topology.nodes {
+        let Some(check) = node.declaration().and_then(|declaration| declaration.secret_check) else {
+            continue;
+        };
+        by_secret.entry(check).or_default().push(node.named());
+    }
+    (by_secret.len() > 1).then(|| {
+        let each: Vec<String> = by_secret.values().map(|nodes| format!("one on {}", nodes.join(", "))).collect();
+        let message = format!("the members have different cluster secrets: {}", each.join("; "));
+        let action = "give all members the same `cluster_secret_file`, and reload them (`systemctl reload aspen`). Until then, a wiped machine may be unable to return";
+        Finding::new(Severity::Warning, "secrets_differ", message, action)
+    })
+}

@@ -1,0 +1,119 @@
+//! What the voters' lists say about each machine.
+//!
+//! # Invariants
+//! - A voter without a list abstains. One that runs and has not reported prevents every removal.
+//! - A member that lists had dropped before this program ran is never recorded as declared, so an upgrade removes nobody.
+
+use aspen_model::{Declaration, Listed, PublicKey};
+use aspen_store::mvcc::machine::Machine;
+
+use super::view::{Contact, Seen, View};
+
+impl Seen {
+    pub fn list(&self) -> Option<&[Listed]> {
+        self.declaration.as_ref()?.list.as_deref()
+    }
+
+    pub fn is(&self, listed: &Listed) -> bool {
+        listed.public_key == Some(self.key()) || self.machine.entry == Some(listed.entry())
+    }
+
+    /// Whether its own list leaves it out.
+    pub fn agrees_to_leave(&self) -> bool {
+        self.list().is_some_and(|list| !list.iter().any(|listed| self.is(listed)))
+    }
+}
+
+impl View {
+    pub fn declarations(&self) -> impl Iterator<Item = &Declaration> {
+        self.voting().filter_map(|voter| voter.declaration.as_ref())
+    }
+
+    /// The setting that holds the lists.
+    pub fn setting(&self) -> &'static str {
+        self.declarations().find_map(Declaration::setting).unwrap_or("peers")
+    }
+
+    /// How many voters have a list with such an entry, and how many have one without. The owner of `key` is left out.
+    fn support(&self, key: PublicKey, is_it: impl Fn(&Listed) -> bool) -> (usize, usize) {
+        let lists = || self.voting().filter(|voter| voter.key() != key).filter_map(Seen::list);
+        let with = lists().filter(|list| list.iter().any(&is_it)).count();
+        (with, lists().count() - with)
+    }
+
+    fn has_all_reports(&self) -> bool {
+        self.voting().all(|voter| voter.declaration.is_some() || voter.contact == Contact::Silent)
+    }
+
+    /// The entry by which most lists declare a key itself. A host that has led to the key is no proof.
+    pub fn declared_key(&self, key: PublicKey) -> Option<&Listed> {
+        let is_it = |listed: &Listed| listed.host.is_none() && listed.public_key == Some(key);
+        let (with, without) = self.support(key, is_it);
+        let listed = self.voting().filter_map(Seen::list).flatten().find(|listed| is_it(listed));
+        listed.filter(|_| with > without && self.has_all_reports())
+    }
+
+    /// Whether other voters have lists, and none of them has the member.
+    pub fn is_unlisted(&self, member: &Seen) -> bool {
+        matches!(self.support(member.key(), |listed| member.is(listed)), (0, 1..))
+    }
+
+    /// Whether a member was declared, and all other reachable voters, who are a majority, have dropped it.
+    pub fn is_dropped(&self, member: &Seen) -> bool {
+        let (_, without) = self.support(member.key(), |listed| member.is(listed));
+        let itself = usize::from(self.votes(member) && member.agrees_to_leave());
+        member.machine.entry.is_some()
+            && self.is_unlisted(member)
+            && self.has_all_reports()
+            && without + itself > self.voters.len() / 2
+    }
+
+    /// The length of the longest list among the voters that stay, each of which counts itself.
+    pub fn declared_count(&self) -> Option<usize> {
+        let staying = self.voting().filter(|voter| !self.is_dropped(voter));
+        staying.filter_map(|voter| Some(voter.list()?.len() + usize::from(voter.agrees_to_leave()))).max()
+    }
+
+    /// Brings the machines up to date with the declarations, and returns those that have changed.
+    pub fn update_machines(&mut self) -> Vec<(PublicKey, Machine)> {
+        let current = self.members.values().map(|member| (member, self.current_machine(member)));
+        let changed = current.filter(|(member, machine)| member.machine != *machine);
+        let changed: Vec<_> = changed.map(|(member, machine)| (member.key(), machine)).collect();
+        for (_, machine) in &changed {
+            self.members.entry(machine.node_id).and_modify(|member| member.machine = machine.clone());
+        }
+        changed
+    }
+
+    fn current_machine(&self, member: &Seen) -> Machine {
+        let mut machine = member.machine.clone();
+        if machine.node_id != member.id {
+            // A key that has joined again in another way is no longer the declared member that it was.
+            let entry = machine.entry.filter(|_| machine.returns_to_vote.is_some());
+            machine =
+                Machine { node_id: member.id, entry, is_released: false, returns_to_vote: None, ..machine };
+        }
+        // The others map a host to its old key for as long as that is a member's.
+        let listed =
+            member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));
+        match &member.declaration {
+            // It has lost its declared name with its entry.
+            Some(_) if self.is_dropped(member) && !machine.name.is_empty() => {}
+            Some(declaration) => machine.name.clone_from(&declaration.name),
+            None if machine.name.is_empty() => {
+                machine.name = listed.and_then(|it| it.name.clone()).unwrap_or_default()
+            }
+            None => {}
+        }
+        if let Some(entry) = listed.map(Listed::entry) {
+            let (with, without) = self.support(member.key(), |listed| listed.entry() == entry);
+            let is_new = member.wants_vote() || member.admitted.is_some_and(|admitted| admitted.starts <= 1);
+            if with > without && self.has_all_reports()
+                || is_new && (with > 0 || self.votes(member) && without == 0)
+            {
+                machine.entry = Some(entry);
+            }
+        }
+        machine
+    }
+}

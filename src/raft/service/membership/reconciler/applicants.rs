@@ -1,0 +1,144 @@
+//! Answers the applications of one round, and assigns node IDs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aspen_model::{
+    Admission, ClusterError, ClusterVersion, Finding, Joiner, KvError, NodeId, PublicKey, limits,
+};
+use tokio::time::Instant;
+
+use super::count_step;
+use crate::application::{ApplyCall, Decision};
+use crate::service::membership::step::Step;
+use crate::service::membership::verdict::{Dossier, Verdict, verdict};
+use crate::service::membership::view::{Seen, View};
+use crate::service::reconfiguration::applications::Pending;
+use crate::service::{Services, stopping, unreadable};
+
+/// Time for which a waiting machine is reported after it has last applied. It applies several times within it.
+const REPORTED_FOR: Duration = Duration::from_secs(15);
+
+/// Lifetime of the ticket that is issued for a machine's own secret. It is redeemed at once.
+const TICKET_TTL_MS: u64 = 60_000;
+
+/// What a leader remembers about applicants.
+#[derive(Default)]
+pub(super) struct Applicants {
+    waiting: BTreeMap<PublicKey, (Finding, Instant)>,
+    /// The listed IDs that were never used. The state knows only the highest ID, and machines join in any order.
+    unused: BTreeSet<NodeId>,
+}
+
+impl Applicants {
+    /// Answers those that can be answered. The others stay for the next round, and need the step that is returned.
+    pub async fn decide(
+        &mut self,
+        services: &Services,
+        view: &View,
+        pending: Vec<Pending>,
+    ) -> Result<Option<Step>, KvError> {
+        self.note_unused(services, view)?;
+        self.waiting.retain(|_, (_, at)| at.elapsed() < REPORTED_FOR);
+        let mut release = None;
+        for (call, reply) in pending {
+            let (key, dossier) = (call.application.joiner.public_key, dossier(services, view, &call).await?);
+            self.waiting.remove(&key);
+            let decision = match verdict(view, &call, &dossier) {
+                Verdict::Take(step) => {
+                    release.get_or_insert(step);
+                    services.reconfiguration.applications.push((call, reply));
+                    continue;
+                }
+                Verdict::Admit { wants_vote, by_ticket } => {
+                    let joiner = Joiner { wants_vote, ..call.application.joiner };
+                    let call = ApplyCall { ticket: call.ticket.filter(|_| by_ticket), ..call };
+                    let node_id = self.admit(services, view, &call, joiner, &dossier).await;
+                    node_id.map(|node_id| Decision::Admitted { node_id, by_ticket })
+                }
+                Verdict::Wait(finding) => {
+                    self.waiting.insert(key, (finding.clone(), Instant::now()));
+                    Ok(Decision::Wait { reason: finding.message, action: finding.action })
+                }
+                Verdict::Answer(decision) => Ok(decision),
+            };
+            reply.send(decision).ok();
+        }
+        Ok(release)
+    }
+
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.waiting.values().map(|(finding, _)| finding.clone())
+    }
+
+    fn note_unused(&mut self, services: &Services, view: &View) -> Result<(), KvError> {
+        let listed = view.voting().filter_map(Seen::list).flatten().filter_map(|listed| listed.node_id);
+        let reader = &services.replica.reader;
+        let admitted = reader.admitted().map_err(unreadable)?.into_iter().map(|(id, _)| id);
+        let former = reader.former_ids().map_err(unreadable)?.into_values();
+        let used: BTreeSet<NodeId> = view.members.keys().copied().chain(admitted).chain(former).collect();
+        let is_unused =
+            |id: &NodeId| Some(id) > used.last() || self.unused.contains(id) && !used.contains(id);
+        self.unused = listed.filter(is_unused).collect();
+        Ok(())
+    }
+
+    async fn admit(
+        &mut self,
+        Services { reconfiguration, audit, .. }: &Services,
+        view: &View,
+        call: &ApplyCall,
+        joiner: Joiner,
+        dossier: &Dossier,
+    ) -> Result<NodeId, ClusterError> {
+        let (admissions, hash) = (&reconfiguration.admissions, call.ticket.unwrap_or(call.own_secret));
+        if let Some((node_id, pending)) = dossier.pending
+            && (pending.ticket, pending.incarnation) == (Some(hash), joiner.incarnation)
+        {
+            return Ok(node_id);
+        }
+        if call.ticket.is_none() {
+            admissions.issue_ticket(hash, TICKET_TTL_MS, 1).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        }
+        let listed = view.declared_key(joiner.public_key).and_then(|listed| listed.node_id);
+        let is_first = dossier.former.is_none() && view.version >= ClusterVersion::FOURTH;
+        let redemption = match listed.filter(|id| is_first && self.unused.remove(id)) {
+            Some(node_id) => Admission::redeem_listed(&hash, &joiner, node_id),
+            None => Admission::redeem(&hash, &joiner),
+        };
+        let node_id = admissions.admit(redemption).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        count_step("admit");
+        audit.note(
+            "leader",
+            "member admit",
+            &format!("node {node_id} with key {}", joiner.public_key.short()),
+        );
+        Ok(node_id)
+    }
+}
+
+async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<Dossier, KvError> {
+    let (reader, key) = (&services.replica.reader, call.application.joiner.public_key);
+    let mut pending = reader
+        .admitted()
+        .map_err(unreadable)?
+        .into_iter()
+        .filter(|(_, it)| it.public_key == key && !it.is_member);
+    let open = reader.open_secrets(view.now_ms).map_err(unreadable)?;
+    let committed = call.application.held.committed;
+    let has_diverged = services.replica.raft.with_raft_state(move |state| {
+        // Of purged entries, only the order is known.
+        committed.is_some_and(|held| match state.log_ids.get(held.index) {
+            Some(own) => own != held,
+            None => state.log_ids.purged().is_none_or(|purged| held.index > purged.index || held > *purged),
+        })
+    });
+    Ok(Dossier {
+        former: reader.former_ids().map_err(unreadable)?.get(&key).copied(),
+        machine: services.reconfiguration.admissions.machine(&key)?,
+        pending: pending
+            .find(|(_, it)| it.ticket.is_some_and(|hash| reader.knows_ticket(&hash).unwrap_or(false))),
+        has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
+        has_diverged: has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?,
+    })
+}

@@ -1,0 +1,131 @@
+//! The steps of the reconciler, and what each of them changes and records.
+
+use std::fmt;
+
+use aspen_model::{MembershipChange, NodeId, PublicKey};
+use aspen_store::mvcc::machine::Machine;
+
+use super::view::View;
+use crate::application::Cause;
+
+/// Times of healing that are kept for a machine. The pause between two has reached its limit by then.
+pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
+
+/// One step of the reconciler.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    FinishJoint,
+    /// The leader has lost its vote.
+    TransferLeadership,
+    Promote(Vec<NodeId>),
+    /// Removes members. A learner may get a vote in the same change.
+    Remove {
+        old: Vec<NodeId>,
+        new: Option<NodeId>,
+        why: Why,
+    },
+}
+
+/// Why a member is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Why {
+    /// Its departure is recorded.
+    Requested,
+    /// Its machine has applied for a new ID under the same key.
+    Applied(Cause),
+    /// Its machine has applied under a new key.
+    NewKey,
+    /// It is silent, and its machine has joined again as this node.
+    Superseded(NodeId),
+    /// The lists have dropped it.
+    Dropped,
+}
+
+impl Step {
+    /// The step as a change that an operator could request, if it is one.
+    pub fn change(&self) -> Option<MembershipChange> {
+        let (promote, remove) = match self {
+            Self::FinishJoint | Self::TransferLeadership => return None,
+            Self::Promote(new) => (&new[..], &[][..]),
+            Self::Remove { old, new, .. } => (new.as_slice(), &old[..]),
+        };
+        let [promote, remove] = [promote, remove].map(|ids| ids.iter().copied().collect());
+        Some(MembershipChange { promote, remove, ..MembershipChange::default() })
+    }
+
+    /// Whether it completes a change that may still be running.
+    pub fn is_completion(&self) -> bool {
+        matches!(
+            self,
+            Self::FinishJoint | Self::TransferLeadership | Self::Remove { why: Why::Requested, .. }
+        )
+    }
+
+    /// Its label in metrics, which must stay stable.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Promote(_) => "promote",
+            Self::Remove { why: Why::Applied(_) | Why::Superseded(_), .. } => "heal",
+            Self::Remove { why: Why::Dropped | Why::NewKey, .. } => "remove",
+            _ => "complete",
+        }
+    }
+
+    /// What must be recorded before it, so that the next leader knows that no operator has removed these members.
+    pub fn records(&self, view: &View) -> Vec<(PublicKey, Machine)> {
+        let Self::Remove { old, why, .. } = self else { return Vec::new() };
+        let mut records = Vec::new();
+        for old in old.iter().map(|id| &view.members[id]).filter(|_| *why != Why::Requested) {
+            let mut machine = Machine { is_released: true, ..old.machine.clone() };
+            let mut healed_at_ms = [&old.machine.healed_at_ms[..], &[view.now_ms]].concat();
+            healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
+            match why {
+                // An earlier attempt has counted it, and may have taken the vote.
+                Why::Applied(_) if machine.returns_to_vote.is_some() => {}
+                Why::Applied(_) => {
+                    let returns_to_vote = Some(view.votes(old) || old.wants_vote());
+                    machine = Machine { returns_to_vote, healed_at_ms, ..machine };
+                }
+                Why::Superseded(new) => {
+                    let new = &view.members[new];
+                    if healed_at_ms.len() > new.machine.healed_at_ms.len() {
+                        records.push((new.key(), Machine { healed_at_ms, ..new.machine.clone() }));
+                    }
+                    machine.returns_to_vote = None;
+                }
+                _ => machine.returns_to_vote = None,
+            }
+            records.extend((machine != old.machine).then(|| (old.key(), machine)));
+        }
+        records
+    }
+
+    /// The step for logs, with the names of the members and the reason.
+    pub fn describe(&self, view: &View) -> String {
+        let named = |ids: &[NodeId]| {
+            let each = ids.iter().map(|id| id.named(Some(&view.members[id].machine.name)));
+            each.collect::<Vec<_>>().join(" and ")
+        };
+        match self {
+            Self::FinishJoint => "finish the joint membership".to_owned(),
+            Self::TransferLeadership => "transfer the leadership to a voter".to_owned(),
+            Self::Promote(new) => format!("promote {}", named(new)),
+            Self::Remove { old, new: None, why } => format!("remove {}{why}", named(old)),
+            Self::Remove { old, new: Some(new), why } => {
+                format!("replace {} with {}{why}", named(old), named(&[*new]))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Why {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Requested => Ok(()),
+            Self::Applied(cause) => write!(f, ", because {cause}"),
+            Self::NewKey => write!(f, ", because {}", Cause::NewKey),
+            Self::Superseded(new) => write!(f, ", because its machine has joined again as node {new}"),
+            Self::Dropped => f.write_str(", as the lists declare"),
+        }
+    }
+}

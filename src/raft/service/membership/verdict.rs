@@ -1,0 +1,178 @@
+//! What follows from a machine's application, as a pure function of the leader's view.
+//!
+//! # Invariants
+//! - A machine is admitted only once no member has its key or the ID of its data.
+//! - A machine with committed entries that the cluster lacks is never admitted, so it keeps them where they are.
+//! - A member is not replaced while another process answers under its ID.
+//! - A key that an operator has removed returns only with a ticket and an empty data directory.
+
+use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
+use aspen_store::mvcc::machine::Machine;
+
+use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
+use super::view::{Contact, Seen, View};
+use crate::application::{Application, ApplyCall, Cause, Decision};
+
+/// Time within which healings count as repeated.
+const HEALINGS_WINDOW_MS: u64 = 60 * 60 * 1_000;
+
+/// Healings of one machine within that time that need no pause. A reinstallation may take a few attempts.
+pub(super) const HEALINGS_FREE_COUNT: usize = 3;
+
+const _: () = assert!(
+    HEALINGS_KEPT_COUNT - HEALINGS_FREE_COUNT == 4,
+    "the manual says that the pause doubles four times"
+);
+
+/// What the leader's state and log say about an applicant.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Dossier {
+    /// The last ID of its key, if that was removed.
+    pub former: Option<NodeId>,
+    pub machine: Option<Machine>,
+    /// Its admission, if it has redeemed a ticket that is not revoked, and is no member yet.
+    pub pending: Option<(NodeId, Admitted)>,
+    pub has_open_ticket: bool,
+    /// Whether the leader's log contradicts its last committed entry.
+    pub has_diverged: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Assign it an ID.
+    Admit {
+        wants_vote: bool,
+        by_ticket: bool,
+    },
+    /// Remove its old ID first.
+    Take(Step),
+    /// Tell it and the operator why it waits.
+    Wait(Finding),
+    Answer(Decision),
+}
+
+pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
+    let Application { joiner, cause, held, refused_boot, forbids_healing } = call.application;
+    let of_key = view.members.values().find(|member| member.key() == joiner.public_key);
+    // An empty directory has its ID only from the settings.
+    let of_data = held.owner.filter(|_| cause != Cause::Empty).and_then(|(id, _)| view.members.get(&id));
+    let has_directory = |member: &Seen| {
+        held.owner.is_some_and(|(id, held)| {
+            id == member.id && member.admitted.is_none_or(|it| it.incarnation == held)
+        })
+    };
+    let who =
+        of_key.or(of_data).map_or_else(|| format!("the key {}", joiner.public_key.short()), Seen::label);
+    let wait = |(reason, action): (String, String)| {
+        let message = format!("the machine of {who} needs a new ID, because {cause}, but {reason}");
+        Verdict::Wait(Finding::new(Severity::Warning, "membership_waits", message, action))
+    };
+    let admission = match of_key {
+        Some(_) => Verdict::Answer(Decision::Member),
+        None => match proof(view, call, dossier) {
+            Verdict::Answer(refusal) => return Verdict::Answer(refusal),
+            admission => admission,
+        },
+    };
+    if dossier.has_diverged {
+        let message = format!(
+            "the machine of {who} holds committed writes that the cluster lacks, so it does not heal"
+        );
+        let action = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
+        return Verdict::Wait(Finding::new(Severity::Critical, "member_diverged", message, action));
+    }
+    let is_intact = matches!(cause, Cause::Empty | Cause::NoLeader) && refused_boot.is_none();
+    let has_joined = |member: &Seen| {
+        member.admitted.is_some_and(|it| it.incarnation == joiner.incarnation && it.starts > 0)
+    };
+    if of_key
+        .is_some_and(|member| is_intact && has_directory(member) || has_joined(member) && member.answers())
+    {
+        return admission;
+    }
+    if joiner.supports < view.version {
+        let refusal = JoinRefusal::TooOld { version: view.version, supports: joiner.supports };
+        return wait((refusal.to_string(), refusal.action().to_owned()));
+    }
+    let (old, why) = match (of_key, of_data) {
+        (None, None) if forbids_healing && cause != Cause::Empty => {
+            return wait(("`healing` is off".to_owned(), "empty its data directory".to_owned()));
+        }
+        (None, None) => return admission,
+        (Some(old), other) if other.is_none_or(|other| other.id == old.id) => (old, Why::Applied(cause)),
+        (None, Some(old)) if has_directory(old) && view.is_unlisted(old) => (old, Why::NewKey),
+        _ => {
+            let action = "take that member's key off all lists. If the directory is a copy, empty it";
+            return wait((
+                "its data directory is that of a member with another key".to_owned(),
+                action.to_owned(),
+            ));
+        }
+    };
+    let is_applicant = refused_boot.is_some() && refused_boot == old.boot;
+    if old.contact != Contact::Silent && !is_applicant {
+        let action = "wait a few seconds. If this lasts, two copies of the machine run: stop one";
+        return wait(("its old process has answered within the last seconds".to_owned(), action.to_owned()));
+    }
+    if view.is_joint
+        || view
+            .departures
+            .get(&old.id)
+            .is_some_and(|new| new.map_or(!view.votes(old), |new| view.members.contains_key(&new)))
+    {
+        return wait(("another membership change comes first".to_owned(), "wait for it".to_owned()));
+    }
+    if old.answers() && !view.voting().all(Seen::answers) || view.tolerance(&[], &[old.id]).is_none() {
+        return wait(("too few other voters answer".to_owned(), "start them".to_owned()));
+    }
+    obstacle(view, old, forbids_healing)
+        .map_or(Verdict::Take(Step::Remove { old: vec![old.id], new: None, why }), wait)
+}
+
+/// Whether a key that is not a member's may become one.
+fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier: &Dossier) -> Verdict {
+    let Application { joiner, cause, .. } = *application;
+    let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };
+    let by_ticket = Verdict::Admit { wants_vote: joiner.wants_vote, by_ticket: true };
+    if let Some((_, pending)) = dossier.pending {
+        let is_repeated = (pending.ticket, pending.incarnation) == (*ticket, joiner.incarnation);
+        return if is_repeated { by_ticket } else { by_key(pending.wants_vote) };
+    }
+    if let Some(former) = dossier.former {
+        let released = dossier.machine.as_ref().filter(|machine| machine.has_released(former));
+        if let Some(votes) = released.and_then(|machine| machine.returns_to_vote) {
+            return by_key(votes);
+        }
+        if released.is_none() && !view.declarations().any(|it| it.lost.contains(&former)) {
+            let is_readmitted = dossier.has_open_ticket && cause == Cause::Empty;
+            return if is_readmitted { by_ticket } else { Verdict::Answer(Decision::Barred(former)) };
+        }
+    }
+    match view.declared_key(joiner.public_key) {
+        Some(_) => by_key(joiner.wants_vote),
+        None if dossier.has_open_ticket => by_ticket,
+        None => Verdict::Answer(Decision::NotDeclared(dossier.former)),
+    }
+}
+
+/// The times of a machine's recent healings. One in the future comes from a wrong clock.
+pub(super) fn healings(view: &View, member: &Seen) -> impl Iterator<Item = u64> {
+    let recent = view.now_ms.saturating_sub(HEALINGS_WINDOW_MS)..=view.now_ms;
+    member.machine.healed_at_ms.iter().copied().filter(move |at| recent.contains(at))
+}
+
+/// Why the settings keep a member's own machine from replacing it now, and what to do.
+pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option<(String, String)> {
+    if forbids_healing || view.declarations().any(|it| it.forbids_healing) {
+        let action =
+            format!("turn it on, or run `aspen member remove {}` and join the machine with a ticket", old.id);
+        return Some(("`healing` is off".to_owned(), action));
+    }
+    let doublings =
+        healings(view, old).count().checked_sub(HEALINGS_FREE_COUNT).filter(|_| !old.machine.is_released)?;
+    let pause_s = view.declarations().map(|it| it.healing_backoff_s).max()?.saturating_mul(1 << doublings);
+    (view.now_ms - healings(view, old).max()? < pause_s.saturating_mul(1_000)).then(|| {
+        let reason = format!("it has healed repeatedly, and waits until {pause_s} s after the last time");
+        (reason, "find out why it loses its data".to_owned())
+    })
+}

@@ -1,0 +1,33 @@
+//! The findings that only this node can make. Its report carries them to `aspen doctor` on any member.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use aspen_model::Finding;
+
+/// The current findings of each task. Their messages name the node that they are about.
+#[derive(Default)]
+pub struct OwnFindings(Mutex<BTreeMap<&'static str, Vec<Finding>>>);
+
+impl OwnFindings {
+    /// Replaces the findings of one source, and returns those that are new.
+    pub fn set(&self, source: &'static str, mut findings: Vec<Finding>) -> Vec<Finding> {
+        let before = self.lock().insert(source, findings.clone()).unwrap_or_default();
+        findings.retain(|finding| !before.contains(finding));
+        findings
+    }
+
+    /// The first finding of one source.
+    pub fn first_of(&self, source: &str) -> Option<Finding> {
+        self.lock().get(source)?.first().cloned()
+    }
+
+    /// The findings of all sources.
+    pub fn all(&self) -> Vec<Finding> {
+        self.lock().values().flatten().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Vec<Finding>>> {
+        self.0.lock().expect("no code panics while it holds this lock")
+    }
+}

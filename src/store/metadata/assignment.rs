@@ -1,0 +1,37 @@
+//! Gives a data directory without a log the ID under which its cluster has admitted it.
+
+use aspen_model::{ClusterId, NodeId, NodeInfo, Peer};
+
+use super::roster::Roster;
+use super::{
+    CAME_IN, CLUSTER_ID, FOUNDING, INCARNATION, Metadata, MetadataError, NODE_ID, PEERS, ROSTER, put,
+};
+
+impl Metadata {
+    /// Stores all of it in one step, in place of any ID from the settings. The caller must know that the directory has no
+    /// log entry. The metadata must then be opened again.
+    ///
+    /// # Errors
+    /// The write failed.
+    pub fn assign(
+        self,
+        (node_id, incarnation): (NodeId, u64),
+        cluster_id: ClusterId,
+        members: &[Peer],
+        roster: &Roster,
+    ) -> Result<(), MetadataError> {
+        let pairs: Vec<(NodeId, &NodeInfo)> = members.iter().map(|peer| (peer.node_id, &peer.info)).collect();
+        self.change(|table| {
+            put(table, NODE_ID, &node_id)?;
+            put(table, INCARNATION, &incarnation)?;
+            put(table, CLUSTER_ID, &cluster_id)?;
+            put(table, PEERS, &pairs)?;
+            if *roster != Roster::default() {
+                put(table, ROSTER, roster)?;
+            }
+            // An initial member may vote without a log.
+            table.remove(FOUNDING)?;
+            put(table, CAME_IN, &true)
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! What the cluster knows about a machine beyond the life of one node ID.
+
+use aspen_model::{Admission, MachineRecord, MachineRecords, NodeId, PublicKey, admission};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The machine of a member or of a former member, by its key. It is stored, and must stay stable. No cluster below version 4
+/// has such a row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    /// The ID that it had when this was recorded.
+    pub node_id: NodeId,
+    /// Its name; empty if that is unknown.
+    pub name: String,
+    /// The host or the key by which lists have declared it. Without one, no list removes it.
+    pub entry: Option<String>,
+    /// Whether the leader removes `node_id` by itself. Otherwise a removal bars the key.
+    pub is_released: bool,
+    /// Present if the machine has asked for that, to return under a new ID. True if it is to vote then.
+    pub returns_to_vote: Option<bool>,
+    /// When it last replaced itself, the oldest time first, in milliseconds since 1970 by the leader's clock.
+    pub healed_at_ms: Vec<u64>,
+}
+
+impl Machine {
+    /// The request that records machines.
+    pub fn record(machines: Vec<(PublicKey, Self)>) -> Admission {
+        let record = |(key, machine): (PublicKey, Self)| {
+            let Self { node_id: NodeId(node_id), name, entry, is_released, returns_to_vote, healed_at_ms } =
+                machine;
+            let public_key = Bytes::copy_from_slice(&key.0);
+            MachineRecord { public_key, node_id, name, entry, is_released, returns_to_vote, healed_at_ms }
+        };
+        let machines = machines.into_iter().map(record).collect();
+        Admission { op: Some(admission::Op::RecordMachines(MachineRecords { machines })) }
+    }
+
+    pub(crate) fn of(record: MachineRecord) -> (PublicKey, Self) {
+        let MachineRecord { public_key, node_id, name, entry, is_released, returns_to_vote, healed_at_ms } =
+            record;
+        let machine =
+            Self { node_id: NodeId(node_id), name, entry, is_released, returns_to_vote, healed_at_ms };
+        (PublicKey::of_message(&public_key), machine)
+    }
+
+    /// Whether the leader has removed this node ID by itself, or has begun to.
+    pub fn has_released(&self, node_id: NodeId) -> bool {
+        self.is_released && self.node_id == node_id
+    }
+}
