@@ -138,8 +138,18 @@ impl NodeAgents for Agents {
     }
 
     async fn diagnose(&self) -> Result<Diagnosis, AgentError> {
-        let (status, joint_voters) = (self.cluster.status(), self.cluster.joint_voters());
-        Ok(doctor::diagnose(status.node_id, &status.members, &joint_voters, &self.poll(&status).await))
+        let mut status = self.cluster.status();
+        let (own, joint_voters) = (status.node_id, self.cluster.joint_voters());
+        let mut answers = self.poll(&status).await;
+        // A node that is no member knows why.
+        if status.members.iter().all(|member| member.node_id != own) {
+            answers.push(self.view(own).await);
+        }
+        // The reports may have brought names.
+        for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
+            member.name = self.replica.name_of(member.node_id);
+        }
+        Ok(doctor::diagnose(own, &status.members, &joint_voters, &answers))
     }
 
     async fn ask(&self, node_id: NodeId, request: AgentRequest) -> Result<AgentReply, AgentError> {

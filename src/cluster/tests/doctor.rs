@@ -325,7 +325,10 @@ fn a_node_outside_the_cluster_names_that_cause_and_blames_no_member() {
     waiting(3).expect(&["1", "2"], &["member_not_serving"]);
     let mut removed = Cluster::new(3, 0);
     report(removed.view(1)).state = NodeState::Removed;
-    for (mut cluster, code) in [(waiting(1), "waits_to_join"), (removed, "node_removed")] {
+    let replaced = Cluster::new(3, 0).reporting(1, Severity::Critical, "cluster_replaced", "it has stopped");
+    for (mut cluster, code) in
+        [(replaced, "cluster_replaced"), (waiting(1), "waits_to_join"), (removed, "node_removed")]
+    {
         cluster.views.truncate(1);
         cluster.expect(&[], &[code]);
         assert!(!cluster.diagnose().is_available);

@@ -2,7 +2,7 @@
 
 use aspen_model::{Declaration, NodeId};
 
-use super::topology::{Node, Topology};
+use super::topology::{Node, Occupant, Topology};
 
 /// The codes by which the reconciler reports a change that it makes or expects.
 const CHANGE_CODES: [&str; 4] =
@@ -48,14 +48,22 @@ pub(super) fn bring_back(topology: &Topology<'_>, node: &Node<'_>) -> String {
     if is_reported(&CHANGE_CODES) {
         return "follow the leader's finding about this member".to_owned();
     }
-    if node.is_waiting() {
-        return "wait until the leader has given it a new ID, which needs a quorum. Its log says what it waits for".to_owned();
-    }
-    let replace = match setting(topology).filter(|_| !is_reported(&["member_not_declared"])) {
+    let setting = setting(topology).filter(|_| !is_reported(&["member_not_declared"]));
+    let first = match (node.occupant(), setting) {
+        (None, _) => "start it, or check its network",
+        (Some(Occupant::OtherKey), None) => {
+            "if that is its machine, join it again with an empty data directory and a ticket from `aspen ticket new`"
+        }
+        (Some(Occupant::OtherKey), Some("peers")) => {
+            "if that is its machine, put its new key in `peers` on all members"
+        }
+        (Some(_), _) => {
+            "read its log, which says what it waits for. To get a new ID, it needs a quorum of the others"
+        }
+    };
+    let replace = match setting {
         Some(setting) => format!("put another machine in its place in `{setting}`"),
         None => format!("run `aspen member remove {id}` and add another"),
     };
-    format!(
-        "start it, or check its network. If it is permanently lost and the others have a quorum, {replace}"
-    )
+    format!("{first}. If it is permanently lost and the others have a quorum, {replace}")
 }

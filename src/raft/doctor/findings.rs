@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};
 
-use super::topology::{Fault, Node, Outage, Topology, relays_between};
+use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
 use super::{advice, declarations};
 use crate::consensus::observe::describe_joint;
 use crate::service::membership::applicant::WAITS_TO_JOIN;
@@ -15,13 +15,16 @@ const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 /// Average fsync time that is worth a note. A spinning disk takes a third of it.
 const FSYNC_MAX_US: u64 = 100_000;
 
+/// The findings by which a node says why it takes no part in its cluster.
+const OUTSIDER_CODES: [&str; 2] = [WAITS_TO_JOIN, "cluster_replaced"];
+
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";
 
 /// The findings of a node that takes no part in its cluster, if this is one. It cannot tell how the members are.
 pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>> {
     let mut findings = report.vitals.as_ref().map(|vitals| vitals.findings.clone()).unwrap_or_default();
-    if !findings.iter().any(|finding| finding.code == WAITS_TO_JOIN) {
+    if !findings.iter().any(|finding| OUTSIDER_CODES.contains(&finding.code.as_str())) {
         if report.state != NodeState::Removed {
             return None;
         }
@@ -121,16 +124,20 @@ fn voter_count(topology: &Topology<'_>) -> Option<Finding> {
 fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding> {
     let id = node.named();
     let (code, problem, action) = match node.fault()? {
-        Fault::Down if node.is_waiting() => (
-            "member_down",
-            "is running without its data, and waits to join again".to_owned(),
-            advice::bring_back(topology, node),
-        ),
-        Fault::Down => (
-            "member_down",
-            format!("does not answer node {own}: {}", node.reason.unwrap_or("it was added just now")),
-            advice::bring_back(topology, node),
-        ),
+        Fault::Down => {
+            let reason = match node.occupant() {
+                Some(Occupant::Waiting) => "its machine runs without its data, and waits for a new node ID",
+                Some(Occupant::OtherKey) => {
+                    "a node with another key answers at its address, as after the loss of its data"
+                }
+                _ => node.reason.unwrap_or("it was added just now"),
+            };
+            (
+                "member_down",
+                format!("does not answer node {own}: {reason}"),
+                advice::bring_back(topology, node),
+            )
+        }
         Fault::Stopping => ("member_not_serving", "is stopping".to_owned(), "start it again".to_owned()),
         Fault::NotServing(detail) => (
             "member_not_serving",

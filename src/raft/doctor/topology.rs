@@ -24,8 +24,26 @@ const LAG_MAX_MS: u64 = 5_000;
 /// A member that the leader has heard within this time is running.
 const HEARD_WITHIN_MS: u64 = 1_500;
 
-/// Parts of the reasons for a failed connection to a machine that waits for an ID. An older version offers no protocol then.
-const WAITING_REASONS: [&str; 2] = ["waits to join", "peer doesn't support any known protocol"];
+/// What is at the address of a member that has not answered.
+#[derive(Clone, Copy)]
+pub(super) enum Occupant {
+    /// Its machine, which waits for a new ID.
+    Waiting,
+    /// A node with another key.
+    OtherKey,
+    /// A process with its key that does not talk to this node.
+    Refusing,
+}
+
+/// The words by which the transport reports each. A waiting machine of an older version offers no protocol.
+const OCCUPANTS: [(&str, Occupant); 6] = [
+    ("waits for a new node ID", Occupant::Waiting),
+    ("doesn't support any known protocol", Occupant::Waiting),
+    ("another key answers", Occupant::OtherKey),
+    ("it rejected this node", Occupant::Refusing),
+    ("it refused the connection", Occupant::Refusing),
+    ("data directory", Occupant::Refusing),
+];
 
 /// How far a member's clock is ahead of this node's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,9 +103,9 @@ impl<'a> Node<'a> {
         self.vitals().map_or(&[], |vitals| &vitals.findings)
     }
 
-    /// Whether its machine runs, but has not started as this member.
-    pub fn is_waiting(&self) -> bool {
-        self.reason.is_some_and(|reason| WAITING_REASONS.iter().any(|part| reason.contains(part)))
+    pub fn occupant(&self) -> Option<Occupant> {
+        let reason = self.reason?;
+        OCCUPANTS.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, occupant)| occupant)
     }
 
     pub fn is_voter(&self) -> bool {
