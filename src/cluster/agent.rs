@@ -12,6 +12,7 @@ use aspen_store::state::disk_health::DiskHealth;
 use async_trait::async_trait;
 use serde_json::Value;
 
+use super::hashes::Hashes;
 use aspen_transport::Dialer;
 
 /// The agent of a node: it reports on the node, operates it, and serves the leader's control calls.
@@ -28,6 +29,8 @@ pub struct Agent {
     pub cluster: Arc<RaftCluster>,
     /// Its connections to other nodes.
     pub dialer: Dialer,
+    /// What it knows from comparisons of keys.
+    pub hashes: Arc<Hashes>,
     /// Its process.
     pub host: Box<dyn Host>,
     /// When the process started.

@@ -21,6 +21,8 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, Spawn
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
+use super::hashes::HashCall;
+use super::hashes::chunk::Hashed;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
 
@@ -41,6 +43,9 @@ pub trait ControlHandler: Send + Sync + 'static {
 
     /// Makes a cluster of the node alone.
     async fn init(&self) -> Result<ClusterStatus, ClusterError>;
+
+    /// Takes part in a comparison of keys.
+    async fn hash(&self, call: HashCall) -> Option<Hashed>;
 }
 
 /// The control actor of this node or of another member.
@@ -145,6 +150,11 @@ impl ControlRef {
         }
     }
 
+    /// Makes a call of a comparison. Returns `None` if the member has sent no hash, for whatever reason.
+    pub(crate) async fn hash(&self, call: HashCall, timeout: Duration) -> Option<Hashed> {
+        self.call(|reply| ControlMessage::Hash(Json::new(call), reply), timeout).await.ok()?
+    }
+
     async fn call<T: Send + 'static>(
         &self,
         message: impl FnOnce(RpcReplyPort<Json<T>>) -> ControlMessage,
@@ -209,6 +219,13 @@ impl Actor for ControlActor {
             }
             ControlMessage::Leader(Json(call), reply) => {
                 state.spawn(reply, lead(node_id, handler, state.leader_calls.clone(), call));
+            }
+            ControlMessage::Hash(Json(call), reply) => {
+                let permit = state.operations.clone().try_acquire_owned();
+                state.spawn(reply, async move {
+                    let _permit = permit.ok()?;
+                    handler.hash(call.ok()?).await
+                });
             }
             ControlMessage::Init(reply) => {
                 tracing::info!("the control actor takes a call from node {node_id}: init");

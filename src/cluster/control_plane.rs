@@ -15,6 +15,7 @@ use ractor::SpawnErr;
 use tokio::sync::oneshot;
 
 use super::control_actor::{ControlRef, HandlerSlot};
+use super::hashes::Hashes;
 use super::legacy;
 use super::messages::{AgentAnswer, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
@@ -28,6 +29,8 @@ pub struct ActorCluster {
     pub own: ControlRef,
     /// This node's node server.
     pub server: NodeServerHandle,
+    /// What this node knows from comparisons of keys.
+    pub hashes: Arc<Hashes>,
     pub(crate) dialer: Dialer,
     pub(crate) members: Arc<Reachability>,
 }
@@ -42,7 +45,7 @@ impl ActorCluster {
             // First, so that every session announces it before it is ready.
             let (own, slot) = ControlRef::spawn(dialer.node_id()).await?;
             let server = start_on_own_thread(dialer.node_id(), dialer.endpoint.boot()).await?;
-            Ok((Self { own, server, dialer, members: Arc::default() }, slot))
+            Ok((Self { own, server, hashes: Arc::default(), dialer, members: Arc::default() }, slot))
         })
     }
 
@@ -85,7 +88,7 @@ impl ActorCluster {
         Lost { reason: self.dialer.last_error(node_id).unwrap_or(lost.reason), ..lost }
     }
 
-    fn control_actor_of(&self, node_id: NodeId) -> Option<ControlRef> {
+    pub(crate) fn control_actor_of(&self, node_id: NodeId) -> Option<ControlRef> {
         if node_id == self.own.node_id() {
             return Some(self.own.clone());
         }

@@ -7,6 +7,8 @@ use ractor::BytesConvertable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::hashes::HashCall;
+use super::hashes::chunk::{Chunk, Hashed};
 use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
 
 /// A payload, whose kind the first byte chooses. What is accepted survives another encoding.
@@ -17,6 +19,8 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'a' => survives::<AgentAnswer>(bytes),
         b'c' => survives::<LeaderCall>(bytes),
         b'l' => survives::<LeaderAnswer>(bytes),
+        b'h' => survives::<HashCall>(bytes),
+        b'd' => survives::<Option<Hashed>>(bytes),
         _ => false,
     }
 }
@@ -45,6 +49,8 @@ pub fn agent_seeds() -> Seeds {
             "call",
             of(b'c', LeaderCall { from: Some(NodeId(2)), request: ForwardRequest::TransferLeader(None) }),
         ),
+        ("chunk", of(b'h', HashCall::Hash(Chunk::default()))),
+        ("hashed", of(b'd', Some(Hashed::default()))),
         ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
     ]
 }

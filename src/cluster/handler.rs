@@ -6,11 +6,14 @@
 use std::time::Duration;
 
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
+use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
 use async_trait::async_trait;
 
 use super::agent::Agent;
 use super::control_actor::ControlHandler;
+use super::hashes::HashCall;
+use super::hashes::chunk::Hashed;
 use super::messages::{AgentAnswer, LeaderAnswer};
 use super::operations::AGENT_ELECTION_WAIT_MS;
 use super::{bundle, operations, report};
@@ -45,6 +48,10 @@ impl ControlHandler for Agent {
 
     async fn lead(&self, request: ForwardRequest) -> LeaderAnswer {
         self.service.forwarded.handle(request).await
+    }
+
+    async fn hash(&self, call: HashCall) -> Option<Hashed> {
+        self.hashes.serve(&self.reader, self.cluster.status(), call).await
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

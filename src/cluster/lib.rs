@@ -9,6 +9,7 @@
 pub mod agent;
 pub mod agents;
 mod bundle;
+pub mod comparison;
 pub mod connections;
 pub mod control_actor;
 pub mod control_plane;
@@ -16,6 +17,7 @@ pub mod control_plane;
 #[doc(hidden)]
 pub mod fuzz;
 mod handler;
+pub mod hashes;
 pub mod legacy;
 pub mod messages;
 pub mod node_server;

@@ -10,6 +10,9 @@ use ractor_cluster::RactorClusterMessage;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::hashes::HashCall;
+use super::hashes::chunk::Hashed;
+
 /// Largest encoded answer. The largest one is a support bundle, most of which is metrics.
 pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 
@@ -25,6 +28,9 @@ pub enum ControlMessage {
     /// Make a cluster of the node alone.
     #[rpc]
     Init(RpcReplyPort<Json<Result<ClusterStatus, ClusterError>>>),
+    /// Take part in a comparison of keys.
+    #[rpc]
+    Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
 }
 
 /// What an agent answers.

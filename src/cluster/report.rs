@@ -9,6 +9,7 @@ use super::agent::Agent;
 use aspen_transport::{Dialer, PeerConnection};
 
 pub(crate) fn of(parts: &Agent) -> NodeReport {
+    let status = parts.cluster.status();
     let mut report = NodeReport {
         uptime_s: parts.started.elapsed().as_secs(),
         state_bytes: Some(parts.reader.last_file_bytes()),
@@ -23,9 +24,9 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
             fsync_us: parts.disk.syncs().log_average_us(),
             lag_ms: parts.service.replica.lag().as_millis().try_into().unwrap_or(u64::MAX),
             declaration: Some(parts.service.replica.declarations.own()),
-            findings: parts.service.replica.findings.all(),
+            findings: [parts.service.replica.findings.all(), parts.hashes.findings(&status.members)].concat(),
         }),
-        ..doctor::report_of(parts.cluster.status())
+        ..doctor::report_of(status)
     };
     report.count_lag_from(report.committed_index);
     report

@@ -20,6 +20,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::control_actor::{CALLS_MAX_COUNT, ControlHandler, ControlRef};
+use super::hashes::HashCall;
+use super::hashes::chunk::Hashed;
 use super::legacy;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
 use super::node_server::{AttachError, ByteStream, NodeServerHandle, Session, Side};
@@ -67,6 +69,10 @@ impl ControlHandler for Stub {
             ForwardRequest::TransferLeader(Some(node_id)) => Ok(ForwardReply::Leads { node_id }),
             _ => self.hang().await,
         }
+    }
+
+    async fn hash(&self, _: HashCall) -> Option<Hashed> {
+        None
     }
 
     async fn init(&self) -> Result<ClusterStatus, ClusterError> {

@@ -34,6 +34,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_api::{Api, ClientPort};
+use aspen_cluster::comparison::Comparison;
 use aspen_model::limits;
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
@@ -226,6 +227,7 @@ impl Node {
             services,
             cluster,
             api: &api,
+            comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
             sessions: peer_port.sessions,
             rollback: peer_port.rollback,
             metrics: figures,

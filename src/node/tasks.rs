@@ -4,6 +4,7 @@ pub(crate) mod list;
 mod peers;
 mod presence;
 mod scrub_schedule;
+mod self_check;
 
 use std::sync::Arc;
 

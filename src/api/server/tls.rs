@@ -22,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::certificate::Validity;
 use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
 
 use crate::HTTP_HEADER_MAX_BYTES;
 
@@ -83,6 +84,11 @@ impl Tls {
         Ok(Self(Arc::new(Inner { paths, in_force, asked: Notify::new() })))
     }
 
+    /// When the certificate in use expires.
+    pub fn expiry(&self) -> ASN1Time {
+        self.0.in_force.borrow().validity.not_after
+    }
+
     /// Has the files read now.
     pub fn reload(&self) {
         self.0.asked.notify_one();
@@ -100,7 +106,7 @@ impl Tls {
                 logged.clone_from(&problem);
             }
             seen = problem;
-            let expires_at_s = self.0.in_force.borrow().validity.not_after.timestamp();
+            let expires_at_s = self.expiry().timestamp();
             metrics::gauge!("aspen_tls_certificate_expiry_timestamp_seconds").set(expires_at_s as f64);
             tokio::time::timeout(Duration::from_millis(FILES_CHECK_INTERVAL_MS), self.0.asked.notified())
                 .await

@@ -1,4 +1,4 @@
-//! Room on the file system of the data directory, as the kernel tells it.
+//! The free space and the kind of the file system of the data directory, as the kernel reports them.
 
 use std::io;
 use std::path::Path;
@@ -10,6 +10,16 @@ use aspen_store::disk_space::Probe;
 pub(crate) fn probe(dir: &Path) -> Probe {
     let dir = dir.to_owned();
     Box::new(move || room(&dir))
+}
+
+/// The name of a directory's file system, if that keeps its files only in memory.
+pub(crate) fn volatile_kind(dir: &Path) -> Option<&'static str> {
+    // The magic numbers of statfs(2). The width and the sign of the field depend on the platform.
+    match i128::from(rustix::fs::statfs(dir).ok()?.f_type) & 0xffff_ffff {
+        0x0102_1994 => Some("tmpfs"),
+        0x8584_58f6 => Some("ramfs"),
+        _ => None,
+    }
 }
 
 fn room(dir: &Path) -> io::Result<Room> {

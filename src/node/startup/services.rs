@@ -79,6 +79,7 @@ pub(crate) async fn start(
         cluster: cluster.clone(),
         disk,
         dialer,
+        hashes: actors.hashes.clone(),
         host: Box::new(host),
         started: Instant::now(),
         client_urls: client_urls.collect(),

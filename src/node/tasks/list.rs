@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_api::ApiState;
+use aspen_cluster::comparison::Comparison;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::placement;
 use aspen_raft::backend::ClusterController;
@@ -22,6 +23,7 @@ use aspen_transport::discovery::vouchers;
 use aspen_transport::rollback::RollbackWatch;
 
 use super::scrub_schedule::scrub;
+use super::self_check::SelfCheck;
 use super::{Tasks, peers, presence};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::Presence;
@@ -40,6 +42,7 @@ pub(crate) struct Member<'a> {
     pub services: &'a Services,
     pub cluster: &'a Arc<RaftCluster>,
     pub api: &'a ApiState,
+    pub comparison: Comparison,
     pub sessions: Connections,
     pub rollback: RollbackWatch,
     pub metrics: Metrics,
@@ -57,7 +60,10 @@ pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
     process(tasks, member);
 }
 
-fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .. }: &Member<'_>) {
+fn storage(
+    tasks: &Tasks<'_>,
+    Member { resources, started, services, comparison, presence, .. }: &Member<'_>,
+) {
     let Resources { config, medium, metadata, data_dir, .. } = resources;
     let (every_entries, every_bytes) = (config.raft.snapshot_every_entries, config.raft.snapshot_every_bytes);
     let scrub_interval = Duration::from_secs(config.storage_options.scrub_interval_s);
@@ -82,7 +88,18 @@ fn storage(tasks: &Tasks<'_>, Member { resources, started, services, presence, .
     });
     tasks.keep("disk", *services, monitor::watch);
     tasks.keep("room", &services.replica, reclaim::make);
-    tasks.keep_fallible("scrub", &started.scrubber, move |scrubber| scrub(scrubber, scrub_interval));
+    tasks.keep_fallible(
+        "scrub",
+        &(started.scrubber.clone(), comparison.clone()),
+        move |(scrubber, comparison)| scrub(scrubber, comparison, scrub_interval),
+    );
+    let check = SelfCheck {
+        node_id: metadata.node_id(),
+        replica: services.replica.clone(),
+        data_dir: matches!(medium, Medium::DataDir).then(|| data_dir.path().to_owned()),
+        tls: resources.tls.clone(),
+    };
+    tasks.keep_fallible("self-check", &check, SelfCheck::run);
     let scrubber = started.scrubber.clone();
     let remedy = what_to_do(data_dir.path());
     tasks.vital("storage", async move {

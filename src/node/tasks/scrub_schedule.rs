@@ -1,7 +1,8 @@
-//! Paces the scrub, which reads log and state in the background to find corruption.
+//! Paces the scrub, which reads log and state in the background to find corruption, and the comparison with the other members after it.
 
 use std::time::Duration;
 
+use aspen_cluster::comparison::Comparison;
 use aspen_store::integrity::scrub::Scrubber;
 use aspen_store::limits::SCRUB_STEP_MAX_BYTES;
 use futures::future::pending;
@@ -22,7 +23,11 @@ const _: () = assert!(SCRUB_STEP_MAX_BYTES as u64 <= SCRUB_MAX_BYTES_PER_SECOND)
 const _: () = assert!(SCRUB_MAX_BYTES_PER_SECOND <= SCRUB_FIRST_MAX_BYTES_PER_SECOND);
 
 /// Looks for corruption, again and again.
-pub(super) async fn scrub(scrubber: Scrubber, interval: Duration) -> Result<(), anyhow::Error> {
+pub(super) async fn scrub(
+    scrubber: Scrubber,
+    comparison: Comparison,
+    interval: Duration,
+) -> Result<(), anyhow::Error> {
     let mut pause = interval.min(Duration::from_secs(SCRUB_FIRST_AFTER_S));
     // A large state was not checked at the start: the first pass makes up for that.
     let mut bytes_per_second = SCRUB_FIRST_MAX_BYTES_PER_SECOND;
@@ -48,7 +53,6 @@ pub(super) async fn scrub(scrubber: Scrubber, interval: Duration) -> Result<(), 
                 Err(_) => pending().await,
             }
         }
-        bytes_per_second = SCRUB_MAX_BYTES_PER_SECOND;
         let (tally, took) = (pass.tally(), pass.duration());
         tracing::info!(
             records = tally.records,
@@ -56,5 +60,7 @@ pub(super) async fn scrub(scrubber: Scrubber, interval: Duration) -> Result<(), 
             ?took,
             "scrub finished without finding corruption"
         );
+        bytes_per_second = SCRUB_MAX_BYTES_PER_SECOND;
+        comparison.run(bytes_per_second).await;
     }
 }

@@ -1,0 +1,112 @@
+//! Compares the keys of all members by their hashes, to find differences that no checksum shows.
+//!
+//! One member goes through the keys chunk by chunk. All members hash a chunk at the same revision, which is the newest one
+//! at that moment. So no member holds on to history, and a comparison of gigabytes outlasts any compaction or restore.
+//! At the end, all members get the outcome, and report it.
+//!
+//! # Invariants
+//! - A difference counts only if the members have it at the same log index. A member that lags or fails is left out.
+//! - A member leaves the comparison to one with a lower ID, so that the keys are read about once for each scrub.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_model::{ClusterVersion, Member, NodeId, NodeState};
+use aspen_raft::backend::ClusterController;
+use aspen_raft::consensus::observe::join;
+use futures::future::{BoxFuture, join_all};
+
+use super::control_plane::ActorCluster;
+use super::hashes::chunk::{CHUNK_BYTES, Chunk, Hashed};
+use super::hashes::differences::Outcome;
+use super::hashes::{HASH_TIMEOUT, HashCall};
+
+/// Attempts at one chunk before a member is left out. A compaction may overtake an attempt.
+const ATTEMPTS_MAX_COUNT: usize = 4;
+
+/// Runs comparisons from this node.
+#[derive(Clone)]
+pub struct Comparison {
+    /// The way to the members.
+    pub actors: ActorCluster,
+    /// This node's view of the cluster.
+    pub cluster: Arc<dyn ClusterController>,
+}
+
+impl Comparison {
+    /// Compares all keys once. Each member reads about `bytes_per_second` at most.
+    pub fn run(&self, bytes_per_second: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let status = self.cluster.status();
+            // An older version drops the calls.
+            let can_hash =
+                |member: &&Member| member.supports_version.is_none_or(|it| it >= ClusterVersion::FOURTH);
+            let members: BTreeSet<NodeId> =
+                status.members.iter().filter(can_hash).map(|member| member.node_id).collect();
+            if status.state != NodeState::Serving || members.len() < 2 {
+                return;
+            }
+            let pause = Duration::from_micros(CHUNK_BYTES as u64 * 1_000_000 / bytes_per_second);
+            let outcome = self.compare(members.clone(), pause).await;
+            if outcome.compared.len() > 1 && outcome.differing.is_empty() {
+                tracing::info!(
+                    "the keys of nodes {} have the same hashes",
+                    join(outcome.compared.iter().copied())
+                );
+            }
+            self.call(&members, HashCall::Note(outcome)).await;
+        })
+    }
+
+    async fn compare(&self, members: BTreeSet<NodeId>, pause: Duration) -> Outcome {
+        let mut outcome = Outcome { compared: members, differing: BTreeSet::new() };
+        let (mut from, mut attempts) = (vec![0], 0);
+        while outcome.compared.len() > 1 && !self.actors.hashes.take_is_covered() {
+            tokio::time::sleep(pause).await;
+            let hashes = self.hash(&outcome.compared, from.clone(), pause).await;
+            attempts += 1;
+            if hashes.len() < outcome.compared.len() && attempts < ATTEMPTS_MAX_COUNT {
+                continue;
+            }
+            outcome.add(&hashes);
+            let own = hashes.get(&self.actors.own.node_id()).and_then(|own| own.digest.clone());
+            match own.map(|digest| digest.next) {
+                Some(Some(next)) => (from, attempts) = (next, 0),
+                Some(None) => return outcome,
+                None => break,
+            }
+        }
+        Outcome { compared: BTreeSet::new(), ..outcome }
+    }
+
+    /// The hashes of one chunk that can be compared.
+    async fn hash(
+        &self,
+        members: &BTreeSet<NodeId>,
+        from: Vec<u8>,
+        pause: Duration,
+    ) -> BTreeMap<NodeId, Hashed> {
+        // The index is read last, so that it includes the revision.
+        let (revision, index) =
+            (self.cluster.status().revision, self.cluster.status().applied_index.unwrap_or(0));
+        let chunk = Chunk { caller: self.actors.own.node_id(), from, revision, index };
+        let mut first = self.call(members, HashCall::Hash(chunk.clone())).await;
+        if first.values().zip(first.values().skip(1)).all(|(one, other)| one.digest == other.digest) {
+            return first;
+        }
+        // The members have read at different log indexes, and a revision need not be the work of one entry. A hash that is the
+        // same before and after the highest of these indexes is also the hash at that index.
+        let index = first.values().map(|hashed| hashed.index).fold(index, u64::max);
+        tokio::time::sleep(pause).await;
+        let second = self.call(members, HashCall::Hash(Chunk { index, ..chunk })).await;
+        first.retain(|id, hashed| second.get(id).is_some_and(|again| again.digest == hashed.digest));
+        first
+    }
+
+    async fn call(&self, members: &BTreeSet<NodeId>, call: HashCall) -> BTreeMap<NodeId, Hashed> {
+        let actors: Vec<_> = members.iter().filter_map(|id| self.actors.control_actor_of(*id)).collect();
+        let answers = join_all(actors.iter().map(|actor| actor.hash(call.clone(), HASH_TIMEOUT))).await;
+        actors.iter().zip(answers).filter_map(|(actor, hashed)| Some((actor.node_id(), hashed?))).collect()
+    }
+}

@@ -1,0 +1,81 @@
+//! A member's part in a [comparison](super::comparison): it hashes chunks of its keys, and keeps the outcome.
+
+pub mod chunk;
+pub mod differences;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use aspen_model::{ClusterStatus, Finding, Member};
+use aspen_store::state::StateReader;
+use serde::{Deserialize, Serialize};
+
+use self::chunk::{Chunk, Hashed};
+use self::differences::{Differences, Names, Outcome};
+
+/// Time for a member to catch up with the caller and to hash a chunk. A healthy one is at most half of it behind.
+pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the member that runs a comparison asks of the others. Its JSON must stay stable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum HashCall {
+    /// Hash a chunk.
+    Hash(Chunk),
+    /// Keep the outcome.
+    Note(Outcome),
+}
+
+/// What this process knows from comparisons.
+#[derive(Default)]
+pub struct Hashes {
+    differences: Mutex<Differences>,
+    is_covered: AtomicBool,
+}
+
+impl Hashes {
+    /// Serves a call. Returns a hash if one was asked for and can be had.
+    pub(crate) async fn serve(
+        &self,
+        reader: &StateReader,
+        status: ClusterStatus,
+        call: HashCall,
+    ) -> Option<Hashed> {
+        match call {
+            HashCall::Hash(chunk) => {
+                let hashed = tokio::time::timeout(HASH_TIMEOUT, chunk.hash(reader)).await.ok()?;
+                let hashed = hashed.inspect_err(|error| tracing::debug!("cannot hash keys: {error}")).ok()?;
+                self.is_covered.fetch_or(chunk.caller < status.node_id, Ordering::Relaxed);
+                Some(hashed)
+            }
+            HashCall::Note(outcome) => {
+                let before = self.findings(&status.members);
+                self.lock().note(outcome, &names(&status.members));
+                for Finding { message, action, .. } in
+                    self.findings(&status.members).iter().filter(|it| !before.contains(it))
+                {
+                    tracing::error!("{message}; {action}");
+                }
+                None
+            }
+        }
+    }
+
+    /// Whether a member with a lower ID has compared keys of this node since the last call.
+    pub(crate) fn take_is_covered(&self) -> bool {
+        self.is_covered.swap(false, Ordering::Relaxed)
+    }
+
+    /// The known differences between these members.
+    pub(crate) fn findings(&self, members: &[Member]) -> Vec<Finding> {
+        self.lock().findings(&names(members))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Differences> {
+        self.differences.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+fn names(members: &[Member]) -> Names<'_> {
+    members.iter().map(|member| (member.node_id, member.name.as_deref())).collect()
+}

@@ -1,0 +1,118 @@
+//! Which members hold different keys, and which of them are wrong.
+//!
+//! # Invariants
+//! - A difference stays until both members have agreed on all keys, or one of them is no longer a member.
+//! - A member is called wrong only if it differs from a majority of all members, who agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{Finding, NodeId, Severity};
+use serde::{Deserialize, Serialize};
+
+use super::chunk::Hashed;
+
+/// The members, with their names.
+pub(super) type Names<'a> = BTreeMap<NodeId, Option<&'a str>>;
+
+/// What a comparison has found.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The members that have hashed every chunk.
+    pub(crate) compared: BTreeSet<NodeId>,
+    /// The pairs that differ in some chunk, in both orders.
+    pub(crate) differing: BTreeSet<(NodeId, NodeId)>,
+}
+
+impl Outcome {
+    /// Adds the hashes of one chunk.
+    pub(crate) fn add(&mut self, hashes: &BTreeMap<NodeId, Hashed>) {
+        self.compared.retain(|id| hashes.contains_key(id));
+        for (one, own) in hashes {
+            let others = hashes.iter().filter(|(_, hashed)| hashed.digest != own.digest);
+            self.differing.extend(others.map(|(other, _)| (*one, *other)));
+        }
+    }
+}
+
+/// The pairs of members that differ, in both orders.
+#[derive(Default)]
+pub(super) struct Differences(BTreeSet<(NodeId, NodeId)>);
+
+impl Differences {
+    pub fn note(&mut self, Outcome { compared, differing }: Outcome, members: &Names<'_>) {
+        self.0.retain(|(one, other)| !(compared.contains(one) && compared.contains(other)));
+        self.0.extend(differing);
+        self.0.retain(|(one, other)| members.contains_key(one) && members.contains_key(other));
+    }
+
+    pub fn findings(&self, members: &Names<'_>) -> Vec<Finding> {
+        let ids = || members.keys().copied();
+        let unlike = |one: NodeId| -> BTreeSet<NodeId> {
+            ids().filter(|other| self.0.contains(&(one, *other))).collect()
+        };
+        let is_outvoted = |one: &NodeId| {
+            let others = unlike(*one);
+            others.iter().any(|other| others.difference(&unlike(*other)).count() > members.len() / 2)
+        };
+        let finding = |message: String, action: &str| {
+            Finding::new(Severity::Critical, "hashes_differ", message, action)
+        };
+        let named = |id: NodeId| id.named(members[&id]);
+        let odd: BTreeSet<NodeId> = ids().filter(is_outvoted).collect();
+        let mut findings = Vec::new();
+        for id in &odd {
+            let message = format!(
+                "node {} holds other keys or values than the majority, and may give clients wrong answers",
+                named(*id)
+            );
+            let action = "stop it, move its data directory away, and start it again, with a new ticket unless its settings list the members. Check its memory, and keep the directory for a bug report";
+            findings.push(finding(message, action));
+        }
+        let undecided: Vec<String> =
+            ids().filter(|id| !odd.contains(id) && !unlike(*id).is_subset(&odd)).map(named).collect();
+        if !undecided.is_empty() {
+            let message = format!(
+                "nodes {} hold different keys or values, and no majority shows which is right",
+                undecided.join(", ")
+            );
+            let action = "erase nothing yet. Take a backup from each of them, and start or upgrade the other members so that the next scrub compares them too";
+            findings.push(finding(message, action));
+        }
+        findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::chunk::Digest;
+    use super::*;
+
+    fn members(count: u64) -> Names<'static> {
+        (1..=count).map(|id| (NodeId(id), None)).collect()
+    }
+
+    /// Compares three members, of which the first ones answer with these hashes. Returns whom the findings name.
+    fn compare(differences: &mut Differences, hashes: &[u32]) -> Vec<String> {
+        let hashed = |&hash: &u32| Hashed { digest: Some(Digest { hash, next: None }), index: 0 };
+        let mut outcome = Outcome { compared: members(3).into_keys().collect(), differing: BTreeSet::new() };
+        outcome.add(&(1..).map(NodeId).zip(hashes.iter().map(hashed)).collect());
+        differences.note(outcome, &members(3));
+        let findings = differences.findings(&members(3));
+        findings.iter().map(|finding| finding.message.split_once(" hold").unwrap().0.to_owned()).collect()
+    }
+
+    #[test]
+    fn a_difference_stays_until_the_member_agrees_or_is_gone() {
+        let mut differences = Differences::default();
+        assert_eq!(compare(&mut differences, &[7, 7, 8]), ["node 3"]);
+        assert_eq!(compare(&mut differences, &[9, 9]), ["node 3"]);
+        assert!(differences.findings(&members(2)).is_empty());
+        assert!(compare(&mut differences, &[9, 9, 9]).is_empty());
+    }
+
+    #[test]
+    fn no_member_is_called_wrong_without_a_majority() {
+        assert_eq!(compare(&mut Differences::default(), &[7, 8]), ["nodes 1, 2"]);
+        assert_eq!(compare(&mut Differences::default(), &[7, 8, 9]), ["nodes 1, 2, 3"]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds the problems of this machine that no other member can see, and logs each once.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_api::Tls;
+use aspen_model::clock::now_ms;
+use aspen_model::{Finding, NodeId, Severity};
+use aspen_raft::service::replica::Replica;
+use aspen_store::state::store::SNAPSHOT_DIR;
+use bytesize::ByteSize;
+
+use crate::healing::admission::SET_ASIDE_DIR;
+use crate::os::statvfs;
+
+/// Pause between two checks. Each lists a few small directories.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Remaining validity below which a certificate is reported, as by the alert `AspenCertificateExpiresSoon`.
+const CERTIFICATE_LEFT_MIN_S: i64 = 14 * 24 * 60 * 60;
+
+/// What is checked.
+#[derive(Clone)]
+pub(super) struct SelfCheck {
+    pub node_id: NodeId,
+    pub replica: Arc<Replica>,
+    /// Absent if the node keeps its data in memory on purpose.
+    pub data_dir: Option<PathBuf>,
+    pub tls: Option<Tls>,
+}
+
+impl SelfCheck {
+    /// Runs until it is dropped.
+    pub async fn run(self) -> Result<(), anyhow::Error> {
+        loop {
+            let check = self.clone();
+            let findings = tokio::task::spawn_blocking(move || check.findings()).await?;
+            for Finding { severity, message, action, .. } in self.replica.findings.set("self_check", findings)
+            {
+                match severity {
+                    Severity::Note => tracing::info!("{message}; {action}"),
+                    _ => tracing::warn!("{message}; {action}"),
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let (node, dir) =
+            (self.node_id.named(self.replica.name_of(self.node_id).as_deref()), self.data_dir.as_deref());
+        let findings = [
+            self.tls.as_ref().and_then(|tls| certificate(&node, tls)),
+            dir.and_then(|dir| volatile(&node, dir)),
+            dir.and_then(|dir| kept_copies(&node, dir)),
+        ];
+        findings.into_iter().flatten().collect()
+    }
+}
+
+fn certificate(node: &str, tls: &Tls) -> Option<Finding> {
+    let expiry = tls.expiry();
+    let (severity, code, verb) = match expiry.timestamp() - (now_ms() / 1_000).cast_signed() {
+        ..0 => (Severity::Critical, "certificate_expired", "expired"),
+        0..CERTIFICATE_LEFT_MIN_S => (Severity::Warning, "certificate_expires", "expires"),
+        _ => return None,
+    };
+    let action = "replace the files named by tls_cert and tls_key. The node reloads them without a restart";
+    Some(Finding::new(
+        severity,
+        code,
+        format!("the TLS certificate of node {node} {verb} on {expiry}"),
+        action,
+    ))
+}
+
+fn volatile(node: &str, dir: &Path) -> Option<Finding> {
+    let kind = statvfs::volatile_kind(dir)?;
+    let message =
+        format!("the data directory {} of node {node} is on {kind}, so a reboot erases it", dir.display());
+    let action = "stop the node, and move the directory to a disk";
+    Some(Finding::new(Severity::Warning, "volatile_data_dir", message, action))
+}
+
+fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
+    let is_damaged =
+        |path: &PathBuf| path.extension().is_some_and(|it| it.as_encoded_bytes().starts_with(b"damaged-"));
+    let mut copies = [entries(dir), entries(&dir.join(SNAPSHOT_DIR))].concat();
+    copies.retain(is_damaged);
+    copies.extend(entries(&dir.join(SET_ASIDE_DIR)));
+    let first = copies.iter().min()?.display();
+    let places = match copies.len() - 1 {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    };
+    let size = ByteSize(copies.iter().map(|path| bytes_below(path)).sum());
+    let message =
+        format!("node {node} keeps {size} of data from before it healed or was repaired, in {places}");
+    let action = "once the cluster is healthy and no key is missing, delete the copies in `set-aside` and the files `*.damaged-N`";
+    Some(Finding::new(Severity::Note, "kept_copies", message, action))
+}
+
+/// The entries of a directory, or none if it cannot be read.
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().map_while(Result::ok).map(|entry| entry.path()).collect()
+}
+
+/// The size of a file, or of all files in a directory. It follows no link.
+fn bytes_below(path: &Path) -> u64 {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => entries(path).iter().map(|path| bytes_below(path)).sum(),
+        found => found.map_or(0, |found| found.len()),
+    }
+}
