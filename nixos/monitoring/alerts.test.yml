@@ -293,6 +293,18 @@ tests:
               summary: The TLS certificate of a expires in 1d 0h 10m 0s.
               description: Replace the files named by tls_cert and tls_key. The node reloads them without a restart.
 
+  - name: a recovered node meets its old members
+    interval: 1m
+    input_series:
+      - {series: 'aspen_cluster_findings{job="aspen-0", instance="a", code="cluster_replaced"}', values: 1x5}
+      - {series: 'aspen_cluster_findings{job="aspen-1", instance="a", code="recovered_node_runs"}', values: 1x5}
+      - {series: 'aspen_cluster_findings{job="aspen-2", instance="a", code="old_member_runs"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="AspenClusterSplit"}', value: 3}
+
   - name: connections leak
     interval: 1m
     input_series:
@@ -314,3 +326,24 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="AspenStrangersFlood"}', value: 1}
+
+  - name: a finding on any node raises its alert until it ends, and a wait only if it lasts
+    interval: 1m
+    input_series:
+      - {series: 'aspen_cluster_findings{job="aspen", instance="b", code="hashes_differ"}', values: 0x20}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="hashes_differ"}', values: 1x10 0x9}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="member_diverged"}', values: 1x10 0x9}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="repeated_healing"}', values: 1x10 0x9}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="membership_waits"}', values: 2x20}
+      - {series: 'aspen_cluster_findings{job="aspen", instance="a", code="kept_copies"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenHashesDiffer"}', value: 1}
+          - {labels: '{alertname="AspenMemberDiverged"}', value: 1}
+          - {labels: '{alertname="AspenHealsRepeatedly"}', value: 1}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="AspenMembershipWaits"}', value: 1}

@@ -45,10 +45,51 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.job }} does not survive the loss of some single member or relay.
+          summary: The cluster {{ $labels.job }} does not survive the loss of some single member or relay, or has a critical finding.
           description: >-
             Run `aspen doctor`. It names that member or relay, and says what to change. See
             docs/operating/troubleshooting.md#check-which-failures-the-cluster-survives.
+      - alert: AspenHashesDiffer
+        expr: max by (job) (aspen_cluster_findings{code="hashes_differ"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Members of {{ $labels.job }} hold different keys or values.
+          description: >-
+            Run `aspen doctor`. It names the member that differs, and says how to refill it. Keep clients away from
+            that member. See docs/operating/troubleshooting.md#members-that-hold-different-data.
+      - alert: AspenMemberDiverged
+        expr: max by (job) (aspen_cluster_findings{code="member_diverged"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A machine holds committed writes that the cluster {{ $labels.job }} lacks.
+          description: >-
+            Run `aspen doctor`. It names the machine, and says how to read those writes. Do not erase its data
+            directory before that.
+      - alert: AspenClusterSplit
+        expr: max by (job) (aspen_cluster_findings{code=~"cluster_replaced|recovered_node_runs|old_member_runs"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: In {{ $labels.job }}, a recovered node and members of its former cluster are both running.
+          description: >-
+            Run `aspen doctor` on both sides, and decide which one to keep. See
+            docs/operating/recovery.md#if-the-old-members-return.
+      - alert: AspenHealsRepeatedly
+        expr: max by (job) (aspen_cluster_findings{code="repeated_healing"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A member of {{ $labels.job }} keeps losing its data.
+          description: >-
+            Run `aspen doctor` to see which. Check its disk and its memory, and that its data directory survives a
+            reboot.
+      - alert: AspenMembershipWaits
+        expr: max by (job) (aspen_cluster_findings{code="membership_waits"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader of {{ $labels.job }} cannot complete a change of the members.
+          description: >-
+            Run `aspen doctor`. It says what the leader waits for, and what to do.
       - alert: AspenLeaderChangesOften
         # A rolling restart changes the leader a few times within minutes, which `for` waits out.
         expr: max by (job) (increase(aspen_raft_leader_changes_total[10m])) > 3

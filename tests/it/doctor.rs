@@ -1,12 +1,19 @@
 //! `aspen doctor` on real clusters.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
+use crate::support::disk::Disk;
 use crate::support::node::{Node, coverage_file, free_tcp_port};
+use crate::support::tunnel::aspen;
 use crate::support::wait_until;
+use crate::support::writers::Load;
 
 fn doctor(node: &Node, flags: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
@@ -28,7 +35,9 @@ fn wait_for(node: &Node, exit: i32, codes: &[&str]) -> Value {
         diagnosis = serde_json::from_str(&text).unwrap();
         println!("{}", diagnosis["findings"]);
         let findings = diagnosis["findings"].as_array().unwrap().iter();
-        let found = findings.filter(|finding| finding["severity"] != "note");
+        // The temporary directory may be on tmpfs.
+        let found = findings
+            .filter(|finding| finding["severity"] != "note" && finding["code"] != "volatile_data_dir");
         exited == exit && found.map(|finding| finding["code"].as_str().unwrap()).eq(codes.iter().copied())
     });
     diagnosis
@@ -48,7 +57,11 @@ async fn the_doctor_follows_a_cluster_from_healthy_to_a_lost_quorum() {
 
     three.nodes[2].kill();
     let at_risk = wait_for(&three.nodes[0], 1, &["member_down"]);
-    assert_eq!(at_risk["summary"], "the cluster does not survive the loss of node 1 or node 2");
+    let [one, two] = [0, 1].map(|index| at_risk["members"][index]["name"].as_str().unwrap());
+    assert_eq!(
+        at_risk["summary"],
+        format!("the cluster does not survive the loss of node 1 ({one}) or node 2 ({two})")
+    );
     wait_until("the gauge is 0", || gauge(&three.nodes[0]) < 0.5);
 
     three.nodes[1].kill();
@@ -59,7 +72,7 @@ async fn the_doctor_follows_a_cluster_from_healthy_to_a_lost_quorum() {
 fn the_doctor_warns_of_a_relay_that_fails_with_its_voter() {
     let dir = tempfile::tempdir().unwrap();
     let relay = free_tcp_port().to_string();
-    let mut first = Node::new(1, dir.path(), &["--serve-relay", &relay]);
+    let mut first = Node::new(1, dir.path(), &["--name", "berlin", "--serve-relay", &relay]);
     first.start_serving();
     wait_for(&first, 1, &["too_few_voters"]);
 
@@ -71,7 +84,7 @@ fn the_doctor_warns_of_a_relay_that_fails_with_its_voter() {
         node
     });
     // A member that answers late is missing from one diagnosis.
-    let summary = format!("the cluster does not survive the loss of node 1 or the relay {url}");
+    let summary = format!("the cluster does not survive the loss of node 1 (berlin) or the relay {url}");
     wait_until(&summary, || wait_for(&first, 1, &["relay_on_member"])["summary"] == summary);
 
     let parts =
@@ -80,5 +93,157 @@ fn the_doctor_warns_of_a_relay_that_fails_with_its_voter() {
         let (_, text) = doctor(&first, &[]);
         println!("{text}");
         parts.iter().all(|part| text.contains(part))
+    });
+}
+
+fn scrubbing_often(node: Node) -> Node {
+    node.with_env("ASPEN_STORAGE_OPTIONS__SCRUB_INTERVAL_S", "1")
+}
+
+#[test]
+fn a_member_with_another_value_under_valid_checksums_is_named_until_it_agrees() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut odd = scrubbing_often(Node::new(1, dir.path(), &["--name", "berlin"]));
+    odd.start_serving();
+    // The difference is not in the first chunk.
+    (0..3).for_each(|key| odd.put(&key.to_string(), &"x".repeat(600_000)));
+    assert!(odd.terminate().success());
+
+    println!("a copy of the node applies another write at the same revision");
+    let mut copy = Node::new(2, dir.path(), &[]).without_id().at_http_addr(free_tcp_port());
+    assert!(Command::new("cp").arg("-a").args([&odd.dir, &copy.dir]).status().unwrap().success());
+    copy.start_serving();
+    copy.put("key", "wrong");
+    assert!(copy.terminate().success());
+    odd.start_serving();
+    odd.put("key", "right");
+    (0..5).for_each(|_| odd.put("later", "write"));
+    let ticket = odd.post("/tickets", &json!({"uses": 2})).ok();
+    let mut others = [3, 4].map(|id| {
+        let node = Node::new(id, dir.path(), &["--join", ticket["ticket"].as_str().unwrap()]);
+        let mut node = scrubbing_often(node.without_id().at_http_addr(free_tcp_port()));
+        node.start();
+        node
+    });
+    others.iter_mut().for_each(Node::wait_until_ready);
+
+    println!("the node gets the state of its copy");
+    assert!(odd.terminate().success());
+    let (state, right) = (odd.dir.join("state.redb"), dir.path().join("right"));
+    fs::rename(&state, &right).unwrap();
+    fs::copy(copy.dir.join("state.redb"), &state).unwrap();
+    odd.start_serving();
+    wait_until("the node is named", || {
+        let diagnosis = wait_for(&others[0], 1, &["hashes_differ"]);
+        diagnosis["findings"][0]["message"].as_str().unwrap().starts_with("node 1 (berlin) holds other keys")
+    });
+    assert!(odd.terminate().success());
+    wait_until("the gauge is set", || {
+        others[1].figure(r#"aspen_cluster_findings{code="hashes_differ"}"#) > 0.5
+    });
+    wait_until("the others agree", || {
+        others.iter().any(|node| node.log().contains("nodes 2, 3 have the same hashes"))
+    });
+    wait_for(&others[0], 1, &["hashes_differ", "member_down"]);
+
+    fs::rename(right, state).unwrap();
+    odd.start_serving();
+    wait_for(&others[0], 0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hashes_agree_under_writes_compactions_a_restart_and_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let node =
+        |id| scrubbing_often(Node::new(id, dir.path(), &[])).with_env("ASPEN_KV__HISTORY_REVISIONS", "200");
+    let nodes = (1..=3).map(node).collect();
+    let mut three = Cluster::form(dir, nodes).await;
+    let await_agreement = |three: &Cluster| {
+        let count = || -> usize {
+            three
+                .nodes
+                .iter()
+                .map(|node| node.log().matches("nodes 1, 2, 3 have the same hashes").count())
+                .sum()
+        };
+        let before = count();
+        wait_until("all members agree", || count() > before);
+    };
+    (0..5).for_each(|key| three.nodes[0].put(&key.to_string(), &"x".repeat(600_000)));
+    let backup = three.dir().join("backup").display().to_string();
+    three.nodes[0].aspen(&format!("backup {backup}"));
+    let load = Load::start(&three.client());
+    three.nodes[2].kill();
+    load.progress(300).await;
+    three.nodes[2].start();
+    await_agreement(&three);
+    load.stop().await;
+    three.nodes[0].aspen(&format!("restore {backup} --replace"));
+    await_agreement(&three);
+    assert!(three.nodes.iter().all(|node| !node.log().contains("keys or values")));
+}
+
+#[test]
+fn a_node_reports_its_certificate_and_its_kept_copies_while_they_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let [cert, key_file] = ["cert", "key"].map(|name| dir.path().join(name).display().to_string());
+    let key = KeyPair::generate().unwrap();
+    fs::write(&key_file, key.serialize_pem()).unwrap();
+    fs::set_permissions(&key_file, Permissions::from_mode(0o600)).unwrap();
+    let issue = |days_from_yesterday: u64| {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = date_time_ymd(1969, 12, 31)
+            + UNIX_EPOCH.elapsed().unwrap()
+            + Duration::from_secs(days_from_yesterday * 86_400);
+        fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
+    };
+    issue(0);
+    let mut node =
+        Node::new(1, dir.path(), &["--name", "berlin", "--tls-cert", &cert, "--tls-key", &key_file]);
+    node.start();
+    wait_until("the expiry is logged", || node.log().contains("certificate of node 1 (berlin) expired on"));
+
+    let parts = ["certificate of node 1 (berlin) expires on", "keeps 300 B"];
+    let shows = |are_shown: bool| {
+        let flags = ["--addr", &format!("https://{}", node.http()), "--ca-cert", &cert, "doctor"];
+        let text = String::from_utf8(aspen(dir.path()).args(flags).output().unwrap().stdout).unwrap();
+        !text.is_empty() && parts.iter().all(|part| text.contains(part) == are_shown)
+    };
+    issue(14);
+    let (set_aside, damaged) =
+        (node.dir.join("set-aside/before-node-1"), node.dir.join("state.redb.damaged-1"));
+    fs::create_dir_all(&set_aside).unwrap();
+    fs::write(set_aside.join("state.redb"), [0; 100]).unwrap();
+    fs::write(&damaged, [0; 200]).unwrap();
+    wait_until("both are reported", || shows(true));
+    issue(16);
+    fs::remove_dir_all(set_aside).unwrap();
+    fs::remove_file(damaged).unwrap();
+    wait_until("neither is reported", || shows(false));
+    assert_eq!(parts.map(|part| node.log().matches(part).count()), [1, 1]);
+}
+
+#[test]
+fn a_data_directory_on_tmpfs_is_reported_unless_the_storage_is_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(_disk) = Disk::mount(dir.path(), "size=1g", "a_data_directory_on_tmpfs") else { return };
+    let [in_memory, on_tmpfs] = [(1, &["--storage", "memory"][..]), (2, &[])].map(|(id, flags)| {
+        let mut node = Node::new(id, dir.path(), flags);
+        node.start_serving();
+        node
+    });
+    wait_until("tmpfs is reported", || doctor(&on_tmpfs, &[]).1.contains("is on tmpfs"));
+    assert!(!doctor(&in_memory, &[]).1.contains("is on tmpfs"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_that_runs_without_its_data_is_not_to_be_started() {
+    let mut two = Cluster::start(2, &[]).await;
+    two.nodes[1].kill();
+    fs::remove_dir_all(&two.nodes[1].dir).unwrap();
+    two.nodes[1].start();
+    wait_until("the cause is named", || {
+        let (_, text) = doctor(&two.nodes[0], &[]);
+        text.contains("as after the loss of its data") && !text.contains("start it")
     });
 }

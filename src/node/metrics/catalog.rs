@@ -105,8 +105,14 @@ const NODE: &[Metric] = &[
     ),
     gauge(
         "aspen_cluster_is_fault_tolerant",
-        "1 if `aspen doctor` on this node finds that the cluster survives the loss of any one member or relay",
+        "1 if `aspen doctor` on this node finds that the cluster survives the loss of any one member or relay, and has no critical finding",
     ),
+    gauge("aspen_cluster_findings", "Findings of `aspen doctor` on this node").by(&["code"]),
+    counter(
+        "aspen_automatic_steps_total",
+        "Steps that this node took by itself: `admit`, `promote`, `heal`, `remove`, `complete` or `repair`",
+    )
+    .by(&["step"]),
     gauge(
         "aspen_backup_last_success_timestamp_seconds",
         "Unix time at which a backup of the cluster was last stored at its destination; 0 if none is recorded",

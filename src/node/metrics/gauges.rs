@@ -1,5 +1,6 @@
 //! The gauges that show the state of Raft and of the store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,17 @@ pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 
 /// Pause between two diagnoses, each of which asks every member for its report.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
+
+/// The findings that have alerts. Their series exist from the start, and those of others from their first occurrence.
+const ALERTED_CODES: &[&str] = &[
+    "hashes_differ",
+    "member_diverged",
+    "membership_waits",
+    "repeated_healing",
+    "cluster_replaced",
+    "recovered_node_runs",
+    "old_member_runs",
+];
 
 /// Pause between two searches for a newer backup, each of which may read the whole audit log.
 const BACKUP_SEARCH_INTERVAL_MS: u64 = 5_000;
@@ -32,12 +44,20 @@ pub(crate) async fn keep_last_backup(audit: AuditLog) {
     }
 }
 
-/// Keeps the result of `aspen doctor` in a gauge. Runs until it is dropped.
+/// Keeps the result of `aspen doctor` in gauges. Runs until it is dropped.
 pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
     let gauge = metrics::gauge!("aspen_cluster_is_fault_tolerant");
+    let mut counts: BTreeMap<String, u32> =
+        ALERTED_CODES.iter().map(|code| ((*code).to_owned(), 0)).collect();
     loop {
-        let is_tolerant = agents.diagnose().await.is_ok_and(|diagnosis| diagnosis.is_fault_tolerant);
-        gauge.set(u8::from(is_tolerant));
+        let diagnosis = agents.diagnose().await.ok();
+        gauge.set(u8::from(diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_fault_tolerant)));
+        for finding in diagnosis.into_iter().flat_map(|diagnosis| diagnosis.findings) {
+            *counts.entry(finding.code).or_default() += 1;
+        }
+        for (code, count) in &mut counts {
+            metrics::gauge!("aspen_cluster_findings", "code" => code.clone()).set(std::mem::take(count));
+        }
         tokio::time::sleep(Duration::from_millis(DIAGNOSIS_INTERVAL_MS)).await;
     }
 }
