@@ -15,7 +15,7 @@ from sites import Site
 # The longest pause between two machines of a deployment.
 STAGGER_MAX_S = 1
 # The longest time until a deployment is rolled back. A new machine can get its vote within it.
-HALFWAY_MAX_S = 10
+HALFWAY_MAX_S = 12
 
 
 @dataclass
@@ -92,11 +92,10 @@ class Event:
         fleet, before = self.fleet, self.fleet.declared
         is_swap = self.random.random() < 0.5
         fleet.declared = [*self._without(self._leavers(1)), fleet.add()] if is_swap else self._resized()
-        count = len(fleet.machines)
-        reached = self.random.sample(fleet.machines, self.random.randrange(count // 2, count))
+        reached = self._shuffled(fleet.machines)[self.random.choice((1, 1, 2)) :]
         note(f"{', '.join(it.name for it in reached)} had the list {', '.join(it.name for it in fleet.declared)}")
         self._deploy(reached)
-        fleet.pause(self.random.uniform(0, HALFWAY_MAX_S))
+        fleet.pause(self.random.triangular(0, HALFWAY_MAX_S, HALFWAY_MAX_S))
         fleet.declared = before
         for machine in self._shuffled(reached):
             if machine in before:
@@ -160,6 +159,7 @@ class Event:
             if not machine.process:
                 machine.start()
             elif reloads and relay == machine.relay:
+                self.fleet.wait_for(f"{machine.name} to take a reload", machine.takes_reload)
                 machine.send(signal.SIGHUP)
             else:
                 machine.stop()

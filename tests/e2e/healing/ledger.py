@@ -17,7 +17,7 @@ from typing import Any
 from host import PATIENCE_S, wait_for
 from machine import Machine
 
-WRITE_INTERVAL_S = 0.25
+WRITE_INTERVAL_S = 0.5
 SMALL, LARGE = "small/", "large/"
 VALUE_BYTES = {SMALL: 32, LARGE: 250_000}
 PAGE_BYTES = 8 * 1024**2

@@ -74,6 +74,14 @@ class Machine:
         self.record(f"gets {number.name}")
         self.process.send_signal(number)
 
+    def takes_reload(self) -> bool:
+        """systemd defers a reload while the program starts, or executes itself again."""
+        assert self.process, f"{self.name} is switched off"
+        if self.process.poll() is not None:
+            return False
+        caught = Path(f"/proc/{self.process.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+        return bool(int(caught, 16) & 1 << (signal.SIGHUP - 1))
+
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         if self.process:
             self.send(number)
