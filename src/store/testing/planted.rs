@@ -79,11 +79,33 @@ pub enum Bug {
     TransferNeverEnds,
     /// A vote request is abandoned before a slow disk has synced the vote.
     SlowVoteAbandoned,
+    /// A machine that has lost its data gets its old ID again.
+    OldIdAssignedAgain,
+    /// An applicant is told its new ID before the removal of the old one is committed.
+    AdmittedBeforeRemoval,
+    /// A machine heals although it holds committed entries that the cluster lacks.
+    DivergedNodeHeals,
+    /// An applicant replaces a member that still answers.
+    CloneReplacesMember,
+    /// A machine may heal any number of times without a pause.
+    HealingWithoutBackoff,
+    /// The lists admit a key that an operator has removed.
+    RemovedKeyReturns,
+    /// A silent member is removed although the lists declare it.
+    SilenceRemoves,
+    /// The lists remove a member that they have never declared.
+    UndeclaredMemberDropped,
+    /// A member is dropped as soon as one list lacks it.
+    OneListRemoves,
+    /// A dropped member is removed while it runs with the old list.
+    RunningMemberDropped,
+    /// A dropped voter leaves before the machine that replaces it has joined.
+    RemovedBeforeSuccessor,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 45] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -118,6 +140,17 @@ impl Bug {
         Self::JointNotFinished,
         Self::TransferNeverEnds,
         Self::SlowVoteAbandoned,
+        Self::OldIdAssignedAgain,
+        Self::AdmittedBeforeRemoval,
+        Self::DivergedNodeHeals,
+        Self::CloneReplacesMember,
+        Self::HealingWithoutBackoff,
+        Self::RemovedKeyReturns,
+        Self::SilenceRemoves,
+        Self::UndeclaredMemberDropped,
+        Self::OneListRemoves,
+        Self::RunningMemberDropped,
+        Self::RemovedBeforeSuccessor,
     ];
 
     /// The bug in a few words.
@@ -157,6 +190,17 @@ impl Bug {
             Self::JointNotFinished => "joint membership not finished",
             Self::TransferNeverEnds => "failed transfer never ends",
             Self::SlowVoteAbandoned => "vote on a slow disk abandoned",
+            Self::OldIdAssignedAgain => "healing: wiped node keeps its ID",
+            Self::AdmittedBeforeRemoval => "healing: files moved before the removal",
+            Self::DivergedNodeHeals => "healing: diverged node heals",
+            Self::CloneReplacesMember => "healing: clone replaces a running member",
+            Self::HealingWithoutBackoff => "healing: no backoff",
+            Self::RemovedKeyReturns => "healing: removed key returns",
+            Self::SilenceRemoves => "healing: silence removes a member",
+            Self::UndeclaredMemberDropped => "healing: lists remove a member that joined by ticket",
+            Self::OneListRemoves => "healing: one list removes a member",
+            Self::RunningMemberDropped => "healing: member removed that does not agree",
+            Self::RemovedBeforeSuccessor => "healing: voter removed before its successor joins",
         }
     }
 }

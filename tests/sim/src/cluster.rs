@@ -10,7 +10,7 @@ use aspen_store::types::StoredMembership;
 use madsim::runtime::{Handle, NodeHandle};
 
 use crate::invariants::{Event, View};
-use crate::machine::{End, Machine};
+use crate::machine::{End, Identity, Machine};
 use crate::network::{Network, Weather};
 use crate::settings::Settings;
 use crate::world::{World, lock};
@@ -72,12 +72,23 @@ impl Cluster {
 
     /// Adds a machine under the next id and starts it. It knows all others.
     pub fn add_machine(&self) -> Arc<Machine> {
+        let id = NodeId(lock(&self.0.machines).len() as u64 + 1);
+        self.add_machine_as(id, None)
+    }
+
+    /// The same under an ID that no machine has had.
+    pub fn add_machine_as(&self, id: NodeId, identity: Option<Identity>) -> Arc<Machine> {
         let mut machines = lock(&self.0.machines);
-        let id = NodeId(machines.len() as u64 + 1);
         let known: BTreeSet<NodeId> = machines.keys().copied().collect();
         let inner = &self.0;
-        let machine =
-            Machine::new(id, inner.world.clone(), inner.network.clone(), inner.settings.clone(), known);
+        let machine = Machine::new(
+            id,
+            identity,
+            inner.world.clone(),
+            inner.network.clone(),
+            inner.settings.clone(),
+            known,
+        );
         machines.insert(id, machine.clone());
         drop(machines);
         machine.start();
@@ -85,14 +96,15 @@ impl Cluster {
         machine
     }
 
-    /// Forms the cluster of the settings' size, and begins to look at it.
+    /// Forms the cluster of the settings' size, with any machines that were added before, and begins to look at it.
     ///
     /// # Errors
     /// If it does not come into being in time.
     pub async fn form(&self) -> Result<(), String> {
         let watched = self.clone();
         self.0.warden.spawn(async move { watched.watch().await });
-        let machines: Vec<Arc<Machine>> = (0..self.0.settings.voters).map(|_| self.add_machine()).collect();
+        let mut machines = self.machines();
+        machines.extend((machines.len() as u64..self.0.settings.voters).map(|_| self.add_machine()));
         let formed = async {
             let first = self.until_up(&machines[0]).await;
             first.init().await.map_err(|error| error.to_string())?;

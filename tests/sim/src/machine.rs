@@ -4,24 +4,26 @@
 //! stops, the process ends and is started again, as systemd does it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::{ClusterId, ClusterVersion, Declaration, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::operations::Operations;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::start::{self, RaftSettings, Started};
-use aspen_raft::service::membership::{RaftCluster, reconciler};
+use aspen_raft::service::membership::RaftCluster;
+use aspen_raft::service::membership::reconciler::{self, Reconciler};
 use aspen_raft::service::{ServiceParts, Services, compactor, timers};
 use aspen_store::StorageOptions;
-use aspen_store::disk::SimulatedDisk;
+use aspen_store::disk::{Disk, SimulatedDisk};
 use aspen_store::disk_space::Space;
 use aspen_store::durability::watermarks::Progress;
 use aspen_store::integrity::log_gap;
 use aspen_store::metadata::Metadata;
-use aspen_store::metadata::rollback::Reached;
+use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::roster::Roster;
 use aspen_store::state::disk_health::DiskHealth;
 use aspen_store::state::{StateReader, store};
 use aspen_store::types::StoredMembership;
@@ -49,9 +51,20 @@ pub enum End {
     PowerCut,
 }
 
+/// What a node gets from a host that outlives it. A node without one declares nothing, and has a key of its own.
+pub struct Identity {
+    /// The host's key.
+    pub key: PublicKey,
+    /// The incarnation with which it was admitted; absent for an initial member.
+    pub incarnation: Option<u64>,
+    /// The host's settings, which each process reads when it starts.
+    pub declaration: Arc<Mutex<Declaration>>,
+}
+
 /// See the module.
 pub struct Machine {
     id: NodeId,
+    identity: Option<Identity>,
     world: World,
     network: Network,
     settings: Arc<Settings>,
@@ -91,6 +104,8 @@ pub struct Running {
     pub services: Services,
     /// Its state.
     pub reader: StateReader,
+    /// What its data directory knows about itself.
+    pub metadata: Metadata,
     freshness: Arc<Freshness>,
     progress: Arc<Progress>,
     log: DiskLogReader,
@@ -100,6 +115,7 @@ impl Machine {
     /// A machine with an empty disk, which does not run yet and knows other nodes.
     pub fn new(
         id: NodeId,
+        identity: Option<Identity>,
         world: World,
         network: Network,
         settings: Arc<Settings>,
@@ -109,7 +125,7 @@ impl Machine {
         let disk = SimulatedDisk::new("/data", madsim::rand::random());
         disk.set_sync_time(millis(settings.sync_ms.0), millis(settings.sync_ms.1));
         let state = Mutex::new(State { known, ..State::default() });
-        Arc::new(Self { id, world, network, settings, disk, state })
+        Arc::new(Self { id, identity, world, network, settings, disk, state })
     }
 
     /// Its id.
@@ -124,7 +140,11 @@ impl Machine {
 
     /// How others know it.
     pub fn peer(&self) -> Peer {
-        peer(self.id)
+        let mut peer = peer(self.id);
+        if let Some(identity) = &self.identity {
+            peer.info.public_key = identity.key;
+        }
+        peer
     }
 
     /// Its process, if it has come up.
@@ -273,7 +293,7 @@ impl Machine {
 
         let (disk, dir) = (self.disk.mount(), PathBuf::from("/data"));
         disk.create_dir_all(&dir)?;
-        let metadata = Metadata::open_on(&*disk, &dir, Some(self.id), self.peer().info.public_key)?;
+        let metadata = self.open_metadata(&*disk, &dir)?;
         let progress = Arc::new(Progress::default());
         let mut log = DiskLog::open_on(disk.clone(), &dir.join(LOG_DIR), progress.clone())?;
         let options = StorageOptions {
@@ -315,7 +335,8 @@ impl Machine {
             limits: Default::default(),
         });
         let own = self.peer();
-        let cluster = RaftCluster::new(service.state.clone(), metadata, Arc::new(move || own.clone()));
+        let cluster =
+            RaftCluster::new(service.state.clone(), metadata.clone(), Arc::new(move || own.clone()));
         station.open(Handlers {
             raft: raft.clone(),
             inbox,
@@ -331,6 +352,7 @@ impl Machine {
             cluster: Arc::new(cluster),
             services: service.clone(),
             reader,
+            metadata: metadata.clone(),
             freshness,
             progress,
             log: log_reader,
@@ -339,12 +361,44 @@ impl Machine {
         let recovering = service.clone();
         tokio::spawn(async move { recovering.replica.recover().await });
         tokio::spawn(timers::campaign(service.replica.clone()));
-        tokio::spawn(reconciler::reconcile(service.clone()));
+        self.start_reconciler(&service, &station, &metadata);
         let keeper = service.lease_keeper.clone();
         tokio::spawn(async move { keeper.expire().await });
         tokio::spawn(compactor::keep_bounded(service.state, self.settings.keep_revisions));
         self.follow(life, raft, station).await;
         Ok(())
+    }
+
+    fn open_metadata(&self, disk: &dyn Disk, dir: &Path) -> anyhow::Result<Metadata> {
+        let open = || Metadata::open_on(disk, dir, Some(self.id), self.peer().info.public_key);
+        let metadata = open()?;
+        let assigned = self.identity.as_ref().and_then(|identity| identity.incarnation);
+        let Some(incarnation) = assigned.filter(|_| !metadata.came_in()) else { return Ok(metadata) };
+        // The simulated network does not compare cluster IDs.
+        metadata.assign((self.id, incarnation), ClusterId::random(), &[], &Roster::default())?;
+        Ok(open()?)
+    }
+
+    fn start_reconciler(&self, services: &Services, station: &Station, metadata: &Metadata) {
+        let Some(identity) = &self.identity else {
+            tokio::spawn(reconciler::reconcile(services.clone()));
+            return;
+        };
+        let process = Process {
+            incarnation: metadata.incarnation(),
+            starts: station.life(),
+            boot: madsim::rand::random(),
+            supports: ClusterVersion::NEWEST,
+            ..Process::default()
+        };
+        station.hellos().own = Some((identity.key, process));
+        services.replica.declarations.change(|own| own.clone_from(&lock(&identity.declaration)));
+        let mut reconciler = Reconciler::new(services.clone(), self.network.poll(self.id));
+        tokio::spawn(async move {
+            loop {
+                reconciler.round().await;
+            }
+        });
     }
 
     /// A disk that only lost its power never looks as if it had been rolled back: members would shut the node out.
@@ -383,6 +437,9 @@ impl Machine {
             }
             if members.as_ref() != Some(&membership) {
                 self.world.milestone(self.id, membership_text(&membership));
+                if leads.is_some() {
+                    self.world.membership_logged();
+                }
                 for removed in station.set_members(Members::of(&membership)) {
                     self.network.cut_off(self.id, removed);
                 }

@@ -11,6 +11,7 @@
 mod call;
 mod counters;
 mod forward;
+mod membership;
 mod peer;
 mod snapshot;
 mod station;
@@ -176,6 +177,8 @@ impl Network {
         if !self.hop(to, from).await {
             return lost.await;
         }
+        own.meet(&theirs);
+        theirs.meet(own);
         Ok(theirs.life())
     }
 

@@ -9,6 +9,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
 use crate::scenario::Scenario;
+use crate::scenarios::healing::rules;
 use crate::world::lock;
 
 /// Seeds in which each bug must be found.
@@ -28,6 +29,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FollowerNotFlushed
         | Bug::CommitByOldVoters => "sites",
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "majority",
+        _ if healing_rule_for(bug).is_some() => "healing",
         _ => "mixed",
     }
 }
@@ -51,6 +53,24 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot | Bug::IdleTimesNotLearned => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "liveness",
+        _ => return healing_rule_for(bug),
+    })
+}
+
+/// The reconciler's safety rule that a bug breaks.
+fn healing_rule_for(bug: Bug) -> Option<&'static str> {
+    Some(match bug {
+        Bug::OldIdAssignedAgain => rules::NEW_ID,
+        Bug::AdmittedBeforeRemoval => rules::REMOVAL_FIRST,
+        Bug::DivergedNodeHeals => rules::DIVERGED,
+        Bug::CloneReplacesMember => rules::CLONE,
+        Bug::HealingWithoutBackoff => rules::BACKOFF,
+        Bug::RemovedKeyReturns => rules::BARRED,
+        Bug::SilenceRemoves => rules::SILENCE,
+        Bug::UndeclaredMemberDropped => rules::UNDECLARED,
+        Bug::OneListRemoves => rules::ALL_LISTS,
+        Bug::RunningMemberDropped => rules::CONSENT,
+        Bug::RemovedBeforeSuccessor => rules::TOLERANCE,
         _ => return None,
     })
 }

@@ -2,6 +2,7 @@
 
 mod churn;
 mod elections;
+pub(crate) mod healing;
 mod hiqlite_flow;
 pub mod liveness;
 mod majority;
@@ -23,6 +24,7 @@ pub const ALL: &[Scenario] = &[
     partitions::SCENARIO,
     slow_disks::SCENARIO,
     majority::SCENARIO,
+    healing::SCENARIO,
     sites::SCENARIO,
     short_terms::SCENARIO,
     hiqlite_flow::SCENARIO,

@@ -52,6 +52,7 @@ struct Inner {
     violation: Mutex<Option<Violation>>,
     invariants: Mutex<Invariants>,
     ended: Notify,
+    membership_logged: Notify,
 }
 
 impl World {
@@ -86,6 +87,16 @@ impl World {
         if let Err(violation) = checked {
             self.broken(violation);
         }
+    }
+
+    /// Notes that a leader has logged a membership.
+    pub fn membership_logged(&self) {
+        self.0.membership_logged.notify_waiters();
+    }
+
+    /// Returns when a leader does that next.
+    pub async fn next_membership(&self) {
+        self.0.membership_logged.notified().await;
     }
 
     /// Notes the first violation; what comes after it is its consequence.

@@ -6,6 +6,8 @@
 
 use aspen_model::{Declaration, Listed, PublicKey};
 use aspen_store::mvcc::machine::Machine;
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
 
 use super::view::{Contact, Seen, View};
 
@@ -41,7 +43,7 @@ impl View {
         (with, lists().count() - with)
     }
 
-    fn has_all_reports(&self) -> bool {
+    pub fn has_all_reports(&self) -> bool {
         self.voting().all(|voter| voter.declaration.is_some() || voter.contact == Contact::Silent)
     }
 
@@ -62,16 +64,23 @@ impl View {
     pub fn is_dropped(&self, member: &Seen) -> bool {
         let (_, without) = self.support(member.key(), |listed| member.is(listed));
         let itself = usize::from(self.votes(member) && member.agrees_to_leave());
+        #[cfg(madsim)]
+        if planted::has(Bug::UndeclaredMemberDropped) && self.is_unlisted(member)
+            || planted::has(Bug::OneListRemoves) && member.machine.entry.is_some() && without > 0
+        {
+            return true;
+        }
         member.machine.entry.is_some()
             && self.is_unlisted(member)
             && self.has_all_reports()
             && without + itself > self.voters.len() / 2
     }
 
-    /// The length of the longest list among the voters that stay, each of which counts itself.
+    /// The length of the longest list among the voters that stay. A declared voter counts itself, even if its list does not.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
-        staying.filter_map(|voter| Some(voter.list()?.len() + usize::from(voter.agrees_to_leave()))).max()
+        let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
+        staying.filter_map(|voter| Some(voter.list()?.len() + itself(voter))).max()
     }
 
     /// Brings the machines up to date with the declarations, and returns those that have changed.

@@ -9,6 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{ClusterVersion, Finding, NodeId, Severity};
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
 
 use super::step::{Step, Why};
 use super::verdict::{self, HEALINGS_FREE_COUNT};
@@ -56,7 +58,7 @@ impl<'a> Plan<'a> {
         let view = self.view;
         if view.is_joint {
             #[cfg(madsim)]
-            if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::JointNotFinished) {
+            if planted::has(Bug::JointNotFinished) {
                 self.successors.extend(view.members.keys());
                 return None;
             }
@@ -116,6 +118,12 @@ impl<'a> Plan<'a> {
     /// Removes the members that the lists have dropped.
     fn dropped(&mut self) -> Option<Step> {
         let (view, setting) = (self.view, self.view.setting());
+        #[cfg(madsim)]
+        if planted::has(Bug::SilenceRemoves)
+            && let Some(old) = view.voting().find(|it| it.contact == Contact::Silent)
+        {
+            return Some(Step::Remove { old: vec![old.id], new: None, why: Why::Dropped });
+        }
         let mut ready = Vec::new();
         for old in view.members.values().filter(|member| view.is_dropped(member)) {
             let message = format!("{} is no longer declared in `{setting}`", old.label());
@@ -134,6 +142,13 @@ impl<'a> Plan<'a> {
                 );
             }
         }
+        #[cfg(madsim)]
+        ready.extend(view.members.values().filter(|it| {
+            planted::has(Bug::RunningMemberDropped)
+                && view.is_dropped(it)
+                && it.answers()
+                && !it.agrees_to_leave()
+        }));
         ready.sort_by_key(|old| (view.votes(old), old.contact, old.id == view.leader));
         let first = *ready.first()?;
         let remove = |old, new| Some(Step::Remove { old, new, why: Why::Dropped });
@@ -146,6 +161,8 @@ impl<'a> Plan<'a> {
         }
         let declared = view.voting().filter(|voter| voter.machine.entry.is_some()).count();
         let excess = view.declared_count().map_or(0, |count| declared.saturating_sub(count));
+        #[cfg(madsim)]
+        let excess = if planted::has(Bug::RemovedBeforeSuccessor) { ready.len() } else { excess };
         let old: Vec<NodeId> = ready.iter().take(excess).map(|old| old.id).collect();
         // The operator may switch off a dropped voter at any time, so the rest must not depend on one.
         let staying = view.voting().filter(|voter| voter.answers() && !view.is_dropped(voter)).count();

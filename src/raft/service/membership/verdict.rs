@@ -8,6 +8,8 @@
 
 use aspen_model::{Admitted, Finding, JoinRefusal, NodeId, Severity};
 use aspen_store::mvcc::machine::Machine;
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
 
 use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
 use super::view::{Contact, Seen, View};
@@ -74,6 +76,11 @@ pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdi
             admission => admission,
         },
     };
+    #[cfg(madsim)]
+    let dossier = Dossier {
+        has_diverged: dossier.has_diverged && !planted::has(Bug::DivergedNodeHeals),
+        ..dossier.clone()
+    };
     if dossier.has_diverged {
         let message = format!(
             "the machine of {who} holds committed writes that the cluster lacks, so it does not heal"
@@ -109,7 +116,14 @@ pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdi
             ));
         }
     };
+    #[cfg(madsim)]
+    if planted::has(Bug::OldIdAssignedAgain) || planted::has(Bug::AdmittedBeforeRemoval) {
+        let node_id = if planted::has(Bug::OldIdAssignedAgain) { old.id } else { NodeId(view.now_ms) };
+        return Verdict::Answer(Decision::Admitted { node_id, by_ticket: false });
+    }
     let is_applicant = refused_boot.is_some() && refused_boot == old.boot;
+    #[cfg(madsim)]
+    let is_applicant = is_applicant || planted::has(Bug::CloneReplacesMember);
     if old.contact != Contact::Silent && !is_applicant {
         let action = "wait a few seconds. If this lasts, two copies of the machine run: stop one";
         return wait(("its old process has answered within the last seconds".to_owned(), action.to_owned()));
@@ -140,6 +154,8 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     }
     if let Some(former) = dossier.former {
         let released = dossier.machine.as_ref().filter(|machine| machine.has_released(former));
+        #[cfg(madsim)]
+        let released = released.or(dossier.machine.as_ref().filter(|_| planted::has(Bug::RemovedKeyReturns)));
         if let Some(votes) = released.and_then(|machine| machine.returns_to_vote) {
             return by_key(votes);
         }
@@ -151,6 +167,10 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     match view.declared_key(joiner.public_key) {
         Some(_) => by_key(joiner.wants_vote),
         None if dossier.has_open_ticket => by_ticket,
+        None if !view.has_all_reports() => Verdict::Answer(Decision::Wait {
+            reason: "not all voters have reported their lists yet".to_owned(),
+            action: "if this lasts, run `aspen doctor` on a member".to_owned(),
+        }),
         None => Verdict::Answer(Decision::NotDeclared(dossier.former)),
     }
 }
@@ -171,6 +191,8 @@ pub(super) fn obstacle(view: &View, old: &Seen, forbids_healing: bool) -> Option
     let doublings =
         healings(view, old).count().checked_sub(HEALINGS_FREE_COUNT).filter(|_| !old.machine.is_released)?;
     let pause_s = view.declarations().map(|it| it.healing_backoff_s).max()?.saturating_mul(1 << doublings);
+    #[cfg(madsim)]
+    let pause_s = if planted::has(Bug::HealingWithoutBackoff) { 0 } else { pause_s };
     (view.now_ms - healings(view, old).max()? < pause_s.saturating_mul(1_000)).then(|| {
         let reason = format!("it has healed repeatedly, and waits until {pause_s} s after the last time");
         (reason, "find out why it loses its data".to_owned())

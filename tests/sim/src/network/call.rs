@@ -129,7 +129,7 @@ impl Network {
         }
     }
 
-    async fn send<Q, A>(
+    pub(super) async fn send<Q, A>(
         &self,
         from: NodeId,
         to: NodeId,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use aspen_model::{ClusterError, NodeId, Peer};
+use aspen_model::{ClusterError, NodeId, Peer, PublicKey};
 use aspen_raft::forward::{ForwardError, ForwardHandler, ForwardReply, ForwardRequest, Forwarder};
 use aspen_raft::leader_read::LeaderReadReply;
+use aspen_store::metadata::rollback::Process;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -41,6 +42,14 @@ impl Peers for SimulatedForwarder {
             station.forget(node_id);
         }
         met.map(|_| before).map_err(|reason| unreachable(&reason))
+    }
+
+    fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        self.network.station(self.own)?.process_of(key)
+    }
+
+    fn refusal(&self) -> Option<String> {
+        self.network.station(self.own)?.hellos().is_refused.then(|| "it was rolled back".to_owned())
     }
 
     fn forget(&self, peer: &Peer) {

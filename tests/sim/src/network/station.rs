@@ -1,13 +1,14 @@
 //! A node's end of the network: who answers, and who is let in. The rules are those of the real peer book.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use aspen_model::NodeId;
+use aspen_model::{NodeId, PublicKey};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::service::Services;
+use aspen_store::metadata::rollback::Process;
 use aspen_store::snapshot::SnapshotInbox;
 use aspen_store::state::StateReader;
 use aspen_store::state::disk_health::DiskHealth;
@@ -39,8 +40,19 @@ pub struct Station {
     life: u64,
     handlers: OnceLock<Handlers>,
     book: Mutex<Book>,
+    hellos: Mutex<Hellos>,
     /// Whether the members are being asked about a stranger.
     is_asking: AtomicBool,
+}
+
+/// What processes say about themselves when they connect.
+#[derive(Default)]
+pub struct Hellos {
+    /// What this one says.
+    pub own: Option<(PublicKey, Process)>,
+    /// Whether a member has answered that this process has lost data.
+    pub is_refused: bool,
+    heard: BTreeMap<PublicKey, Process>,
 }
 
 /// The nodes that are let in.
@@ -80,7 +92,14 @@ impl Station {
     /// The end of a node in one of its lives, which knows those that were declared to it.
     pub fn new(id: NodeId, life: u64, declared: BTreeSet<NodeId>) -> Self {
         let book = Mutex::new(Book { declared, ..Book::default() });
-        Self { id, life, handlers: OnceLock::new(), book, is_asking: AtomicBool::new(false) }
+        Self {
+            id,
+            life,
+            handlers: OnceLock::new(),
+            book,
+            hellos: Mutex::default(),
+            is_asking: AtomicBool::new(false),
+        }
     }
 
     /// The node.
@@ -170,6 +189,22 @@ impl Station {
     pub fn admits(&self, node_id: NodeId) -> bool {
         let book = lock(&self.book);
         book.declared.contains(&node_id) || book.all_members().contains(&node_id)
+    }
+
+    /// What it says and has heard about processes.
+    pub fn hellos(&self) -> MutexGuard<'_, Hellos> {
+        lock(&self.hellos)
+    }
+
+    pub(super) fn meet(&self, other: &Self) {
+        let said = other.hellos().own;
+        self.hellos().heard.extend(said);
+    }
+
+    pub(super) fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        let hellos = self.hellos();
+        let own = hellos.own.filter(|(own, _)| own == key).map(|(_, process)| process);
+        own.or(hellos.heard.get(key).copied())
     }
 
     pub(super) fn handlers(&self) -> Option<Handlers> {
