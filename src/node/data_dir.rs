@@ -42,6 +42,8 @@ const NEUTRAL_NAMES: &[&str] = &[
     "endpoint.new",
     "in-memory.new",
     "iroh-secret-key.new",
+    "quorum-history",
+    "quorum-history.new",
     "snapshots",
     "set-aside",
     "admission.new",

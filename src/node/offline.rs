@@ -1,8 +1,9 @@
-//! `aspen-node verify`, `repair` and `recover`: the data directory of a node that does not run.
+//! `aspen-node verify`, `repair`, `recover` and `resume`: the data directory of a node that does not run.
 //!
 //! All take the lock that a running node holds, and work as the directory's owner (`offline/drop_privileges.rs`). What they find and do
 //! is the storage's; here it is put into words, with the steps that are left to a person.
 
+mod advice;
 mod drop_privileges;
 
 use std::fmt::Write;
@@ -11,17 +12,21 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aspen_model::key_count;
+use aspen_model::clock::now_ms;
+use aspen_model::{Peer, key_count};
 use aspen_store::disk::{Disk, METADATA_FILE, RealDisk};
+use aspen_store::metadata::Metadata;
 use aspen_store::migration::{self, MigrationError};
-use aspen_store::offline::recover::{self, RecoverError, Recovered, RecoveryPlan};
+use aspen_store::offline::recover::{self, RecoverError, RecoveryPlan};
 use aspen_store::offline::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::offline::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
 use aspen_store::suggest::quoted;
+use aspen_transport::split::record::{RECORD_FILE, Record, Recovery};
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use self::advice::JoinsBy;
 use super::data_dir::{self, DataDirError};
 
 /// What an operation has to say, and whether all is well.
@@ -74,6 +79,14 @@ pub enum CareError {
         /// Why not.
         source: Box<MigrationError>,
     },
+    /// The record of recoveries could not be read or written.
+    #[error("cannot update {}: {source}. Check the disk, then run this command again", dir.join(RECORD_FILE).display())]
+    Record {
+        /// The directory.
+        dir: PathBuf,
+        /// Why not.
+        source: std::io::Error,
+    },
     /// No cluster was made.
     #[error("{}: {source}", dir.display())]
     Recover {
@@ -88,7 +101,7 @@ impl CareError {
     /// Whether nothing was begun.
     pub fn is_refusal(&self) -> bool {
         match self {
-            Self::Repair { .. } | Self::Migration { .. } => false,
+            Self::Repair { .. } | Self::Migration { .. } | Self::Record { .. } => false,
             Self::Recover { source, .. } => source.is_refusal(),
             _ => true,
         }
@@ -184,12 +197,65 @@ pub fn recover(dir: &Path, yes: bool) -> Result<Outcome, CareError> {
             "There is nothing to recover: node {id} is the only member, so it has a quorum by itself. Start it."
         ));
     } else if yes {
+        let joins_by = joins_by();
+        note_recovery(&plan).map_err(|source| CareError::Record { dir: dir.to_owned(), source })?;
         let recovered = quietly(|| plan.carry_out()).map_err(failed)?;
-        text.push_str(&new_cluster(&plan, &recovered));
+        text.push_str(&advice::new_cluster(&plan, &recovered, joins_by));
     } else {
         text.push_str(&what_recovery_does(dir, &plan));
     }
     Ok(Outcome { text, is_well: true })
+}
+
+/// Stores what the node will need to stop the old members, before the recovery removes them.
+fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
+    let stored = Metadata::read_only(Path::new(HERE)).map_err(std::io::Error::other)?;
+    let Some((stored, from)) = stored.zip(plan.from).filter(|_| !plan.is_unfinished) else { return Ok(()) };
+    let lost = plan.members.iter().filter(|member| member.node_id != plan.node_id).map(|member| {
+        // The stored addresses are newer than those in the membership.
+        let known = stored.peers().into_iter().find(|peer| peer.info.public_key == member.info.public_key);
+        Peer { node_id: member.node_id, info: known.map_or_else(|| member.info.clone(), |peer| peer.info) }
+    });
+    let mut record = Record::load(Path::new(HERE)).unwrap_or_default();
+    record.note_own(
+        Recovery { at_ms: now_ms(), from, node_id: plan.node_id, key: stored.public_key() },
+        lost.collect(),
+    );
+    record.save(Path::new(HERE))
+}
+
+/// Lets an old member serve again, although another member was recovered.
+///
+/// # Errors
+/// If the node runs, or the choice cannot be stored.
+pub fn resume(dir: &Path) -> Result<Outcome, CareError> {
+    let _lock = enter(dir, false)?;
+    let failed = |source| CareError::Record { dir: dir.to_owned(), source };
+    let mut record = Record::load(Path::new(HERE)).map_err(failed)?;
+    let Some(Recovery { from, node_id, .. }) = record.keep_cluster().pop() else {
+        let text =
+            format!("There is nothing to resume: no recovery has stopped a node in {}.", dir.display());
+        return Ok(Outcome { text, is_well: true });
+    };
+    record.save(Path::new(HERE)).map_err(failed)?;
+    let text = format!(
+        "This node keeps cluster {from}, which lacks the writes made on node {node_id} since its recovery. Next:\n\
+         \x20 1. Stop node {node_id} and any node that has joined it, or both clusters will accept writes.\n\
+         \x20 2. Start this node. The other old members resume when they reach it.\n\
+         \x20 3. Join the machines of step 1 again, with empty data directories."
+    );
+    Ok(Outcome { text, is_well: true })
+}
+
+/// How empty nodes join the cluster of the directory that this process has entered.
+fn joins_by() -> JoinsBy {
+    let has_list = match Record::load(Path::new(HERE)) {
+        Ok(record) if record != Record::default() => record.has_list,
+        // Earlier releases store only how the cluster was bootstrapped.
+        _ => quietly(|| Metadata::read_only(Path::new(HERE)).ok().flatten())
+            .is_some_and(|stored| stored.founding().is_some() || !stored.roster().keys.is_empty()),
+    };
+    if has_list { JoinsBy::List } else { JoinsBy::Ticket }
 }
 
 const RECOVERY_MIGRATES: &str = "With --yes the directory is migrated, and its node becomes the only member of a new cluster.\n\
@@ -311,10 +377,10 @@ fn intention(dir: &Path, plan: &Plan) -> String {
             "cannot be repaired now: {reason}.\n\
              This is an I/O error, so the data may be intact. Check the disk and the file's permissions, then run this\n\
              command again. If the file stays unreadable, its data is lost, and the following applies.\n{}",
-            replacement(dir, &plan.report)
+            advice::replacement(dir, &plan.report, joins_by())
         ),
         Action::Rejoin { reason } => {
-            format!("cannot be repaired: {reason}.\n{}", replacement(dir, &plan.report))
+            format!("cannot be repaired: {reason}.\n{}", advice::replacement(dir, &plan.report, joins_by()))
         }
     }
 }
@@ -346,31 +412,6 @@ fn account(plan: &Plan, repaired: &Repaired) -> String {
     }
     text.push_str("you can start the node now. If its disk is failing, replace the node instead");
     text
-}
-
-/// The way back for a node whose log cannot be trusted any more.
-fn replacement(dir: &Path, report: &Report) -> String {
-    let id = report.node_id.map_or("N".to_owned(), |id| id.to_string());
-    // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
-    let named = dir.file_name().map(|name| dir.with_file_name(name)).filter(|named| !named.is_symlink());
-    let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
-    let whose = match report.node_id {
-        Some(_) => "",
-        None => " (N is this node's ID; `aspen member list` on another member shows it)",
-    };
-    format!(
-        "The node must not vote again with this data. Replace it{whose}:\n\
-         \x20 1. On another member, remove this node:\n\
-         \x20      aspen member remove {id}\n\
-         \x20 2. On this machine, move the data directory away:\n\
-         \x20      mv {dir} {dir}.damaged\n\
-         \x20 3. On another member, create a join ticket:\n\
-         \x20      aspen ticket new\n\
-         \x20 4. On this machine, start the node with that ticket and its usual settings, but without node_id.\n\
-         \x20    It gets a new ID and becomes a voter:\n\
-         \x20      aspen-node --data-dir {dir} --join TICKET\n\
-         If this is the cluster's only node, no other member has its data: restore a backup instead."
-    )
 }
 
 /// What a survivor holds, and what may be lost.
@@ -446,27 +487,5 @@ fn what_recovery_does(dir: &Path, plan: &RecoveryPlan) -> String {
          \x20 aspen-node recover --data-dir {dir} --yes",
         id = plan.node_id,
         dir = quoted(dir)
-    )
-}
-
-fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered) -> String {
-    let Recovered { cluster_id, log_id } = recovered;
-    let id = plan.node_id;
-    let own = plan.members.iter().find(|member| member.node_id == id);
-    let addr = own.and_then(|member| member.info.http_addr);
-    let addr = addr.map_or_else(String::new, |addr| format!(" --addr {}", quoted(addr.to_string())));
-    let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
-    format!(
-        "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
-         \x20 1. Remove peers and any join ticket from the node's settings, set bootstrap to manual, and start the node.\n\
-         \x20 2. Check its data. Add --token-file, or https:// and the TLS flags, if the node requires them:\n\
-         \x20      {aspen} status\n\
-         \x20      {aspen} range --limit 10\n\
-         \x20 3. Create a join ticket for each node that will join:\n\
-         \x20      {aspen} ticket new\n\
-         \x20 4. Start each such node with its ticket, on an empty data directory and without node_id.\n\
-         \x20    It gets a new ID and becomes a voter:\n\
-         \x20      aspen-node --data-dir DIR --join TICKET\n\
-         With initial_cluster, only start this node with its settings unchanged. Nodes with empty data directories then join it."
     )
 }

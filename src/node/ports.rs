@@ -11,6 +11,7 @@ use aspen_transport::handlers::Handlers;
 use aspen_transport::relay::RelayServer;
 use aspen_transport::rollback::RollbackWatch;
 use aspen_transport::server::Server;
+use aspen_transport::split::watch::{SplitParts, SplitWatch};
 use aspen_transport::ticket::node::NodeTicket;
 use aspen_transport::tunnel::Tunnels;
 use futures::FutureExt;
@@ -22,6 +23,7 @@ use crate::bootstrap::by_name::member::{self, NamedMember};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::DataDirError;
 use crate::error::NodeError;
+use crate::medium::Medium;
 use crate::metrics::Metrics;
 use crate::peer_api::Exchange;
 use crate::startup::raft::StartedRaft;
@@ -39,7 +41,7 @@ pub(crate) struct PeerPort {
 /// Begins to answer other nodes, and to relay for them if there is a listener for that.
 pub(crate) fn serve_peers(
     tasks: &Tasks<'_>,
-    Resources { data_dir, endpoint, founders, metadata, members, .. }: &Resources,
+    Resources { data_dir, endpoint, founders, medium, metadata, members, .. }: &Resources,
     started: &StartedRaft,
     StartedServices { services, cluster, actors, progress, .. }: &StartedServices,
     connections: mpsc::Sender<Tunneled>,
@@ -51,6 +53,16 @@ pub(crate) fn serve_peers(
         written => written?,
     }
     let StartedRaft { raft, freshness, reader, inbox, disk, dialer, .. } = started.clone();
+    let split = SplitWatch::new(SplitParts {
+        dialer: dialer.clone(),
+        raft: raft.clone(),
+        replica: services.replica.clone(),
+        freshness: freshness.clone(),
+        timings: started.timings,
+        dir: data_dir.path().to_owned(),
+        is_on_disk: matches!(medium, Medium::DataDir),
+    });
+    tasks.serve("the check for a second cluster", split.clone().run(tasks.stop.clone()).map(Ok));
     let (sessions, control) = Connections::new(actors.clone());
     let handlers = Handlers {
         raft: raft.clone(),
@@ -79,7 +91,9 @@ pub(crate) fn serve_peers(
     };
     let (names, name_server) = watch::channel(None);
     tasks.vital("the check of initial_cluster", member::keep(named, members.subscribe(), names));
-    let server = Server::new(dialer.clone(), bootstrap.clone(), handlers).with_names(name_server);
+    let server = Server::new(dialer.clone(), bootstrap.clone(), handlers)
+        .with_names(name_server)
+        .with_split_watch(split);
     let rollback = server.rollback_watch();
     tasks.serve("transport", server.run(tasks.stop.clone()).map(|ended| Ok(ended?)));
     if let Some(listener) = relay {

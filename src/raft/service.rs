@@ -162,6 +162,7 @@ impl Services {
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
             findings: Default::default(),
+            replaced: AtomicBool::new(false),
             may_campaign: AtomicBool::new(true),
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));

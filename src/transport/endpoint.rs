@@ -5,6 +5,7 @@ mod announced;
 mod congestion;
 mod mdns;
 pub(crate) mod observed;
+pub(crate) mod participation;
 pub mod quic;
 pub mod reach;
 pub mod relay_pass;
@@ -28,6 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
 use self::observed::ObservedAddresses;
+use self::participation::Participation;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
@@ -77,6 +79,7 @@ pub struct NodeEndpoint {
     pub(crate) metadata: Metadata,
     pub(crate) book: AddressBook,
     pub(crate) allowed_keys: AllowedKeys,
+    pub(crate) participation: Participation,
     pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
@@ -152,6 +155,7 @@ impl NodeEndpoint {
                 metadata,
                 book,
                 allowed_keys,
+                participation: Participation::default(),
                 access: settings.access,
                 timeouts: settings.timeouts,
                 reach,

@@ -37,6 +37,7 @@ use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
 use crate::discovery::vouchers::VOUCHERS_MAX_BYTES;
 use crate::raft::snapshot::take_in;
+use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{NodeTicket, endpoint_addr};
 use crate::wire::founding::{FoundingRefusal, FoundingView};
@@ -204,6 +205,8 @@ pub fn wire_join(input: &[u8]) -> bool {
         // The two sides of `aspen/apply/1`.
         5 => further(&mut recv, JOIN_REQUEST_MAX_BYTES, drop::<apply::Ask>),
         6 => further(&mut recv, apply::ANSWER_MAX_BYTES, drop::<apply::Answer>),
+        // Either side of `aspen/recovery/1`.
+        7 => further(&mut recv, STATEMENT_MAX_BYTES, drop::<Statement>),
         _ => false,
     }
 }

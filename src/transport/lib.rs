@@ -33,6 +33,7 @@ mod relay_mux;
 pub mod rollback;
 pub mod secret_file;
 pub mod server;
+pub mod split;
 #[cfg(test)]
 mod tests;
 pub mod ticket;

@@ -39,15 +39,18 @@ use crate::connection::rate_limit::{Entry, source_of};
 use crate::discovery::announce::Announcer;
 use crate::discovery::gossip::Gossip;
 use crate::discovery::vouchers;
+use crate::endpoint::participation::STOPPED;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
 use crate::handlers::Handlers;
 use crate::rollback::RollbackWatch;
+use crate::split::watch::SplitWatch;
 use crate::ticket::node::public_key;
 use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
 use crate::wire::messages::accepted_alpns;
 use crate::wire::messages::{
-    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, HelloMessage, REFUSED, Refusal, protocol_of,
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, HelloMessage, REFUSED,
+    Refusal, protocol_of,
 };
 
 /// Why the transport stopped serving.
@@ -73,6 +76,7 @@ pub struct Server {
     refused: Mutex<BTreeMap<Option<NodeId>, LogThrottle>>,
     joins: JoinServer,
     names: watch::Receiver<Option<Arc<NameServer>>>,
+    split: Option<Arc<SplitWatch>>,
     tunnels: TunnelServer,
     rpc: RpcServer,
 }
@@ -93,6 +97,7 @@ impl Server {
             refused: Mutex::default(),
             joins: JoinServer::new(endpoint),
             names: watch::channel(None).1,
+            split: None,
             tunnels: TunnelServer { dialer: dialer.clone() },
             rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, rollback },
             dialer,
@@ -103,6 +108,12 @@ impl Server {
     #[must_use]
     pub fn with_names(self, names: watch::Receiver<Option<Arc<NameServer>>>) -> Self {
         Self { names, ..self }
+    }
+
+    /// Also answers statements about recoveries.
+    #[must_use]
+    pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
+        Self { split: Some(split), ..self }
     }
 
     /// The watch that this server reports a diverged leader to.
@@ -161,6 +172,12 @@ impl Server {
                 false => self.gate.note_stranger(source, Instant::now()),
             };
         }
+        if protocol_of(&connection) == ALPN_RECOVERY {
+            return match &self.split {
+                Some(split) if split.serve(&connection).await => self.gate.note_admitted(source),
+                _ => self.gate.note_stranger(source, Instant::now()),
+            };
+        }
         if protocol_of(&connection) == ALPN_VOUCHER {
             vouchers::serve(&self.dialer.endpoint, &connection).await;
             return match self.dialer.book().admitted(&public_key(&connection.remote_id())) {
@@ -170,6 +187,9 @@ impl Server {
         }
         if protocol_of(&connection) == ALPN_CLIENT {
             return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;
+        }
+        if self.dialer.endpoint.participation.is_stopped() {
+            return connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
         }
         let Some(connection) = self.welcome(connection, began).await else { return };
         drop(held);

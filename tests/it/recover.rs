@@ -1,6 +1,8 @@
 //! A quorum that is lost for good: the survivor becomes a cluster of its own, and nobody of the old one
 //! gets in again.
 
+mod old_members;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -102,12 +104,11 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
     println!("an old member comes back");
     cluster.nodes[1].start();
     let (node, old) = (&cluster.nodes[0], &cluster.nodes[1]);
-    eventually("it is turned away", async || node.figure("aspen_transport_rejected_total") > 0.0).await;
+    eventually("it stops", async || old.status().await.state == NodeState::Removed).await;
     let refused = node.client().add_learner(old.endpoint()).await.unwrap_err().to_string();
     assert!(refused.contains("cluster"), "{refused}");
     let status = old.status().await;
     assert_eq!(status.cluster_id, Some(old_id));
-    assert_ne!(status.state, NodeState::Serving, "{}", status.detail);
     assert_eq!(node.status().await.cluster_id, Some(new_id));
     node.client().put(key("after"), "2").await.unwrap();
 
@@ -119,24 +120,4 @@ async fn survivor_of_a_lost_quorum_serves_alone_with_all_that_it_held() {
         kv.is_ok_and(|kv| kv.is_some_and(|kv| kv.value == "2"))
     })
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_majority_goes_on_without_the_one_that_was_recovered_too_early() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    cluster.client().put(key("k"), "1").await.unwrap();
-    cluster.nodes[2].kill();
-    assert_says(&recover(&cluster.nodes[2].dir, &["--yes"]), 0, &["new cluster"]);
-    cluster.nodes[2].start();
-    let early = &cluster.nodes[2];
-    eventually("it leads alone", async || early.status().await.state == NodeState::Serving).await;
-    early.client().put(key("k"), "of the other cluster").await.unwrap();
-
-    // Each goes on by itself, and neither takes anything from the other.
-    let majority = crate::support::cluster::client_of([cluster.nodes[0].http(), cluster.nodes[1].http()]);
-    majority.put(key("k"), "2").await.unwrap();
-    for (client, value) in [(majority, "2"), (early.client(), "of the other cluster")] {
-        let kv = client.get(key("k")).await.unwrap().unwrap();
-        assert_eq!(kv.value, value.as_bytes());
-    }
 }

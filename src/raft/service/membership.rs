@@ -161,7 +161,7 @@ impl RaftCluster {
     async fn made(&self, change: &MembershipChange, bound: Duration) -> Option<MembershipChanged> {
         let raft = &self.replica.raft;
         let known = || observe::look(raft, membership::current);
-        if self.replica.is_removed() {
+        if self.replica.is_removed() && !self.replica.is_replaced() {
             // The leader cuts a node off as soon as it is no member, before there is an answer. Whether any other
             // part of the change was made cannot be known here.
             let own = BTreeSet::from([self.replica.node_id()]);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aspen_model::request::Op;
-use aspen_model::{Admitted, ClusterVersion, KvError, NodeId, Request, limits};
+use aspen_model::{Admitted, ClusterVersion, Finding, KvError, NodeId, Request, limits};
 use aspen_store::disk_space::NoRoom;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
@@ -28,6 +28,9 @@ use crate::peers::Peers;
 /// How long a request to the leader waits for this node's vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
+pub const CLUSTER_REPLACED: &str = "cluster_replaced";
+
 /// The local member. Every service is built on it.
 pub struct Replica {
     pub(super) raft: RaftHandle,
@@ -48,6 +51,8 @@ pub struct Replica {
     pub(super) may_campaign: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
+    /// Set while it has the finding [`CLUSTER_REPLACED`].
+    pub(super) replaced: AtomicBool,
     /// What the settings of this node and of others declare.
     pub declarations: Declarations,
     /// The problems that only this node can see.
@@ -186,11 +191,31 @@ impl Replica {
 
     /// Whether this node was removed, as far as it knows.
     pub(crate) fn is_removed(&self) -> bool {
-        self.removed.load(Ordering::Acquire) || self.is_told_removed.load(Ordering::Acquire)
+        self.removed.load(Ordering::Acquire)
+            || self.is_told_removed.load(Ordering::Acquire)
+            || self.is_replaced()
+    }
+
+    /// Whether this node has stopped serving, because a recovery has replaced its cluster.
+    pub fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Acquire)
+    }
+
+    /// Stops serving for this reason, or serves again. Returns the finding if it is new.
+    pub fn set_replaced(&self, finding: Option<Finding>) -> Vec<Finding> {
+        let is_replaced = finding.is_some();
+        let new = self.findings.set(CLUSTER_REPLACED, finding.into_iter().collect());
+        self.replaced.store(is_replaced, Ordering::Release);
+        new
     }
 
     /// Refuses what a removed node cannot serve, now or later. Its state is of the past, so stale reads are too.
     pub(crate) fn ensure_member(&self) -> Result<(), KvError> {
+        if self.is_replaced() {
+            let reason =
+                "`aspen-node recover` has replaced its cluster, and `aspen status` on it says what to do";
+            return Err(KvError::MemberRefused { node_id: self.node_id(), reason: reason.to_owned() });
+        }
         if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
     }
 

@@ -114,6 +114,10 @@ async fn answer(
     key: PublicKey,
     request: Ask,
 ) -> Option<Answer> {
+    // An empty machine must find only the recovered cluster.
+    if endpoint.participation.is_stopped() {
+        return None;
+    }
     let (services, reader) = (&handlers.tunnels.as_ref()?.service, &handlers.reader);
     let cluster_id =
         endpoint.metadata.cluster_id().filter(|_| observe::look(&handlers.raft, observe::is_initialized))?;

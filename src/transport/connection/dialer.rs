@@ -27,6 +27,7 @@ use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::endpoint::observed::observe;
+use crate::endpoint::participation::STOPPED;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, Refusal};
@@ -188,6 +189,9 @@ impl Dialer {
     }
 
     pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
+        if self.endpoint.participation.is_stopped() {
+            return Err(LinkError::Connect(STOPPED.to_owned()));
+        }
         let connection = self.connect(target, lane).await?;
         let told = self.exchange_hellos(&connection, target).await?;
         if !self.keep(&connection) {
@@ -331,6 +335,10 @@ impl Dialer {
     /// was changed: one of the two closes it.
     pub(crate) fn keep(&self, connection: &Connection) -> bool {
         self.links.note(connection);
+        if self.endpoint.participation.is_stopped() {
+            connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
+            return false;
+        }
         let key = public_key(&connection.remote_id());
         let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
         if let Some(peer) = self.endpoint.book.admitted(&key) {

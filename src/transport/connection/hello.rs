@@ -105,6 +105,13 @@ impl Hellos {
         if hello.target != own {
             return Err(Refusal::NotMe { own, asked: hello.target });
         }
+        // The process of a recovered copy must not be noted, or its original would look rolled back.
+        if let Some((own, theirs)) = self.endpoint.metadata.cluster_id().zip(hello.cluster_id)
+            && own != theirs
+            && self.known_incarnation(known, &key).is_none_or(|it| it == hello.process.incarnation)
+        {
+            return Err(Refusal::OtherCluster { own, theirs });
+        }
         self.check_process(known, &key, hello.process, &hello.boots, began)?;
         self.agree_on_cluster(hello.cluster_id).await?;
         let mut left = Vec::new();

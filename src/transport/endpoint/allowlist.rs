@@ -15,7 +15,8 @@ use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, Var
 use crate::address_book::AddressBook;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_of,
+    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER,
+    REFUSED, protocol_of,
 };
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
@@ -34,11 +35,17 @@ pub(crate) const STRANGER: &str = "the key is neither a member's nor a declared 
 pub(crate) struct AllowedKeys {
     book: AddressBook,
     access: AccessList,
+    /// The members that a recovery of this node has removed. They may use its relay, to learn that they must stop.
+    lost: Arc<Mutex<Vec<PublicKey>>>,
 }
 
 impl AllowedKeys {
     pub(crate) fn new(book: AddressBook, access: AccessList) -> Self {
-        Self { book, access }
+        Self { book, access, lost: Arc::default() }
+    }
+
+    pub(crate) fn set_lost(&self, keys: Vec<PublicKey>) {
+        *self.lost.lock().expect("no code panics while it holds this lock") = keys;
     }
 
     /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
@@ -51,7 +58,9 @@ impl AllowedKeys {
 
     /// Whether a key may use anything at all.
     pub(crate) fn knows(&self, key: &PublicKey) -> bool {
-        self.book.admitted(key).is_some() || self.access.client_with_key(key).is_some()
+        self.book.admitted(key).is_some()
+            || self.access.client_with_key(key).is_some()
+            || self.lost.lock().expect("no code panics while it holds this lock").contains(key)
     }
 }
 
@@ -137,8 +146,10 @@ impl EndpointHooks for HandshakeCheck {
         if !self.allowed_keys.knows(&key) {
             self.unknown_count.fetch_add(1, Ordering::Relaxed);
         }
-        // Unknown peers may use only these protocols, which ask them for a ticket, a declared key, a voucher or the cluster secret.
-        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_APPLY, ALPN_VOUCHER].contains(&protocol_of(connection)) {
+        // Unknown peers may use only these protocols, which ask them for a ticket, a declared key, a signature or the cluster secret.
+        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_APPLY, ALPN_VOUCHER, ALPN_RECOVERY]
+            .contains(&protocol_of(connection))
+        {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.admits(&key, connection.alpn()) {

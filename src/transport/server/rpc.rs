@@ -92,6 +92,7 @@ impl RpcServer {
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
+                    self.dialer.endpoint.participation.may_vote().await?;
                     raft.vote(inner.0).await.map_err(|error| error.to_string())
                 };
                 tx.send(vote.await).await
@@ -99,6 +100,7 @@ impl RpcServer {
             RaftRpcMessage::PreVote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
+                    self.dialer.endpoint.participation.may_vote().await?;
                     inbound::pre_vote(raft, &handlers.freshness, inner.0)
                         .await
                         .map_err(|error| error.to_string())

@@ -21,11 +21,12 @@ use crate::discovery::vouchers;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::handlers::Handlers;
+use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::node::public_key;
 use crate::tunnel::{HELLO_MAX_BYTES, Hello};
 use crate::wire::frame::read_first_within;
 use crate::wire::messages::{
-    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, REFUSED, protocol_named,
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, REFUSED, protocol_named,
 };
 
 /// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
@@ -81,6 +82,10 @@ impl Screening {
             ALPN_NAME => {
                 by_name::refusal(names, connection).await.map(|(code, reason)| (code, reason.to_owned()))
             }
+            ALPN_RECOVERY => {
+                let is_signed = self.shows_members_signature(connection, key).await == Some(true);
+                (!is_signed).then(|| (REFUSED, STRANGER.to_owned()))
+            }
             ALPN_VOUCHER => {
                 if let Ok((_send, recv)) = connection.accept_bi().await {
                     vouchers::receive(&self.endpoint, recv).await;
@@ -107,6 +112,16 @@ impl Screening {
         }
         connection.close(VarInt::from_u32(code), reason.as_bytes());
         false
+    }
+
+    async fn shows_members_signature(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        key: PublicKey,
+    ) -> Option<bool> {
+        let (_send, mut recv) = connection.accept_bi().await.ok()?;
+        let statement: Statement = read_first_within(&mut recv, STATEMENT_MAX_BYTES).await.ok()?;
+        Some(self.endpoint.book.is_members(&statement.author(key)?))
     }
 
     async fn shows_join_ticket(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {

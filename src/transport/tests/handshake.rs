@@ -18,8 +18,8 @@ use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::discovery::peers::KnownPeers;
 use crate::rollback::SetBack;
 use crate::wire::messages::{
-    ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_VOUCHER, ALPNS, Forwarded, Hello, HelloProtocol, REFUSED,
-    RaftRpcProtocol, Refusal,
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, ALPNS, Forwarded, Hello,
+    HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
 };
 
 fn read_index() -> Vec<u8> {
@@ -52,7 +52,7 @@ async fn a_strangers_key_opens_no_protocol_but_those_of_tickets() {
     let _recording = metrics::set_default_local_recorder(&recorder);
     let node = TestNode::start(1).await;
     let stranger = Caller::start(Identity::of(2)).await;
-    let with_tickets = [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_VOUCHER];
+    let with_tickets = [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_RECOVERY, ALPN_APPLY, ALPN_VOUCHER];
     let closed_doors = ALPNS.into_iter().filter(|alpn| !with_tickets.contains(alpn));
     for (count, alpn) in (1..).zip(closed_doors) {
         let connection = stranger.connect_for(&node, alpn).await;

@@ -37,12 +37,14 @@ pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
 pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
 /// Members that show their vouchers to one that does not know them.
 pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
+/// Statements about runs of `aspen-node recover`, between current and lost members.
+pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
 /// Sessions between the node servers of members.
 pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
 /// Calls to agents, with members that have no control actor.
 pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
 /// All that this node answers.
-pub(crate) const ALPNS: [&[u8]; 9] = [
+pub(crate) const ALPNS: [&[u8]; 10] = [
     ALPN_RAFT,
     ALPN_SNAPSHOT,
     ALPN_CLIENT,
@@ -50,6 +52,7 @@ pub(crate) const ALPNS: [&[u8]; 9] = [
     ALPN_NAME,
     ALPN_APPLY,
     ALPN_VOUCHER,
+    ALPN_RECOVERY,
     ALPN_ACTOR,
     ALPN_AGENT,
 ];

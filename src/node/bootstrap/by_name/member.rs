@@ -87,6 +87,12 @@ impl NamedMember {
     }
 
     async fn answer(&self, key: PublicKey, request: Request) -> Result<Answer, String> {
+        // It must pass neither for a cluster to join, nor for a new node to bootstrap one with.
+        if self.services.replica.is_replaced() {
+            return Err(
+                "it has stopped serving, because `aspen-node recover` replaced its cluster".to_owned()
+            );
+        }
         let Request::Admit { name, mut replaces } = request else {
             return self.standing().await.map(Answer::Standing);
         };

@@ -25,7 +25,7 @@ pub async fn application(
 ) -> Option<Application> {
     let is_refused = replica.peers.refusal().is_some();
     let unheard = replica.freshness.last_heard().unwrap_or(replica.started_at.elapsed());
-    if !is_refused && replica.has_leader() {
+    if replica.is_replaced() || !is_refused && replica.has_leader() {
         return None;
     }
     let cause = match replica.raft.is_initialized().await.ok()? {

@@ -14,7 +14,7 @@ use super::applicant::WAITS_TO_JOIN;
 use super::bootstrap_status::BootstrapStatus;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
-use crate::service::replica::Replica;
+use crate::service::replica::{CLUSTER_REPLACED, Replica};
 
 pub(super) fn status(
     replica: &Replica,
@@ -41,7 +41,9 @@ pub(super) fn status(
             }
         };
     }
-    let waits = replica.findings.first_of(WAITS_TO_JOIN).filter(|_| state != NodeState::Stopping);
+    let waits =
+        [CLUSTER_REPLACED, WAITS_TO_JOIN].into_iter().find_map(|source| replica.findings.first_of(source));
+    let waits = waits.filter(|_| state != NodeState::Stopping);
     if let Some(Finding { message, action, .. }) = &waits {
         detail = format!("{message}; {action}");
     }

@@ -1,0 +1,75 @@
+//! The steps that `repair` and `recover` leave to the operator.
+
+use std::path::Path;
+
+use aspen_store::offline::recover::{Recovered, RecoveryPlan};
+use aspen_store::offline::verify::Report;
+use aspen_store::suggest::quoted;
+
+/// How an empty node joins a cluster.
+#[derive(Clone, Copy)]
+pub(super) enum JoinsBy {
+    /// By itself, with `peers` or `initial_cluster`.
+    List,
+    Ticket,
+}
+
+/// The way back for a node whose log cannot be trusted any more.
+pub(super) fn replacement(dir: &Path, report: &Report, joins_by: JoinsBy) -> String {
+    let id = report.node_id.map_or("NAME".to_owned(), |id| id.to_string());
+    // `mv` needs the directory's own name, without a trailing slash. This process has entered the directory.
+    let named = dir.file_name().map(|name| dir.with_file_name(name)).filter(|named| !named.is_symlink());
+    let dir = quoted(named.or_else(|| std::env::current_dir().ok()).unwrap_or_else(|| dir.to_owned()));
+    let otherwise = match joins_by {
+        JoinsBy::List => format!(
+            "If it exits instead, make sure that `healing` is on, move the data directory away, and start it again:\n\
+             \x20 mv {dir} {dir}.damaged"
+        ),
+        JoinsBy::Ticket => format!(
+            "If it exits instead, or `healing` is off, replace it:\n\
+             \x20 1. On another member, remove this node and create a join ticket:\n\
+             \x20      aspen member remove {id}\n\
+             \x20      aspen ticket new\n\
+             \x20 2. On this machine, start the node on an empty data directory, with its usual settings but without node_id:\n\
+             \x20      mv {dir} {dir}.damaged\n\
+             \x20      aspen-node --data-dir {dir} --join TICKET"
+        ),
+    };
+    format!(
+        "The node must not vote again with this data. Start it with its usual settings: once the other members have a\n\
+         quorum, it sets corrupt files aside and joins them under a new ID.\n\
+         {otherwise}\n\
+         If the others cannot form a quorum, recover one of them. If this is the only node, restore a backup."
+    )
+}
+
+/// What follows a recovery.
+pub(super) fn new_cluster(plan: &RecoveryPlan, recovered: &Recovered, joins_by: JoinsBy) -> String {
+    let Recovered { cluster_id, log_id } = recovered;
+    let id = plan.node_id;
+    let own = plan.members.iter().find(|member| member.node_id == id);
+    let addr = own.and_then(|member| member.info.http_addr);
+    let addr = addr.map_or_else(String::new, |addr| format!(" --addr {}", quoted(addr.to_string())));
+    let aspen = format!("aspen{addr} --cluster-id {cluster_id}");
+    let (settings, join) = match joins_by {
+        JoinsBy::List => ("", "with its usual settings. It joins by itself.".to_owned()),
+        JoinsBy::Ticket => (
+            ", but without a join ticket",
+            format!(
+                "with a new ticket and without node_id:\n\
+                 \x20      {aspen} ticket new\n\
+                 \x20      aspen-node --data-dir DIR --join TICKET"
+            ),
+        ),
+    };
+    format!(
+        "node {id} is the only member of the new cluster {cluster_id}, as of log entry {log_id}. Next:\n\
+         \x20 1. Start the node with its usual settings{settings}.\n\
+         \x20    If this directory is only a copy to read, start it with free ports and no other settings, and skip step 3.\n\
+         \x20 2. Check its data. Add --token-file, or https:// and the TLS flags, if the node requires them:\n\
+         \x20      {aspen} status\n\
+         \x20      {aspen} range --limit 10\n\
+         \x20 3. Start each other node on an empty data directory, {join}\n\
+         Lost members that return with their data stop serving once they meet this node."
+    )
+}

@@ -1,0 +1,44 @@
+//! What each side of a recovery reports about the other. Nodes are given as their IDs with their names.
+
+use std::path::Path;
+
+use aspen_model::{Finding, NodeId, Severity};
+use aspen_raft::service::replica::CLUSTER_REPLACED;
+use aspen_store::suggest::{offline_command, quoted_absolute};
+
+/// On an old member that has stopped. `has_list` says whether its settings let an empty node join.
+pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) -> Finding {
+    let message = format!(
+        "node {own} has stopped serving and keeps its data, because `aspen-node recover` made a new cluster of node {recovered}"
+    );
+    let how = match has_list {
+        true => "with the same settings",
+        false => "without node_id and with `--join TICKET`, from `aspen ticket new` on the recovered node",
+    };
+    let (resume, dir) = (offline_command("resume", dir), quoted_absolute(dir));
+    let action = format!(
+        "to join the recovered cluster, stop this node, run `mv {dir} {dir}.old`, and start it {how}. To keep the old cluster instead, stop the recovered one and this node, run `{resume}`, and start this node"
+    );
+    Finding::new(Severity::Critical, CLUSTER_REPLACED, message, action)
+}
+
+/// On a member of a cluster that serves on.
+pub(super) fn recovered_node(recovered: &str) -> Finding {
+    let message = format!(
+        "`aspen-node recover` made a second cluster of node {recovered} or of a copy of it, and both clusters accept writes"
+    );
+    let action = "keep clients away from the recovered node, and stop it. Unless it is a copy, join its machine again with an empty data directory";
+    Finding::new(Severity::Critical, "recovered_node_runs", message, action)
+}
+
+/// On the recovered node.
+pub(super) fn old_member(own: &str, old: NodeId, has_stopped: bool) -> Finding {
+    let state = if has_stopped { "has stopped serving" } else { "may accept writes that this cluster lacks" };
+    let message = format!(
+        "node {old} still runs with the data of the cluster that node {own} was recovered from, and {state}"
+    );
+    let action = format!(
+        "choose one cluster. To keep this one, join the machine of node {old} again with an empty data directory. To keep the other, or if this one is a copy, stop this one and run `aspen doctor` on node {old}"
+    );
+    Finding::new(Severity::Critical, "old_member_runs", message, action)
+}

@@ -1,0 +1,125 @@
+//! The file in which a node stores the recoveries that it has made or heard of, and when its cluster had a quorum.
+//!
+//! It is one checksummed record, which is replaced atomically. Its types must stay stable.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use aspen_model::{ClusterId, NodeId, Peer, PublicKey};
+use aspen_store::disk;
+use aspen_store::format::record::{seal, unseal};
+use serde::{Deserialize, Serialize};
+
+use super::decision::Decision;
+
+/// Its name in the data directory. Must stay stable.
+pub const RECORD_FILE: &str = "quorum-history";
+
+/// Recoveries that are remembered, of this node and of others each. Few clusters ever see a second one.
+pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
+
+/// Times with a quorum that are remembered. Each start begins one, and all of them fit into one block of the disk.
+const SPANS_MAX_COUNT: usize = 256;
+
+/// One run of `aspen-node recover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Recovery {
+    /// When it was, in milliseconds since 1970 by the recovered node's clock.
+    pub at_ms: u64,
+    /// The cluster that the node left.
+    pub from: ClusterId,
+    /// The recovered node.
+    pub node_id: NodeId,
+    /// Its key.
+    pub key: PublicKey,
+}
+
+/// What this node makes of another member's recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Heard {
+    /// When it was, by this machine's clock.
+    pub at_ms: u64,
+    pub decision: Decision,
+}
+
+/// The contents of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Whether the node's settings last listed the members. The offline commands, which read no settings, fit their advice to it.
+    pub has_list: bool,
+    /// This node's recoveries, each with the members that it removed and whose keys have not joined again.
+    pub(super) own: BTreeMap<Recovery, Vec<Peer>>,
+    pub(super) heard: BTreeMap<Recovery, Heard>,
+    /// When this node last connected to a process of each member for the first time.
+    pub(super) seen_at_ms: BTreeMap<PublicKey, u64>,
+    pub(super) quorum_ms: Vec<RangeInclusive<u64>>,
+}
+
+impl Record {
+    /// Reads the record of a data directory. It is empty if there is no file.
+    ///
+    /// # Errors
+    /// If the file is unreadable or corrupt.
+    pub fn load(dir: &Path) -> io::Result<Self> {
+        match fs::read(dir.join(RECORD_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            read => unseal(RECORD_FILE, &read?).map_err(io::Error::other),
+        }
+    }
+
+    /// Replaces the file durably.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn save(&self, dir: &Path) -> io::Result<()> {
+        let path = dir.join(RECORD_FILE);
+        let unfinished = path.with_extension("new");
+        let mut file = File::create(&unfinished)?;
+        file.write_all(&seal(self))?;
+        file.sync_all()?;
+        fs::rename(&unfinished, &path)?;
+        File::open(disk::parent(&path))?.sync_all()
+    }
+
+    /// Notes a recovery of this node before it begins. It counts once the node has left the old cluster.
+    pub fn note_own(&mut self, recovery: Recovery, lost: Vec<Peer>) {
+        self.own.retain(|earlier, _| earlier.from != recovery.from);
+        if self.own.len() >= RECOVERIES_MAX_COUNT {
+            self.own.pop_first();
+        }
+        self.own.insert(recovery, lost);
+    }
+
+    /// Keeps this node's cluster despite the recoveries that it has heard of. Returns those that had stopped it.
+    pub fn keep_cluster(&mut self) -> Vec<Recovery> {
+        let stopping = self.heard.iter().filter(|(_, heard)| heard.decision != Decision::Keep);
+        let stopping = stopping.map(|(recovery, _)| *recovery).collect();
+        self.heard.values_mut().for_each(|heard| heard.decision = Decision::Keep);
+        stopping
+    }
+
+    pub(super) fn lost(&self) -> impl Iterator<Item = &Peer> {
+        self.own.values().flatten()
+    }
+
+    /// The first recovery with this decision.
+    pub(super) fn with(&self, decision: Decision) -> Option<Recovery> {
+        self.heard.iter().find(|(_, heard)| heard.decision == decision).map(|(recovery, _)| *recovery)
+    }
+
+    pub(super) fn begin_quorum(&mut self, at_ms: u64) {
+        if self.quorum_ms.len() >= SPANS_MAX_COUNT {
+            self.quorum_ms.remove(0);
+        }
+        self.quorum_ms.push(at_ms..=at_ms);
+    }
+
+    pub(super) fn extend_quorum(&mut self, to_ms: u64) {
+        if let Some(span) = self.quorum_ms.last_mut() {
+            *span = *span.start()..=to_ms.max(*span.end());
+        }
+    }
+}
