@@ -2,7 +2,7 @@
 
 use aspen_model::json::{ErrorBody, ErrorForm, FormError, OTHER_CLUSTER, OTHER_CLUSTER_ACTION};
 use aspen_model::{
-    AgentError, AuthError, ClusterError, ClusterId, KvError, ParseNodeIdError, ParseTicketIdError,
+    AgentError, AuthError, ClusterError, ClusterId, KvError, NodeId, ParseNodeIdError, ParseTicketIdError,
 };
 use axum::Json;
 use axum::http::{Method, StatusCode, header};
@@ -35,6 +35,8 @@ pub(crate) enum ApiError {
     BadPath { path: String, reason: String },
     #[error("the membership change is empty")]
     NoChange,
+    #[error("node {node_id} cannot be replaced with its own ticket: a replacement needs a new node ID")]
+    OwnSuccessor { node_id: NodeId },
     #[error("{name} must be from 1 to {max}, but is {given}")]
     OutOfBounds { name: &'static str, given: u64, max: u64 },
     #[error("invalid JSON in the request body: {0}")]
@@ -99,6 +101,7 @@ impl ApiError {
             | Self::BadClusterId { .. }
             | Self::BadJson(_)
             | Self::BrokenBody { .. } => StatusCode::BAD_REQUEST,
+            Self::OwnSuccessor { .. } => StatusCode::CONFLICT,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::WrongContentType { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::UnknownPath { .. } => StatusCode::NOT_FOUND,
@@ -132,6 +135,10 @@ impl ApiError {
                 ("bad_json", "correct the body; docs/http-api.md and GET /openapi.json describe it")
             }
             Self::NoChange => ("bad_request", "send at least one of \"voters\", \"promote\" and \"remove\""),
+            Self::OwnSuccessor { .. } => (
+                "node_id_taken",
+                "pass the ticket of another node. A machine that lost its data and can heal needs no command: the leader removes its old ID, and assigns a new one. `aspen member list` shows whether that has happened, and `aspen doctor` what it waits for",
+            ),
             Self::OutOfBounds { .. } => ("bad_request", "send a number in that range"),
             Self::BrokenBody { .. } => ("broken_body", "send the request again"),
             Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
@@ -194,6 +201,7 @@ impl ApiError {
                 vec![("own", own.to_string().into()), ("asked", asked.to_string().into())]
             }
             Self::Timeout { waited_ms } => vec![("waited_ms", (*waited_ms).into())],
+            Self::OwnSuccessor { node_id } => vec![("node_id", node_id.0.into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,
             _ => Vec::new(),

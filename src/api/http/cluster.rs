@@ -81,6 +81,9 @@ pub(crate) async fn replace_member(
     body: JsonBody<ReplaceMemberForm>,
 ) -> Result<Json<MembershipChanged>, ApiError> {
     let new = shared.api.peers.parse_ticket(&body.value.ticket)?;
+    if new.node_id == body.value.node_id {
+        return Err(ApiError::OwnSuccessor { node_id: new.node_id });
+    }
     let detail = format!("node {} by {}", body.value.node_id, name(&new));
     Ok(Json(audit.run("member replace", &detail, shared.api.cluster.replace(body.value.node_id, new)).await?))
 }
