@@ -461,6 +461,7 @@ fn banner(
     };
     Banner {
         peer: Peer { node_id, info: NodeInfo::default() },
+        name: None,
         http_addr,
         has_tls: config.tls_cert.is_some(),
         token_file: config.http_token_path(),

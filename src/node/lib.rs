@@ -250,6 +250,7 @@ impl Node {
         let Resources { config, data_dir, endpoint, http_addr, come_in, founders, .. } = &self.resources;
         Banner {
             peer: endpoint.own_peer(),
+            name: Some(self.running.services.replica.declarations.own().name),
             http_addr: *http_addr,
             token_file: config.http_token_path(),
             has_tls: config.tls_cert.is_some(),

@@ -41,7 +41,7 @@ impl Etcd {
         };
         let members = status.members.iter().map(|member| Member {
             id: member.node_id.0,
-            name: format!("node-{}", member.node_id),
+            name: member.name.clone().unwrap_or_else(|| format!("node-{}", member.node_id)),
             peer_ur_ls: member.addresses.iter().copied().map(url).collect(),
             client_ur_ls: client_urls(member),
             is_learner: member.role == Role::Learner,

@@ -12,6 +12,8 @@ use aspen_store::suggest::{quoted, quoted_absolute};
 pub struct Banner {
     /// The node's id, key and addresses.
     pub peer: Peer,
+    /// The name of its machine. Members of a Hiqlite cluster have none.
+    pub name: Option<String>,
     /// Where its HTTP API listens.
     pub http_addr: SocketAddr,
     /// Whether that port speaks TLS.
@@ -48,6 +50,9 @@ impl fmt::Display for Banner {
             }
         }
         writeln!(f, "  console     {url}/")?;
+        if let Some(name) = &self.name {
+            writeln!(f, "  name        {name}")?;
+        }
         writeln!(f, "  data        {}", data_dir.display())?;
         writeln!(f, "  state       {}", status.detail)?;
         if *in_memory {

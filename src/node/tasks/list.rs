@@ -132,7 +132,9 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
     tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
     tasks.keep("removal", &services.replica, removal::watch);
-    tasks.once("leaders", &started.raft, observe::log_leaders);
+    tasks.once("leaders", &(started.raft.clone(), services.replica.clone()), |(raft, replica)| {
+        observe::log_leaders(raft, move |leader| replica.name_of(leader))
+    });
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
     let rollback = rollback.clone();
     tasks.vital("the rollback check", async move {

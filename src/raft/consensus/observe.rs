@@ -133,7 +133,7 @@ fn quorum_lost_for(metrics: &Metrics, timings: &RaftTimings) -> Option<Duration>
 }
 
 /// Logs and counts each change of the leader. Returns when Raft has ended.
-pub async fn log_leaders(raft: RaftHandle) {
+pub async fn log_leaders(raft: RaftHandle, name_of: impl Fn(NodeId) -> Option<String>) {
     let mut metrics = raft.server_metrics();
     let mut logged = None;
     loop {
@@ -146,7 +146,8 @@ pub async fn log_leaders(raft: RaftHandle) {
         if let Some(leader) = leader
             && logged != Some((leader, term))
         {
-            tracing::info!("node {leader} leads in term {term}");
+            let machine = name_of(leader).map(|name| format!(", on {name}")).unwrap_or_default();
+            tracing::info!("node {leader} leads in term {term}{machine}");
             ::metrics::counter!("aspen_raft_leader_changes_total").increment(1);
             logged = Some((leader, term));
         }

@@ -135,7 +135,7 @@ fn own_secret_key_that_others_can_read_is_refused_until_it_is_private_again() {
 #[test]
 fn etcds_other_flags_and_its_initial_cluster_start_no_node() {
     let dir = temporary_directory();
-    let flags = ["--name=berlin", "--quota-backend-bytes", "1"];
+    let flags = ["--wal-dir=wal", "--quota-backend-bytes", "1"];
     assert_refused(Node::new(1, dir.path(), &flags), &["--quota-backend-bytes", "the disk is the limit"]);
     let members = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380";
     let node = Node::new(1, dir.path(), &[]).with_env("ETCD_INITIAL_CLUSTER", members);
