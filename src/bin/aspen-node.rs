@@ -4,6 +4,7 @@
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use aspen_access::open_files;
 use aspen_client::home;
 use aspen_model::limits;
 use aspen_node::config::etcd::advice;
-use aspen_node::config::flags::{Command, Flags};
-use aspen_node::config::{Config, Loaded, Sources};
+use aspen_node::config::flags::{Command, DataDirFlags, Flags};
+use aspen_node::config::{Config, Loaded, Sources, configured_data_dir};
 use aspen_node::data_dir::DataDirError;
 use aspen_node::os::{malloc, systemd};
 use aspen_node::{
@@ -46,13 +47,16 @@ fn main() -> ExitCode {
     match &flags.command {
         Some(Command::Keygen { out }) => return keygen(&home::expand(out.clone())),
         Some(Command::Verify { data_dir, json }) => {
-            return finish(offline::verify(&home::expand(data_dir.clone()), *json));
+            return run_offline(data_dir, |dir| offline::verify(dir, *json));
         }
         Some(Command::Repair { data_dir, dry_run }) => {
-            return finish(offline::repair(&home::expand(data_dir.clone()), *dry_run));
+            return run_offline(data_dir, |dir| offline::repair(dir, *dry_run));
         }
         Some(Command::Recover { data_dir, yes }) => {
-            return finish(offline::recover(&home::expand(data_dir.clone()), *yes));
+            return run_offline(data_dir, |dir| offline::recover(dir, *yes));
+        }
+        Some(Command::Resume { data_dir }) => {
+            return run_offline(data_dir, |dir| offline::resume(dir));
         }
         None => {}
     }
@@ -105,7 +109,7 @@ fn load(flags: &Flags) -> anyhow::Result<Loaded> {
     Ok(Config::load(&Sources { flags, environment: std::env::vars_os().collect(), validate_peer })?)
 }
 
-fn keygen(out: &std::path::Path) -> ExitCode {
+fn keygen(out: &Path) -> ExitCode {
     match identity::keygen(out) {
         Ok(public_key) => say(&public_key.to_string()),
         Err(error) => {
@@ -115,9 +119,35 @@ fn keygen(out: &std::path::Path) -> ExitCode {
     }
 }
 
-/// Prints what an operation on a stopped node's directory has to say.
-fn finish(outcome: Result<offline::Outcome, offline::CareError>) -> ExitCode {
-    match outcome {
+fn data_dir(flags: &DataDirFlags) -> anyhow::Result<PathBuf> {
+    let default = PathBuf::from("./aspen-data");
+    let (None, Some(file)) = (&flags.data_dir, &flags.config) else {
+        return Ok(flags.data_dir.clone().unwrap_or(default));
+    };
+    let environment: Vec<_> = std::env::vars_os().collect();
+    match configured_data_dir(&home::expand(file.clone()), &environment)? {
+        Some(dir) => Ok(dir),
+        None if default.exists() => Ok(default),
+        None => anyhow::bail!(
+            "{} sets no data_dir, and ./aspen-data does not exist. Pass --data-dir, which is /var/lib/private/aspen for the systemd unit",
+            file.display()
+        ),
+    }
+}
+
+/// Runs an operation on a stopped node's directory, and prints what it has to say.
+fn run_offline(
+    flags: &DataDirFlags,
+    operation: impl FnOnce(&Path) -> Result<offline::Outcome, offline::CareError>,
+) -> ExitCode {
+    let dir = match data_dir(flags) {
+        Ok(dir) => home::expand(dir),
+        Err(error) => {
+            complain(&error);
+            return ExitCode::from(REFUSED);
+        }
+    };
+    match operation(&dir) {
         Ok(offline::Outcome { text, is_well }) => match say(&text) {
             ExitCode::SUCCESS if !is_well => ExitCode::FAILURE,
             printed => printed,
@@ -169,7 +199,7 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 }
 
 /// Replaces this process, which keeps its ID. Returns only if that fails.
-fn execute_again(program: &std::path::Path, failure: Option<&String>) -> std::io::Error {
+fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     // Until the node is ready again, systemd sends no SIGHUP, which would end a program that has no handler yet.
     systemd::reloading();
     logging::flush();

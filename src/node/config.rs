@@ -39,6 +39,7 @@ mod key;
 mod keys;
 mod layers;
 mod listen_addr;
+mod offline;
 mod peer;
 mod print;
 mod schema;
@@ -56,6 +57,7 @@ pub use error::{ConfigError, Origin};
 use etcd::variables::EtcdVariables;
 pub use flags::Flags;
 use layers::Layer;
+pub use offline::configured_data_dir;
 pub use peer::PeerSetting;
 use secret_file::{Secret, SecretFileError};
 

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 
 use super::etcd_flags::EtcdFlags;
 use super::setting_flags::SettingFlags;
@@ -62,6 +62,15 @@ Exit codes:
   1  the recovery failed partway; run it again
   2  the recovery was refused, and nothing was changed";
 
+const RESUME_CODES: &str = "\
+Stop the recovered cluster first, or both will accept writes. Run this on one old member and start it. The
+others then resume too.
+
+Exit codes:
+  0  the node will serve again, or no recovery had stopped it
+  1  the choice could not be stored
+  2  nothing was changed: the node is running, or there is no data directory";
+
 /// Run a node of Aspen, a replicated key-value store.
 ///
 /// Without flags, it starts a single-node cluster with its data in ./aspen-data. It listens for clients on
@@ -106,9 +115,9 @@ pub enum Command {
     /// Check the data directory of a stopped node for corruption, without changing it
     #[command(after_help = VERIFY_CODES)]
     Verify {
-        /// Data directory of the stopped node
-        #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
-        data_dir: PathBuf,
+        /// Where the data is.
+        #[command(flatten)]
+        data_dir: DataDirFlags,
         /// Print the report as JSON
         #[arg(long)]
         json: bool,
@@ -116,9 +125,9 @@ pub enum Command {
     /// Rebuild the corrupt or missing state of a stopped node from its snapshot and log
     #[command(after_help = REPAIR_CODES)]
     Repair {
-        /// Data directory of the stopped node
-        #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
-        data_dir: PathBuf,
+        /// Where the data is.
+        #[command(flatten)]
+        data_dir: DataDirFlags,
         /// Print what would be done, without changing anything
         #[arg(long)]
         dry_run: bool,
@@ -126,13 +135,31 @@ pub enum Command {
     /// Turn a stopped node into a new single-node cluster, after a majority is permanently lost
     #[command(after_help = RECOVER_CODES)]
     Recover {
-        /// Data directory of the stopped node
-        #[arg(long, value_name = "DIR", default_value = "./aspen-data")]
-        data_dir: PathBuf,
+        /// Where the data is.
+        #[command(flatten)]
+        data_dir: DataDirFlags,
         /// Perform the recovery. Without this flag, only print what the node holds and what may be lost
         #[arg(long)]
         yes: bool,
     },
+    /// Keep the old cluster of a stopped node, although another member was recovered
+    #[command(after_help = RESUME_CODES)]
+    Resume {
+        /// Where the data is.
+        #[command(flatten)]
+        data_dir: DataDirFlags,
+    },
+}
+
+/// The flags that lead to the data directory of a stopped node.
+#[derive(Clone, Debug, Args)]
+pub struct DataDirFlags {
+    /// Data directory of the stopped node [default: that of --config, or ./aspen-data]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// The node's TOML file with settings, from which data_dir is taken
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
 }
 
 #[cfg(test)]

@@ -1,0 +1,26 @@
+//! The data directory that the settings give to the commands for a stopped node.
+//!
+//! The other settings are not validated: they may need credentials that only the node's service has.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use figment::Figment;
+
+use super::{ConfigError, bad_value, layers};
+
+/// The `data_dir` of a configuration file, or else that of the environment.
+///
+/// # Errors
+/// If the file cannot be read or has an unknown key, or the value is not a path.
+pub fn configured_data_dir(
+    file: &Path,
+    environment: &[(OsString, OsString)],
+) -> Result<Option<PathBuf>, ConfigError> {
+    const KEY: &str = "data_dir";
+    let figment = Figment::from(layers::environment(environment)?.settings).merge(layers::file(file)?);
+    figment
+        .contains(KEY)
+        .then(|| figment.extract_inner(KEY).map_err(|error| bad_value(&figment, &error)))
+        .transpose()
+}
