@@ -4,7 +4,9 @@ mod access;
 mod backup;
 mod bench;
 mod cluster;
+pub(crate) mod duration;
 mod keys;
+mod member_ref;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -20,11 +22,12 @@ pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{
-    ImportArgs, MemberCommand, NodeCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs,
+    ImportArgs, MemberCommand, NodeCommand, PeerCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs,
 };
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
+pub use self::member_ref::MemberRef;
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
@@ -75,14 +78,16 @@ pub struct Globals {
     #[arg(long, global = true)]
     pub json: bool,
 
-    /// Total time for retries [default: 20; 45 for membership changes; less if no node is reachable or there is
-    /// no quorum]
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
+    /// Total time for retries, such as 5s or 2m [default: 20s; 45s for membership changes; less if no node is
+    /// reachable or there is no quorum]
+    #[arg(long, global = true, value_name = "TIME", value_parser = duration::wait)]
     pub timeout: Option<Duration>,
 }
 
 const AFTER_HELP: &str = "\
 Run aspen without a command on a terminal to start an interactive shell with completion and history.
+
+A TIME is a number of seconds, or has the units ms, s, m, h or d, as in 1h30m.
 
 Exit codes:
   0  success
@@ -164,12 +169,15 @@ pub enum Command {
         #[arg(long, value_name = "COUNT", default_value_t = 100)]
         limit: usize,
     },
-    /// List, add, promote, remove and replace members, and transfer leadership
+    /// List, add, promote, demote, remove and replace members, and transfer leadership
     #[command(subcommand)]
     Member(MemberCommand),
     /// Inspect and maintain a single node, through any member
     #[command(subcommand)]
     Node(NodeCommand),
+    /// List the peers of the node at --addr, or give it their new addresses
+    #[command(subcommand)]
+    Peer(PeerCommand),
     /// Bootstrap a new cluster with the node at --addr as its only member; exits with 3 if it is not serving yet
     Init {
         /// Bootstrap even if another cluster was seen at this address before
@@ -189,7 +197,7 @@ pub enum Command {
         #[arg(value_name = "REVISION")]
         revision: u64,
     },
-    /// Save a backup to a file or to S3, or verify or list backups
+    /// Save a backup to a file, to S3 or to standard output, or verify or list backups
     #[command(after_help = BACKUP_HELP)]
     Backup(BackupArgs),
     /// Atomically replace all keys with those of a backup
@@ -282,14 +290,3 @@ Example, which creates a key only if it does not exist:
     "success": [{"put": {"key": "lock", "value": "me"}}],
     "failure": [{"get": {"key": "lock"}}]
   }' | aspen txn"#;
-
-fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let seconds: f64 =
-        text.parse().map_err(|_| "expected a number of seconds, such as 5 or 0.5".to_owned())?;
-    match Duration::try_from_secs_f64(seconds) {
-        Ok(timeout) if timeout >= Duration::from_millis(1) && timeout <= Duration::from_secs(86_400) => {
-            Ok(timeout)
-        }
-        _ => Err("expected 0.001 to 86400 seconds".to_owned()),
-    }
-}

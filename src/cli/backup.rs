@@ -1,4 +1,4 @@
-//! `aspen backup`: takes a backup into a file or an S3 object, checks one, or lists them.
+//! `aspen backup`: takes a backup into a file, an S3 object or a pipe, checks one, or lists them.
 //!
 //! # Invariants
 //! - A backup has its final name only if all of it was checked and is stored.
@@ -97,6 +97,12 @@ pub(super) async fn run(
     args: BackupArgs,
 ) -> Result<Exit, CliError> {
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
+    if args.file.as_os_str() == "-" {
+        return match args.keep {
+            Some(_) => Err(StorageError::KeepWithoutDirectory { path: args.file }.into()),
+            None => pipe(client, terminal, json, &recipients).await,
+        };
+    }
     let destination = Destination::new(&args.file, &args.source.s3)?;
     if args.keep.is_some() && !destination.is_directory() {
         return Err(StorageError::KeepWithoutDirectory { path: args.file }.into());
@@ -150,6 +156,27 @@ pub(super) async fn run(
     printed.map(|()| Exit::Done)
 }
 
+/// Writes a backup to the standard output. It is not reported as stored, because only the reader knows that.
+async fn pipe(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    recipients: &Recipients,
+) -> Result<Exit, CliError> {
+    if terminal.is_interactive {
+        return Err(CliError::BackupToTerminal);
+    }
+    let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
+    let whole = download(client.backup().await?, recipients, write).await?;
+    terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
+    if json {
+        writeln!(terminal.stderr, "{}", serde_json::json!(whole.form(Path::new("-")))).ok();
+    } else {
+        terminal.note(&format!("wrote {}", whole.describe()));
+    }
+    Ok(Exit::Done)
+}
+
 /// Waits for a signal that ends an upload, whose parts would otherwise stay in the store.
 async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
@@ -164,28 +191,38 @@ async fn interruption(destination: &Destination) -> CliError {
     }
 }
 
-/// Checks, encrypts and writes what the node sends. `body` is the response, if the backup has begun already.
+/// Downloads a backup, and keeps it. `body` is the response, if the backup has begun already.
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,
     recipients: &Recipients,
     output: &mut Output,
 ) -> Result<Whole, CliError> {
-    let mut body = match body {
+    let body = match body {
         Some(body) => body,
         None => client.backup().await?,
     };
+    let whole = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
+    output.keep().await?;
+    Ok(whole)
+}
+
+/// Checks, encrypts and writes what the node sends.
+async fn download(
+    mut body: BackupBody,
+    recipients: &Recipients,
+    mut write: impl AsyncFnMut(&[u8]) -> Result<(), CliError>,
+) -> Result<Whole, CliError> {
     let address = body.address().clone();
     let bad = |source| CliError::BadTransfer { address: address.clone(), source };
     let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients)?);
     let bar = KeyBar::new("backup");
     while let Some(piece) = body.next_piece().await? {
         check.take(&piece, &bar).map_err(bad)?;
-        output.write(&encryption.convert(piece)).await?;
+        write(&encryption.convert(piece)).await?;
     }
     let whole = check.finish().map_err(bad)?;
-    output.write(&encryption.finish()).await?;
-    output.keep().await?;
+    write(&encryption.finish()).await?;
     Ok(whole)
 }
 

@@ -8,11 +8,11 @@ use aspen_model::{
     RangeRequest, Role,
 };
 
-use super::args::MemberCommand;
+use super::args::{MemberCommand, MemberRef};
 use super::error::{CliError, Exit};
 use super::hints::Reach;
-use super::nodes;
 use super::output::Terminal;
+use super::{names, nodes};
 use crate::nodes::{disk_line, listed_role, shown_role};
 
 pub(super) async fn status(
@@ -121,25 +121,72 @@ pub(super) async fn member(
         MemberCommand::List => return list(client, terminal, json).await,
         MemberCommand::AddLearner { ticket } => client.add_learner(ticket.trim()).await?,
         MemberCommand::Promote { ids } => {
-            let promote = ids.into_iter().collect();
+            let promote = names::ids(client, &ids).await?;
             client.change_membership(MembershipChange { promote, ..MembershipChange::default() }).await?
         }
-        MemberCommand::Remove { ids, force } => {
-            let change =
-                MembershipChange { remove: ids.into_iter().collect(), ..MembershipChange::default() };
-            match client.change_membership(change.clone()).await {
-                Err(ClientError::Refused { error, .. }) if force && error.code == "quorum_at_stake" => {
-                    terminal.note(&format!("forcing the removal despite this risk: {}", error.message));
-                    client.change_membership(MembershipChange { force, ..change }).await?
-                }
-                changed => changed?,
-            }
+        MemberCommand::Demote { ids, force } => {
+            let voters = Some(voters_without(client, &ids).await?);
+            reduce(
+                client,
+                terminal,
+                "demotion",
+                MembershipChange { voters, force, ..MembershipChange::default() },
+            )
+            .await?
         }
-        MemberCommand::Replace { old, ticket } => client.replace_member(old, ticket.trim()).await?,
-        MemberCommand::TransferLeader { id } => return transfer_leader(client, terminal, json, id).await,
+        MemberCommand::Remove { ids, force } => {
+            let remove = names::ids(client, &ids).await?;
+            reduce(
+                client,
+                terminal,
+                "removal",
+                MembershipChange { remove, force, ..MembershipChange::default() },
+            )
+            .await?
+        }
+        MemberCommand::Replace { old, ticket } => {
+            client.replace_member(names::id(client, old).await?, ticket.trim()).await?
+        }
+        MemberCommand::TransferLeader { id } => {
+            let to = names::ids(client, id.as_slice()).await?.pop_first();
+            return transfer_leader(client, terminal, json, to).await;
+        }
     };
     print_membership(terminal, json, &changed)?;
     Ok(Exit::Done)
+}
+
+/// The voters that remain after a demotion.
+async fn voters_without(client: &KvClient, demoted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
+    // A read makes the node catch up, so that its list has the newest voters. An operator may lack the permission to read.
+    if let Err(error) = client.read(RangeRequest::get("\0")).await
+        && error.is_unavailable()
+    {
+        return Err(error.into());
+    }
+    let members = client.status().await?.members;
+    let voters = members.iter().filter(|member| member.role != Role::Learner);
+    let mut voters: BTreeSet<_> = voters.map(|voter| voter.node_id).collect();
+    for member in demoted {
+        voters.remove(&names::find(&members, member)?);
+    }
+    Ok(voters)
+}
+
+/// Takes votes away. A forced change is first tried without force, so that its risk can be printed.
+async fn reduce(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    what: &str,
+    change: MembershipChange,
+) -> Result<MembershipChanged, ClientError> {
+    match client.change_membership(MembershipChange { force: false, ..change.clone() }).await {
+        Err(ClientError::Refused { error, .. }) if change.force && error.code == "quorum_at_stake" => {
+            terminal.note(&format!("forcing the {what} despite this risk: {}", error.message));
+            client.change_membership(change).await
+        }
+        changed => changed,
+    }
 }
 
 async fn transfer_leader(
@@ -213,9 +260,10 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
             text(member.http_addr.map(|address| address.to_string())),
             text(member.matched_index.map(|index| index.to_string())),
             text(member.last_heard_ms.map(|ms| format!("{ms} ms ago"))),
+            text(member.name.clone()),
         ]
     };
-    let header = ["ID", "ROLE", "ADDRESSES", "HTTP", "LOG", "HEARD FROM"];
+    let header = ["ID", "ROLE", "ADDRESSES", "HTTP", "LOG", "HEARD FROM", "NAME"];
     terminal.table(&header, status.members.iter().map(row))
 }
 

@@ -47,7 +47,7 @@ fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> R
         terminal.table(header, rows)
     };
     table(&["LOSS OF", "SURVIVED"], losses.iter().map(loss_row).collect())?;
-    let header = ["ID", "ROLE", "HEALTHY", "PRIORITY", "CLOCK", "FSYNC", "VERSION", "SERVES RELAY"];
+    let header = ["ID", "ROLE", "HEALTHY", "PRIORITY", "CLOCK", "FSYNC", "VERSION", "SERVES RELAY", "NAME"];
     table(&header, members.iter().map(|member| member_row(diagnosis, member)).collect())?;
     table(&["FROM", "TO", "PATH", "VIA"], members.iter().flat_map(path_rows).collect())
 }
@@ -75,6 +75,7 @@ fn member_row(diagnosis: &Diagnosis, member: &MemberCheck) -> Vec<String> {
         cell(member.fsync_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))),
         cell(member.release()),
         cell(member.serve_relay.as_ref()),
+        cell(member.name.as_ref()),
     ]
 }
 

@@ -89,6 +89,17 @@ pub(super) enum CliError {
     InputTooLarge { path: PathBuf, max_bytes: usize },
     #[error("invalid transaction: {0}")]
     Txn(serde_json::Error),
+    #[error("invalid transaction: {0}")]
+    TxnAsText(serde_json::Error),
+    #[error("no member has {wanted}; the queried node knows these members: {members}")]
+    UnknownMember { wanted: String, members: String },
+    #[error("several members have {wanted}: {members}")]
+    AmbiguousName { wanted: String, members: String },
+    #[error("a backup is binary, and standard output is a terminal")]
+    BackupToTerminal,
+    /// Unlike other output, a backup has failed if its reader goes away.
+    #[error("the backup is incomplete, because standard output cannot be written: {0}")]
+    BackupCutOff(io::Error),
     #[error("cannot write {}: {source}", path.display())]
     OutputFile { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
@@ -174,7 +185,7 @@ impl CliError {
             Self::NoSuchKey { .. } => Exit::NotFound,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
-            Self::NotEmpty | Self::SameCluster { .. } => Exit::Refused,
+            Self::NotEmpty | Self::SameCluster { .. } | Self::UnknownMember { .. } => Exit::Refused,
             Self::Uncopyable { .. } | Self::ChangedInBoth | Self::ImportTooLarge { .. } => Exit::Refused,
             Self::ImportInterrupted | Self::CatalogUnsupported { .. } => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
@@ -218,7 +229,15 @@ impl CliError {
             Self::Input { .. } => ("bad_input", "pass a readable file, or - for standard input"),
             Self::BackupInput { .. } => ("bad_input", "pass a file written by `aspen backup`"),
             Self::InputTooLarge { .. } => ("input_too_large", "split it over several keys or writes"),
-            Self::Txn(_) => (
+            Self::UnknownMember { .. } => {
+                ("unknown_node", "pass an ID or a name that `aspen member list` shows")
+            }
+            Self::AmbiguousName { .. } => {
+                ("ambiguous_name", "pass the node ID; `aspen member list` shows each member's addresses")
+            }
+            Self::BackupToTerminal => ("bad_output", "pipe the output to a program, or pass a file"),
+            Self::Txn(_) => ("bad_json", "correct the JSON; `aspen txn --help` has an example"),
+            Self::TxnAsText(_) => (
                 "bad_json",
                 "write the transaction as JSON, not in the text format of etcdctl; `aspen txn --help` has an example",
             ),
@@ -305,7 +324,9 @@ impl CliError {
             Self::Editor(_) => {
                 ("bad_terminal", "run a single command instead of the shell, such as `aspen status`")
             }
-            Self::Output(_) => ("bad_output", "check the file or pipe that receives the output"),
+            Self::Output(_) | Self::BackupCutOff(_) => {
+                ("bad_output", "check the file or pipe that receives the output")
+            }
         };
         let mut body = ErrorBody::new(code, self.to_string(), action);
         if let Self::Client(ClientError::OtherCluster { address, asked, found, is_remembered, .. }) = self {

@@ -90,6 +90,9 @@ pub(super) async fn del(
         Some(key) => KeyRange::key(key),
         None => KeyRange::all(),
     };
+    if args.dry_run {
+        return preview_del(client, terminal, json, range).await;
+    }
     let Deleted { deleted, revision } = client.delete_range(range.clone()).await?;
     if deleted == 0 && range.is_key() {
         return Err(CliError::NoSuchKey { key: readable(&range.key), revision: None });
@@ -98,6 +101,36 @@ pub(super) async fn del(
         terminal.json(&serde_json::json!({ "deleted": deleted, "revision": revision }))?;
     } else {
         terminal.line(&format!("deleted {} at revision {revision}", key_count(deleted)))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Lists and counts the keys of a range at one revision.
+async fn preview_del(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    range: KeyRange,
+) -> Result<Exit, CliError> {
+    let mut request = RangeRequest { keys_only: true, limit: signed(PAGE_KEYS), ..range.clone().into() };
+    let (mut count, mut at) = (0, None);
+    loop {
+        let ReadReply { range: page, revision, .. } = read(client, request.clone(), at).await?;
+        at.get_or_insert(revision);
+        count += page.kvs.len() as u64;
+        if !json {
+            page.kvs.iter().try_for_each(|kv| terminal.line(&readable(&kv.key)))?;
+        }
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+        request.key = next_key(&last.key);
+    }
+    if count == 0 && range.is_key() {
+        return Err(CliError::NoSuchKey { key: readable(&range.key), revision: None });
+    }
+    if json {
+        terminal.json(&serde_json::json!({ "would_delete": count, "revision": at }))?;
+    } else {
+        terminal.line(&format!("would delete {}; nothing was changed", key_count(count)))?;
     }
     Ok(Exit::Done)
 }
@@ -209,7 +242,13 @@ pub(super) async fn txn(
     args: TxnArgs,
 ) -> Result<Exit, CliError> {
     let text = read_input(&args.file, terminal, limits::RequestLimits::CEILING.json_max_bytes())?;
-    let form: TxnForm = aspen_client::text::from_json(&text).map_err(CliError::Txn)?;
+    let form: TxnForm = aspen_client::text::from_json(&text).map_err(|error| {
+        // In the format of etcdctl, each line begins with a word.
+        match text.trim_ascii_start().first() {
+            Some(b'a'..=b'z') if error.is_syntax() => CliError::TxnAsText(error),
+            _ => CliError::Txn(error),
+        }
+    })?;
     let encoding = if args.base64 { Encoding::Base64 } else { Encoding::Utf8 };
     let txn = form.into_txn(encoding)?;
     let reply = client.txn(txn).await?;

@@ -21,9 +21,11 @@ mod import;
 mod kv;
 mod lease;
 mod lock;
+mod names;
 mod nodes;
 mod outage;
 mod output;
+mod peers;
 mod restore;
 mod shell;
 #[cfg(test)]
@@ -150,6 +152,7 @@ async fn dispatch(
         Command::Audit { limit } => access::audit(client, terminal, json, limit).await,
         Command::Member(command) => cluster::member(client, terminal, json, command).await,
         Command::Node(command) => nodes::node(client, terminal, json, command).await,
+        Command::Peer(command) => peers::peer(client, terminal, json, command).await,
         Command::Init { force } => match &addresses[..] {
             _ if globals.cluster_id.is_some() => Err(CliError::NewIdToInit),
             [address] => {

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::args::NodeCommand;
 use super::error::{CliError, Exit};
+use super::names;
 use super::output::{Terminal, time_of};
 
 pub(super) const NONE: &str = "-";
@@ -19,17 +20,17 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
     let own = overview.nodes.iter().find(|view| view.node_id == overview.status.node_id);
     let paths = own.and_then(|own| own.report.as_ref()).map(|report| report.peers.as_slice());
     let paths = paths.unwrap_or_default();
-    let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH"];
-    let role_of = |node_id: NodeId| {
-        let member = overview.status.members.iter().find(|member| member.node_id == node_id);
-        member.map_or(NONE.to_owned(), |member| shown_role(&overview.status, member).to_string())
-    };
+    let header = ["ID", "ROLE", "STATE", "TERM", "APPLIED", "LAG", "DISK", "VERSION", "PATH", "NAME"];
     let rows = overview.nodes.iter().map(|view| {
         let path = paths.iter().find(|path| path.node_id == view.node_id).map_or(NONE.to_owned(), path_cell);
-        match &view.report {
+        let member = overview.status.members.iter().find(|member| member.node_id == view.node_id);
+        let role = member.map_or(NONE.to_owned(), |member| shown_role(&overview.status, member).to_string());
+        let mut row = match &view.report {
             Some(report) => reachable_row(&overview.status, view.node_id, report, path),
-            None => unreachable_row(view, role_of(view.node_id), path),
-        }
+            None => unreachable_row(view, role, path),
+        };
+        row.push(member.and_then(|member| member.name.as_deref()).unwrap_or(NONE).to_owned());
+        row
     });
     terminal.table(&header, rows)?;
     for view in &overview.nodes {
@@ -93,6 +94,7 @@ pub(super) async fn node(
 ) -> Result<Exit, CliError> {
     match command {
         NodeCommand::Show { id } => {
+            let id = names::id(client, id).await?;
             let mut report = client.node_report(id).await?;
             if json {
                 terminal.json(&report)?;
@@ -106,6 +108,7 @@ pub(super) async fn node(
             }
         }
         NodeCommand::Snapshot { id } => {
+            let id = names::id(client, id).await?;
             let made = client.snapshot_node(id).await?;
             let sentence = match made.snapshot_index {
                 Some(index) => format!("node {id} has a snapshot up to entry {index}"),
@@ -114,21 +117,25 @@ pub(super) async fn node(
             say(terminal, json, &made, &sentence)?;
         }
         NodeCommand::CompactFiles { id } => {
+            let id = names::id(client, id).await?;
             let done = client.compact_files_of(id).await?;
             let (before, after) = (ByteSize(done.before_bytes), ByteSize(done.after_bytes));
             let sentence = format!("defragmented the state of node {id} from {before} to {after}");
             say(terminal, json, &done, &sentence)?;
         }
         NodeCommand::Elect { id } => {
+            let id = names::id(client, id).await?;
             let election = client.elect_node(id).await?;
             say(terminal, json, &election, &elected(&election))?;
         }
         NodeCommand::LogFilter { id, filter } => {
+            let id = names::id(client, id).await?;
             let set = client.set_log_filter_of(id, filter).await?;
             let sentence = format!("the log filter of node {id} is now {} (was {})", set.filter, set.before);
             say(terminal, json, &set, &sentence)?;
         }
         NodeCommand::SupportBundle { id } => {
+            let id = names::id(client, id).await?;
             let bundle = client.support_bundle_of(id).await?;
             terminal.line(&serde_json::to_string_pretty(&bundle).expect("what was JSON is JSON"))?;
         }
@@ -178,6 +185,9 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
         terminal.line(&format!("state size {}", ByteSize(bytes)))?;
     }
     terminal.line(&format!("log filter {log_filter}"))?;
+    if let Some(declaration) = report.vitals.as_ref().and_then(|vitals| vitals.declaration.as_ref()) {
+        terminal.line(&format!("name {}", declaration.name))?;
+    }
     for path in &report.peers {
         let error = path.last_error.as_ref().map_or(String::new(), |error| format!(" ({error})"));
         terminal.line(&format!("to node {}: {}{error}", path.node_id, path_cell(path)))?;

@@ -1,6 +1,8 @@
 //! What an operator types at one node, and what is answered: in words, and in JSON for programs.
 
+mod arguments;
 mod etcd_habits;
+mod members;
 mod suggestions;
 
 use std::process::{Command, Output};
@@ -39,6 +41,14 @@ fn json(node: &Node, arguments: &[&str]) -> Json {
     serde_json::from_str(&printed).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {printed}"))
 }
 
+/// The error of a command that ends with this exit code.
+#[track_caller]
+fn refusal(node: &Node, arguments: &[&str], code: i32) -> String {
+    let output = aspen(node, arguments);
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
 #[track_caller]
 fn assert_parts(text: &str, parts: &[&str]) {
     for part in parts {
@@ -72,6 +82,7 @@ fn tickets_are_made_listed_and_revoked() {
         &["member", "replace", "1", "--with", &secret],
         &["ticket", "revoke", &secret],
         &["ticket", &secret],
+        &["node", "show", &secret],
     ] {
         let refused = aspen(&node, words);
         assert!(!refused.status.success(), "{words:?}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use aspen_model::PublicKey;
 use clap::{Args, Subcommand};
 
-use super::cluster::ttl_s;
+use super::duration::ticket_ttl_s;
 
 /// A command about clients.
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub struct AddClientArgs {
     #[arg(long, value_name = "KEY", group = "credential")]
     pub public_key: Option<PublicKey>,
     /// Time within which the ticket must be used, such as 30m or 7d [default: 1h]
-    #[arg(long, value_name = "TIME", value_parser = ttl_s, group = "credential")]
+    #[arg(long, value_name = "TIME", value_parser = ticket_ttl_s, group = "credential")]
     pub ttl: Option<u64>,
 }
 

@@ -13,9 +13,8 @@ use super::home_path;
 // It does not encrypt, so a new backup must not seem to use it.
 #[command(mut_arg("identity", |identity| identity.requires("check").conflicts_with_all(["force", "list", "keep"])))]
 pub struct BackupArgs {
-    /// A file, or s3://BUCKET/KEY. With a final /, it is a directory, and the backup gets a name with the time and the
-    /// cluster ID
-    #[arg(value_parser = backup_file())]
+    /// A file, s3://BUCKET/KEY, or - for standard output. With a final /, it is a directory, and the backup gets a name
+    /// with the time and the cluster ID
     pub file: PathBuf,
     /// Overwrite the file if it exists
     #[arg(long, conflicts_with_all = ["check", "list"])]
@@ -75,9 +74,13 @@ pub struct S3Args {
     pub timeout: Option<Duration>,
 }
 
-/// A file by its name. A backup is renamed once it is whole, and read twice for a restore: no pipe can be either.
+/// A file by its name. A backup is read twice for a restore, which no pipe can be.
 pub(super) fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
-        if path.as_os_str() == "-" { Err("expected a file name: a backup cannot be piped") } else { Ok(path) }
+        if path.as_os_str() == "-" {
+            Err("expected a file name: a backup cannot be read from a pipe")
+        } else {
+            Ok(path)
+        }
     })
 }

@@ -10,7 +10,7 @@ use aspen_model::limits;
 use aspen_transport::ticket::node::NodeTicket;
 use clap::Args;
 
-use super::parse_seconds;
+use super::duration;
 
 /// Arguments of `aspen bench`.
 #[derive(Debug, Args)]
@@ -39,11 +39,11 @@ pub struct BenchArgs {
     /// Prefix of the keys
     #[arg(long, value_name = "PREFIX", default_value = "bench/", value_parser = key_prefix)]
     pub key_prefix: String,
-    /// Seconds to measure
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = parse_seconds)]
+    /// How long to measure
+    #[arg(long, value_name = "TIME", default_value = "10", value_parser = duration::wait)]
     pub duration: Duration,
-    /// Seconds of load before measuring begins; 0 for none
-    #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds_or_none)]
+    /// Time under load before measuring begins; 0 for none
+    #[arg(long, value_name = "TIME", default_value = "2", value_parser = duration::wait_or_zero)]
     pub warmup: Duration,
     /// Total operations per second; latency then counts from each operation's scheduled start [default: unlimited]
     #[arg(long, value_name = "OPS", value_parser = rate)]
@@ -83,8 +83,4 @@ fn key_prefix(text: &str) -> Result<String, String> {
 fn rate(text: &str) -> Result<f64, String> {
     let rate = text.parse().ok().filter(|rate| (0.001..=10_000_000.0).contains(rate));
     rate.ok_or_else(|| "expected a number of operations per second, such as 1000".to_owned())
-}
-
-fn seconds_or_none(text: &str) -> Result<Duration, String> {
-    if text.parse() == Ok(0.0) { Ok(Duration::ZERO) } else { parse_seconds(text) }
 }

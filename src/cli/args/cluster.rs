@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use aspen_client::Address;
-use aspen_model::{NodeId, TicketId, limits};
+use aspen_model::{TicketId, limits};
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::backup::{SourceArgs, backup_file};
+use super::duration::ticket_ttl_s;
+use super::member_ref::MemberRef;
 
 /// Arguments of `aspen ui`.
 #[derive(Debug, Args)]
@@ -71,7 +73,7 @@ pub enum TicketCommand {
     /// Create a secret join ticket; a new node joins with `aspen-node --join TICKET`
     New {
         /// How long the ticket is valid, such as 30m or 7d
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = ttl_s)]
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = ticket_ttl_s)]
         ttl: u64,
         /// How many nodes may join with it
         #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::JOIN_TICKET_USES_MAX_COUNT)))]
@@ -90,7 +92,7 @@ pub enum TicketCommand {
 /// A command about members.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// List the members with their roles and addresses
+    /// List the members with their roles, addresses and names
     List,
     /// Add a node as a learner (a non-voting member), and wait until it has caught up
     AddLearner {
@@ -99,33 +101,42 @@ pub enum MemberCommand {
     },
     /// Promote learners to voters
     Promote {
-        /// The node IDs
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<NodeId>,
+        /// The node IDs or names
+        #[arg(required = true, value_name = "MEMBER")]
+        ids: Vec<MemberRef>,
+    },
+    /// Demote voters to learners; a leader transfers leadership first
+    Demote {
+        /// The node IDs or names
+        #[arg(required = true, value_name = "MEMBER")]
+        ids: Vec<MemberRef>,
+        /// Demote them even if too few of the remaining voters are reachable to form a quorum
+        #[arg(long)]
+        force: bool,
     },
     /// Permanently remove members; a leader transfers leadership first
     Remove {
-        /// The node IDs
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<NodeId>,
+        /// The node IDs or names
+        #[arg(required = true, value_name = "MEMBER")]
+        ids: Vec<MemberRef>,
         /// Remove them even if too few of the remaining voters are reachable to form a quorum
         #[arg(long)]
         force: bool,
     },
     /// Replace a member: add the new node, wait until it has caught up, promote it, and remove the old one
     Replace {
-        /// The node ID of the member to remove
+        /// The node ID or name of the member to remove
         #[arg(value_name = "OLD")]
-        old: NodeId,
+        old: MemberRef,
         /// The new node's ticket: run `aspen ticket` on that node, or read the file 'endpoint' in its data directory
         #[arg(long = "with", value_name = "TICKET")]
         ticket: String,
     },
     /// Transfer leadership to another voter; it moves on within seconds if a voter has a higher leader_priority
     TransferLeader {
-        /// The node ID of the new leader [default: the voter with the longest log]
-        #[arg(value_name = "ID")]
-        id: Option<NodeId>,
+        /// The node ID or name of the new leader [default: the voter with the longest log]
+        #[arg(value_name = "MEMBER")]
+        id: Option<MemberRef>,
     },
 }
 
@@ -134,57 +145,54 @@ pub enum MemberCommand {
 pub enum NodeCommand {
     /// Show a node's state, log position, storage and peer connections
     Show {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
     },
     /// Take a Raft snapshot on a node, so that it can purge its log; use backup to save the keys to a file
     Snapshot {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
     },
     /// Defragment a node's state file to free disk space
     CompactFiles {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
     },
     /// Make a node start a Raft election; a leader that still has a quorum keeps leadership
     Elect {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
     },
     /// Change a node's log filter until its next restart
     LogFilter {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
         /// The filter, such as info,aspen_transport=debug [default: the node's configured filter]
         #[arg(value_name = "FILTER")]
         filter: Option<String>,
     },
     /// Print a node's diagnostic data as JSON, without secrets
     SupportBundle {
-        /// The node ID
-        #[arg(value_name = "ID")]
-        id: NodeId,
+        /// The node ID or name
+        #[arg(value_name = "MEMBER")]
+        id: MemberRef,
     },
 }
 
-pub(super) fn ttl_s(text: &str) -> Result<u64, String> {
-    let max = limits::JOIN_TICKET_TTL_MAX_S;
-    let (number, unit_s) = match text.split_at_checked(text.len().saturating_sub(1)) {
-        Some((number, "s")) => (number, 1),
-        Some((number, "m")) => (number, 60),
-        Some((number, "h")) => (number, 60 * 60),
-        Some((number, "d")) => (number, 24 * 60 * 60),
-        _ => (text, 1),
-    };
-    let ttl_s = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_s));
-    let ttl_s = ttl_s.filter(|ttl_s| (1..=max).contains(ttl_s));
-    ttl_s.ok_or_else(|| {
-        format!("expected a duration such as 90s, 30m, 1h or 7d, of at most {} days", max / 86_400)
-    })
+/// A command about the peers of one node.
+#[derive(Debug, Subcommand)]
+pub enum PeerCommand {
+    /// List the known nodes with their addresses and connections
+    List,
+    /// Admit nodes as peers, or update their addresses; this does not make them members
+    Add {
+        /// The nodes' tickets: run `aspen ticket` on each, or read the file 'endpoint' in its data directory
+        #[arg(required = true, value_name = "TICKET")]
+        tickets: Vec<String>,
+    },
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::duration::{lease_ttl_s, lock_ttl_s};
+
 /// Arguments of `aspen get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
@@ -43,6 +45,9 @@ pub struct DelArgs {
     /// Delete every key
     #[arg(long, conflicts_with_all = ["key", "prefix"])]
     pub all: bool,
+    /// List and count the keys that would be deleted, without deleting them
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 /// Arguments of `aspen range`.
@@ -93,7 +98,7 @@ pub struct LockArgs {
     /// The name of the lock
     pub name: OsString,
     /// TTL of the lock's lease: the lock expires after this time if this machine fails
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(2..))]
+    #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
     pub ttl: u64,
     /// Command to run while the lock is held
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -108,7 +113,7 @@ pub struct ElectArgs {
     /// The value to publish as leader, such as this machine's address
     pub value: OsString,
     /// TTL of the campaign's lease: leadership expires after this time if this machine fails
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(2..))]
+    #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = lock_ttl_s)]
     pub ttl: u64,
 }
 
@@ -117,8 +122,8 @@ pub struct ElectArgs {
 pub enum LeaseCommand {
     /// Create a lease, and print its ID
     Grant {
-        /// Time to live
-        #[arg(value_name = "SECONDS")]
+        /// Time to live, such as 60, 30m or 1h
+        #[arg(value_name = "TIME", value_parser = lease_ttl_s)]
         ttl: u64,
     },
     /// Renew a lease until interrupted

@@ -161,11 +161,7 @@ pub(super) fn only_etcdctl(what: &str) -> String {
 }
 
 /// Converts a duration such as `500ms` or `2m` to seconds. Anything else stays as it is, and is rejected later.
-fn seconds(duration: &OsStr) -> OsString {
-    let convert = |(unit, unit_ms): (&str, f64)| {
-        let count: f64 = duration.to_str()?.strip_suffix(unit)?.parse().ok()?;
-        Some(OsString::from((count * unit_ms / 1_000.0).to_string()))
-    };
-    let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0)];
-    units.into_iter().find_map(convert).unwrap_or_else(|| duration.to_owned())
+fn seconds(text: &OsStr) -> OsString {
+    let duration = text.to_str().and_then(crate::args::duration::parse);
+    duration.map_or_else(|| text.to_owned(), |duration| duration.as_secs_f64().to_string().into())
 }

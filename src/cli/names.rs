@@ -1,0 +1,48 @@
+//! Finds members by their names. It never guesses: a name must be exactly that of one member.
+
+use std::collections::BTreeSet;
+
+use aspen_client::KvClient;
+use aspen_model::{Member, NodeId};
+use aspen_transport::ticket::join::JoinTicket;
+
+use crate::args::MemberRef;
+use crate::error::CliError;
+
+/// The IDs of these members. The cluster is asked only if there is a name among them.
+pub(super) async fn ids(client: &KvClient, wanted: &[MemberRef]) -> Result<BTreeSet<NodeId>, CliError> {
+    let has_name = wanted.iter().any(|member| matches!(member, MemberRef::Name(_)));
+    let members = if has_name { client.status().await?.members } else { Vec::new() };
+    let id = |wanted: &MemberRef| match wanted {
+        MemberRef::Id(id) => Ok(*id),
+        MemberRef::Name(_) => find(&members, wanted),
+    };
+    wanted.iter().map(id).collect()
+}
+
+pub(super) async fn id(client: &KvClient, wanted: MemberRef) -> Result<NodeId, CliError> {
+    Ok(ids(client, &[wanted]).await?.pop_first().expect("a member has an ID"))
+}
+
+/// The ID of one of `members`.
+pub(super) fn find(members: &[Member], wanted: &MemberRef) -> Result<NodeId, CliError> {
+    let is_wanted = |member: &&Member| match wanted {
+        MemberRef::Id(id) => member.node_id == *id,
+        MemberRef::Name(name) => member.name.as_ref() == Some(name),
+    };
+    let wanted = match wanted {
+        MemberRef::Id(id) => format!("the ID {id}"),
+        // A ticket in the wrong place is still a secret.
+        MemberRef::Name(name) => format!("the name '{}'", JoinTicket::hide_in(name)),
+    };
+    match members.iter().filter(is_wanted).collect::<Vec<_>>()[..] {
+        [member] => Ok(member.node_id),
+        [] => Err(CliError::UnknownMember { wanted, members: list(members.iter()) }),
+        ref several => Err(CliError::AmbiguousName { wanted, members: list(several.iter().copied()) }),
+    }
+}
+
+fn list<'a>(members: impl Iterator<Item = &'a Member>) -> String {
+    let named: Vec<_> = members.map(|member| member.node_id.named(member.name.as_deref())).collect();
+    if named.is_empty() { "none".to_owned() } else { named.join(", ") }
+}

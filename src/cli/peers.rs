@@ -1,0 +1,46 @@
+//! `aspen peer`: the nodes that one node knows, and their addresses.
+
+use aspen_client::KvClient;
+use aspen_model::json::{Connection, KnownPeer};
+
+use crate::args::PeerCommand;
+use crate::error::{CliError, Exit};
+use crate::nodes::NONE;
+use crate::output::Terminal;
+
+pub(super) async fn peer(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    command: PeerCommand,
+) -> Result<Exit, CliError> {
+    let known = match command {
+        PeerCommand::List => client.peers().await?,
+        PeerCommand::Add { tickets } => {
+            client.add_peers(tickets.iter().map(|ticket| ticket.trim().to_owned()).collect()).await?
+        }
+    };
+    if json {
+        terminal.json(&known)?;
+    } else {
+        terminal
+            .table(&["ID", "KEY", "CONNECTION", "ADDRESSES", "LAST ERROR"], known.peers.iter().map(row))?;
+    }
+    Ok(Exit::Done)
+}
+
+fn row(peer: &KnownPeer) -> Vec<String> {
+    let connection = match peer.connection {
+        Connection::Connected => "connected",
+        Connection::Connecting => "connecting",
+        Connection::None => "none",
+    };
+    let addresses = peer.addresses.iter().map(ToString::to_string).chain(peer.relay_url.clone());
+    vec![
+        peer.node_id.to_string(),
+        peer.public_key.short(),
+        connection.to_owned(),
+        addresses.collect::<Vec<_>>().join(", "),
+        peer.last_error.as_deref().unwrap_or(NONE).to_owned(),
+    ]
+}
