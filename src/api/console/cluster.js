@@ -4,7 +4,7 @@ import { activityPlots } from "./activity.js";
 import { diagram, pathLabel } from "./diagram.js";
 import { doctorNotice } from "./doctor.js";
 import { h, update } from "./dom.js";
-import { count, dateTime, duration, plural, size, words } from "./format.js";
+import { count, dateTime, duration, named, plural, size, words } from "./format.js";
 import { aspenCommand, badge, card, cardTitle, code, empty, heading, muted, table } from "./widgets.js";
 
 export function clusterPage({ signal, onCluster }) {
@@ -52,9 +52,10 @@ function healthBadge(cluster, members) {
 
 function summary({ state, leader, revision, term }, members) {
   const voters = members.filter(({ role }) => role !== "learner");
+  const leading = members.find(({ node_id }) => node_id === leader) ?? { node_id: leader };
   const isKnown = voters.some((voter) => "reachable" in voter);
   return [
-    ["Leader", leader === null || state === "no_leader" ? "None" : `Node ${leader}`],
+    ["Leader", leader === null || state === "no_leader" ? "None" : `Node ${named(leading)}`],
     ["Voters reachable", isKnown ? `${voters.filter(({ reachable }) => reachable).length} of ${voters.length}` : "–"],
     ["Revision", count(revision)],
     ["Term", count(term)],
@@ -63,16 +64,16 @@ function summary({ state, leader, revision, term }, members) {
 
 const below = (text) => h("div", { class: "small" }, muted(text));
 
-function memberRow({ node_id, role, http_addr, reachable, report, reason, unreachable_since_ms }) {
-  const name = [h("strong", {}, `Node ${node_id}`), below(http_addr)];
+function memberRow({ node_id, name, role, http_addr, reachable, report, reason, unreachable_since_ms }) {
+  const node = [h("strong", {}, `Node ${named({ node_id, name })}`), below(http_addr)];
   if (!report) {
     const since = unreachable_since_ms && below(`since ${dateTime(unreachable_since_ms)}`);
     const state = reachable === false ? [badge("unreachable", "bad"), since] : badge(role);
-    return [name, state, "–", "–", "–", below(reason), "–"];
+    return [node, state, "–", "–", "–", below(reason), "–"];
   }
   const { state, lag_entries, state_bytes, disk, peers, version, uptime_s } = report;
   return [
-    name,
+    node,
     state === "serving" ? badge(role, role === "leader" ? "good" : "") : badge(words(state), "bad"),
     lag_entries === null ? "–" : plural(lag_entries, "entry", "entries"),
     state_bytes === null ? "–" : size(state_bytes),

@@ -28,6 +28,9 @@ export const time = (ms) => new Date(ms).toLocaleTimeString();
 
 export const dateTime = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
 
+/** A member's ID, and its name if it has one. */
+export const named = ({ node_id, name }) => (name ? `${node_id} (${name})` : `${node_id}`);
+
 /** Lease ids are hexadecimal, as in `aspen lease` and `etcdctl`. */
 export const leaseId = (id) => BigInt(id).toString(16);
 

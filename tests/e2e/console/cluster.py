@@ -10,6 +10,7 @@ from host import wait_for
 def members_connections_and_activity_are_shown(person, node, other, _):
     person.open(node.url)
     person.see("Healthy")
+    person.see("Node 2 (paris.example.com)")
     person.see_match(r"Node \d leader Lag \d+ Disk .+ Version \d", ".member.leader text")
     person.see_match(r"direct · [\d.,]+ ms", ".link-label")
     person.see_match(r"relayed · [\d.,]+ ms", ".link-label")
@@ -38,10 +39,13 @@ def members_connections_and_activity_are_shown(person, node, other, _):
 def failures_are_explained(person, node, second, third):
     third.kill()
     person.open(node.url)
-    person.see("Node 3", ".member.down")
+    person.see_match(r"rome\.example\.com Node 3 unreachable", ".member.down text")
+    script = "return [...document.querySelectorAll('.member.down :is(.id, .role)')].map((text) => text.getBBox())"
+    node_id, role = person.driver.execute_script(script + ".map(({x, width}) => [x, x + width])")
+    assert role[0] - node_id[1] >= 8, "the ID and the role run together"
     person.see("1 member needs attention")
-    person.see("The cluster does not survive the loss of node 1 or node 2", ".doctor")
-    person.see("Voter 3 does not answer node 1", ".doctor")
+    person.see_match(r"The cluster does not survive the loss of node 1 \(.+\) or node 2", ".doctor")
+    person.see_match(r"Voter 3 \(.+\) does not answer node 1", ".doctor")
     person.see("The plots do not include node 3")
     second.kill()
     person.see("Writes need a majority of the voters")

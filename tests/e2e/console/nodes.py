@@ -13,6 +13,7 @@ import stores
 from host import PATIENCE_S, wait_for
 
 TOKEN = secrets.token_hex(32)
+NAMES = ["berlin.example.com", "paris.example.com", "rome.example.com"]
 
 
 def encoded(data):
@@ -91,4 +92,5 @@ def start_cluster(stack):
     # The long timeouts of this profile keep the leader in place on a busy machine.
     flags = ["--http-token-file", token, "--iroh-relay", f"http://{relay}", "--network-profile", "wan"]
     node_flags = [[*flags, "--serve-relay", relay], flags, [*flags, "--iroh-paths", "relay"]]
+    node_flags = [[*own, "--name", name] for own, name in zip(node_flags, NAMES, strict=True)]
     return stores.start_joined(stack, Path.home(), node_flags, ["--token-file", token], Node)
