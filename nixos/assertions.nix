@@ -57,18 +57,6 @@ in
     '';
   }
   {
-    assertion =
-      cfg.peers == { }
-      || cfg.nodeId == null
-      || cfg.joinTicketFile != null
-      || lib.any (peer: peer.nodeId == cfg.nodeId) peers;
-    message = ''
-      services.aspen.peers has no entry with nodeId = ${toString cfg.nodeId}, this node's own: the list is
-      the same on all nodes and names each of them. Add this one, with the public key that
-      `aspen-node keygen` printed.
-    '';
-  }
-  {
     assertion = named "nodeId" == [ ] && named "publicKey" == [ ];
     message = ''
       services.aspen.peers names ${

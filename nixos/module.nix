@@ -35,11 +35,28 @@ let
   settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
     lib.filterAttrsRecursive (_: value: value != null) cfg.settings
   );
+  # Earlier packages refuse a peer's name, and read their list of members only at the start.
+  followsLists = lib.versionAtLeast (cfg.package.version or "0") "0.1.3";
+  # Any attribute name is allowed in `peers`, but the daemon refuses some.
+  isMemberName =
+    name: builtins.match "[A-Za-z0-9_.:@-]{1,253}" name != null && builtins.match "[0-9]+" name == null;
+  isUnlisted =
+    cfg.peers != { }
+    && cfg.nodeId != null
+    && cfg.joinTicketFile == null
+    && !lib.any (peer: peer.nodeId == cfg.nodeId) (lib.attrValues cfg.peers);
+
   # A running node takes these from its file.
   reloaded = [
     "client_keys"
+    "healing"
+    "healing_backoff_s"
     "leader_priority"
-  ];
+    "name"
+  ]
+  ++ lib.optional followsLists "initial_cluster"
+  # Other peers are only contacts, which stay admitted until a restart.
+  ++ lib.optional (followsLists && cfg.settings.bootstrap == "static") "peers";
 
   # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
   # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
@@ -123,8 +140,8 @@ in
       default = null;
       example = 1;
       description = ''
-        The node's ID in its cluster. It never changes, and is never used again for another machine or
-        an empty disk. Leave it out with {option}`joinTicketFile`: the cluster then assigns it. A node
+        The ID with which the node first joins its cluster. A node that lost its data returns under a new ID, and this
+        option need not change then. Leave it out with {option}`joinTicketFile`: the cluster then assigns it. A node
         with a {option}`secretKeyFile` finds it in {option}`peers` by its key.
       '';
     };
@@ -138,9 +155,9 @@ in
         "rome.example.com"
       ];
       description = ''
-        Host names or IP addresses of all nodes, this one included, each with an optional UDP port. With
-        {option}`clusterSecretFile`, the same configuration on all machines forms one cluster, and a node that lost
-        its data replaces its old member. It takes the place of {option}`nodeId` and {option}`peers`. A new node needs
+        Host names or IP addresses of one or more nodes, this one included, each with an optional UDP port. With
+        {option}`clusterSecretFile`, the same configuration on all machines forms one cluster, whose membership follows
+        later edits without a restart. It takes the place of {option}`nodeId` and {option}`peers`. A new node needs
         no {option}`secretKeyFile`, and an existing member keeps its own.
       '';
     };
@@ -151,7 +168,7 @@ in
       example = "/run/secrets/aspen-cluster-secret";
       description = ''
         File with the secret that the nodes of {option}`initialCluster` share: 32 or more random ASCII characters.
-        Anyone who has it can become a member.
+        Anyone who has it can become a member. systemd copies it when the node starts, so restart the node after a change.
       '';
     };
 
@@ -212,8 +229,9 @@ in
       '';
       description = ''
         All nodes of the cluster, this one included: define them once, and import that file on each host.
-        New nodes with the same peers bootstrap one cluster automatically, unless `settings.bootstrap` says
-        otherwise. A node that is added later joins with a ticket.
+        Unless `settings.bootstrap` says otherwise, new nodes with the same peers bootstrap one cluster, whose
+        membership follows later edits without a restart. An attribute name becomes the member's name if it is not a
+        number, and has only ASCII letters, digits and `_.:@-`.
       '';
       type = types.attrsOf (
         types.submodule {
@@ -221,7 +239,7 @@ in
             nodeId = mkOption {
               type = types.ints.positive;
               example = 1;
-              description = "The node's ID.";
+              description = "The ID with which the node first joins.";
             };
             publicKey = mkOption {
               type = types.strMatching "[0-9a-fA-F]{64}" // {
@@ -461,17 +479,24 @@ in
         ;
     };
 
+    # This is no assertion, because a machine that is to leave gets the list without its entry too.
+    warnings = lib.optional isUnlisted ''
+      services.aspen.peers has no entry with nodeId = ${toString cfg.nodeId}, this node's own. Unless the node is to leave
+      the cluster, add it, with the public key that `aspen-node keygen` printed.
+    '';
+
     services.aspen.settings = {
       node_id = lib.mkIf (cfg.nodeId != null) cfg.nodeId;
       initial_cluster = lib.mkIf (cfg.initialCluster != [ ]) cfg.initialCluster;
       iroh_relay = cfg.relay;
       peers = lib.mapAttrsToList (
-        _: peer:
+        name: peer:
         {
           node_id = peer.nodeId;
           public_key = peer.publicKey;
           inherit (peer) addresses;
         }
+        // lib.optionalAttrs (followsLists && isMemberName name) { inherit name; }
         // lib.optionalAttrs (peer.relayUrl != null) { relay_url = peer.relayUrl; }
       ) cfg.peers;
     };

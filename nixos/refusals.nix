@@ -16,6 +16,7 @@ let
         module
         {
           options.assertions = lib.mkOption { type = lib.types.listOf lib.types.raw; };
+          options.warnings = lib.mkOption { type = lib.types.listOf lib.types.str; };
           # Lists of several modules are joined, as NixOS does.
           options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
           config = {
@@ -169,15 +170,6 @@ let
       says = ''
         services.aspen.initialCluster is set together with nodeId or peers: remove those two. The cluster assigns
         the IDs, and a node that has run before keeps its own.
-      '';
-    };
-    "no entry of its own" = {
-      given = good // {
-        nodeId = 3;
-      };
-      says = ''
-        services.aspen.peers has no entry with nodeId = 3, this node's own: the list is the same on all nodes and
-        names each of them. Add this one, with the public key that `aspen-node keygen` printed.
       '';
     };
     "a number that two nodes have" = {
@@ -454,6 +446,14 @@ let
     in
     of aspen != of good;
 
+  unlisted = good // {
+    peers = { inherit (peers) paris; };
+  };
+  olderPackage.package = withoutHiqlite // {
+    version = "0.1.0";
+  };
+  peerNames = aspen: lib.catAttrs "name" (evaluate aspen).services.aspen.settings.peers;
+
   expect = expr: expected: { inherit expr expected; };
   failures = lib.runTests (
     lib.mapAttrs' (
@@ -468,6 +468,17 @@ let
       "test: a good node" = expect (sentences good) [ ];
       "test: a good node's types" = expect (hasRightTypes good) true;
       "test: one configuration for all nodes" = expect (sentences byName) [ ];
+      "test: a list of one host" = expect (sentences (byName // { initialCluster = [ "berlin" ]; })) [ ];
+      "test: a node that leaves the list is accepted" = expect (sentences unlisted) [ ];
+      "test: a node that leaves the list is warned" = expect (lib.length (evaluate unlisted).warnings) 1;
+      "test: peers have their names" = expect (peerNames good) (lib.attrNames peers);
+      "test: an older package gets no names" = expect (peerNames (good // olderPackage)) [ ];
+      "test: invalid names are left out" = expect (peerNames {
+        peers."1" = peers.berlin;
+        peers."my laptop" = peers.paris;
+      }) [ ];
+      "test: a new list reloads the node" = expect (changes "reloadTriggers" unlisted) true;
+      "test: a new list does not restart the node" = expect (changes "restartTriggers" unlisted) false;
       "test: the names and the secret reach the node" =
         expect
           [

@@ -40,6 +40,7 @@ let
     ];
     peers = [
       {
+        name = "berlin";
         node_id = peerExamples.nodeId;
         public_key = peerExamples.publicKey;
         inherit (peerExamples) addresses;

@@ -34,3 +34,10 @@ with subtest("they go on as one cluster"):
     put(node2, "after", "all")
     assert get(node3, "after") == "all"
     assert voters(node1) == [1, 2, 3]
+
+with subtest("a machine that lost its data returns with its declared key and name"):
+    node3.succeed("systemctl stop aspen", "rm -r /var/lib/private/aspen", "systemctl start --no-block aspen")
+    wait(node1, "aspen member list | grep -E '^ 4 +(follower|leader) .* node3$'")
+    wait_until_serving(node3)
+    assert voters(node1) == [1, 2, 4]
+    assert content(node3) == content(node1)

@@ -86,6 +86,7 @@ def peers(**common: object) -> list[dict[str, object]]:
     """The fleet, described once."""
     return [
         {"node_id": number, "public_key": KEYS[name]["public"], "addresses": [f"{address(1, number)}:{IROH_PORT}"]}
+        | {"name": name}
         | common
         for number, name in enumerate(FLEET, 1)
     ]
