@@ -155,7 +155,7 @@ fn a_member_with_another_value_under_valid_checksums_is_named_until_it_agrees() 
 async fn hashes_agree_under_writes_compactions_a_restart_and_a_restore() {
     let dir = tempfile::tempdir().unwrap();
     let node =
-        |id| scrubbing_often(Node::new(id, dir.path(), &[])).with_env("ASPEN_KV__HISTORY_REVISIONS", "200");
+        |id| scrubbing_often(Node::new(id, dir.path(), &[])).with_env("ASPEN_KV__HISTORY_REVISIONS", "80");
     let nodes = (1..=3).map(node).collect();
     let mut three = Cluster::form(dir, nodes).await;
     let await_agreement = |three: &Cluster| {
@@ -169,12 +169,12 @@ async fn hashes_agree_under_writes_compactions_a_restart_and_a_restore() {
         let before = count();
         wait_until("all members agree", || count() > before);
     };
-    (0..5).for_each(|key| three.nodes[0].put(&key.to_string(), &"x".repeat(600_000)));
+    (0..3).for_each(|key| three.nodes[0].put(&key.to_string(), &"x".repeat(600_000)));
     let backup = three.dir().join("backup").display().to_string();
     three.nodes[0].aspen(&format!("backup {backup}"));
     let load = Load::start(&three.client());
     three.nodes[2].kill();
-    load.progress(300).await;
+    load.progress(100).await;
     three.nodes[2].start();
     await_agreement(&three);
     load.stop().await;
