@@ -217,7 +217,7 @@ times and versions.
 
 Exit codes:
   0  the cluster survives the loss of any one member or relay
-  1  it serves, but one such loss would stop it
+  1  it serves, but one such loss would stop it, or a finding is critical
   3  it is unreachable, has no quorum or no leader, or is not bootstrapped yet";
 
 const UI_HELP: &str = "\
