@@ -6,7 +6,8 @@
 //! # Invariants
 //! - Only a member's key can stop a node, or make it serve again.
 //! - A stopped node has no connections to members but these exchanges, and changes none of its data.
-//! - The recovered node never dials under its own key. If it is a copy, iroh would take its address for the original's.
+//! - The recovered node dials these exchanges under a temporary key. If it is a copy, iroh would otherwise take its address
+//!   for the original's.
 
 mod decision;
 mod findings;

@@ -1,11 +1,15 @@
 //! Whether a member stops after it has heard that another member was recovered.
 //!
-//! It stops unless something shows that its cluster was not lost. All times are of this machine's clock: the recovered node
-//! reports only how long ago the recovery was.
+//! It stops unless something shows that its cluster was not lost. Times are of this machine's clock, on which the recovery is
+//! placed by its age. A clock without a battery stands still during a power cut, so a time that an earlier process stored must
+//! also fit the recovered node's clock.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
+
+/// How far the recovered node's clock may be ahead. An operator takes longer from a power cut to a recovery.
+const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
 /// What a member does about a recovery. It only ever moves to a later variant. It is stored and sent, and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -23,6 +27,10 @@ pub(crate) enum Decision {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence<'a> {
     pub recovered_at_ms: u64,
+    /// The same moment by the recovered node's clock.
+    pub stated_at_ms: u64,
+    /// Whether this process ran at that moment.
+    pub was_running: bool,
     /// The times during which this member has seen a quorum.
     pub quorum_ms: &'a [RangeInclusive<u64>],
     /// Whether the last of them will be extended if a leader is elected now.
@@ -30,6 +38,8 @@ pub(super) struct Evidence<'a> {
     /// When the recovered node's key last came back as a member of this cluster. After the recovery, only the original of a
     /// copy can.
     pub original_seen_at_ms: Option<u64>,
+    /// Whether this process has seen that.
+    pub has_seen_original: bool,
     /// Whether this cluster has removed the recovered node.
     pub is_removed: bool,
     pub has_asked_members: bool,
@@ -37,8 +47,13 @@ pub(super) struct Evidence<'a> {
 
 pub(super) fn decide(before: Decision, evidence: Evidence<'_>) -> Decision {
     let Evidence { recovered_at_ms, quorum_ms, .. } = evidence;
-    let had_quorum = quorum_ms.iter().any(|span| span.contains(&recovered_at_ms));
-    let is_copy = evidence.original_seen_at_ms > Some(recovered_at_ms);
+    let fits = |stored_ms: u64| {
+        evidence.was_running || evidence.stated_at_ms <= stored_ms.saturating_add(CLOCK_AHEAD_MAX_MS)
+    };
+    let had_quorum = quorum_ms.iter().any(|span| span.contains(&recovered_at_ms) && fits(*span.end()));
+    let is_copy = evidence
+        .original_seen_at_ms
+        .is_some_and(|ms| ms > recovered_at_ms && (evidence.has_seen_original || fits(ms)));
     let may_be_electing =
         evidence.is_quorum_recent && quorum_ms.last().is_some_and(|span| *span.end() < recovered_at_ms);
     before.max(if had_quorum || is_copy || evidence.is_removed {
@@ -77,6 +92,14 @@ mod tests {
     fn the_members_are_asked_first_and_a_restart_undoes_no_decision() {
         let restarted = Evidence { has_asked_members: false, ..at(25) };
         assert_eq!([Wait, Stop, Keep].map(|before| decide(before, restarted)), [Ask, Stop, Keep]);
+    }
+
+    #[test]
+    fn a_clock_that_stood_still_during_the_outage_keeps_no_cluster() {
+        let behind = Evidence { stated_at_ms: 3_600_000, original_seen_at_ms: Some(16), ..at(15) };
+        assert_eq!(decide(Wait, behind), Stop);
+        assert_eq!(decide(Wait, Evidence { was_running: true, ..behind }), Keep);
+        assert_eq!(decide(Wait, Evidence { has_seen_original: true, ..behind }), Keep);
     }
 
     #[test]

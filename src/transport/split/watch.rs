@@ -182,11 +182,16 @@ impl SplitWatch {
     fn settle(&self) {
         let (members, endpoint) = (self.members(), &self.parts.dialer.endpoint);
         let mut state = self.lock();
-        let State { record, quorum_at_ms, asked_about, .. } = &mut *state;
+        let State { record, quorum_at_ms, asked_about, boots, .. } = &mut *state;
         for (recovery, heard) in &mut record.heard {
             let is_original = recovery.key == endpoint.metadata.public_key();
             let evidence = Evidence {
                 recovered_at_ms: heard.at_ms,
+                stated_at_ms: recovery.at_ms,
+                was_running: now_ms()
+                    .checked_sub(heard.at_ms)
+                    .is_some_and(|age_ms| Duration::from_millis(age_ms) < self.started_at.elapsed()),
+                has_seen_original: boots.contains_key(&recovery.key),
                 quorum_ms: &record.quorum_ms,
                 is_quorum_recent: quorum_at_ms
                     .is_some_and(|at_ms| at_ms.abs_diff(now_ms()) < self.election_ms()),
