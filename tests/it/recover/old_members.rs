@@ -120,6 +120,7 @@ async fn stop_and_join(mut nodes: [Node; 3]) {
     fs::remove_dir_all(&nodes[1].dir).unwrap();
     nodes[1].start();
     eventually("it has joined", async || nodes[0].status().await.members.len() == 2).await;
+    eventually("it serves", async || nodes[1].status().await.state == NodeState::Serving).await;
     assert_eq!(nodes[1].client().get(key("k")).await.unwrap().unwrap().value, "new");
     all_stop(&nodes[2..]).await;
 }
