@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{Peer, PublicKey};
+use aspen_model::{Finding, Peer, PublicKey, Severity};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
@@ -30,6 +30,9 @@ use super::decision::{Decision, decide};
 use super::newcomer::DIALED_AS_VALID_MS;
 use super::poll::{self, Reached};
 use crate::declaration::{InitialCluster, MemberSettings};
+
+/// The source and the code of the findings about listed names.
+const OTHER_CLUSTER: &str = "other_cluster";
 
 /// Pause between two polls of a name whose member is not connected.
 const MEMBER_POLL_INTERVAL_MS: u64 = 2_000;
@@ -57,9 +60,13 @@ pub(crate) async fn keep(
     loop {
         let member = settings.borrow_and_update().names.clone().map(&member);
         server.send_replace(member.as_ref().map(|member| Arc::new(member.server())));
+        let replica = member.as_ref().map(|member| member.services.replica.clone());
         tokio::select! {
             Some(Err(error)) = OptionFuture::from(member.map(NamedMember::run)) => return Err(error),
             changed = settings.changed() => changed?,
+        }
+        if let Some(replica) = replica {
+            replica.findings.set(OTHER_CLUSTER, Vec::new());
         }
     }
 }
@@ -174,23 +181,35 @@ impl NamedMember {
     async fn follow(&self, caller: &Caller, polled: &mut PolledName) -> Result<(), anyhow::Error> {
         let is_connected =
             |key: &PublicKey| *key == caller.own_key() || !self.dialer.connections_of(*key).is_empty();
-        let mut has_warned = false;
         loop {
+            let mut is_split = false;
             let recorded = self.metadata.roster().keys.get(&polled.name.to_string()).copied();
             if !recorded.as_ref().is_some_and(is_connected) {
                 let (name, reached) = poll::one(caller, polled).await;
-                let is_split = self.is_of_another_cluster(&reached);
-                if is_split && !has_warned {
-                    tracing::error!(
-                        "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data. Keep one of the clusters, and start the other's nodes with empty data directories"
-                    );
-                }
-                has_warned = is_split;
+                is_split = self.is_of_another_cluster(&reached);
                 if let Some(key) = self.member_at(&name, &reached) {
                     self.record(name, key).await?;
                 }
             }
+            self.report_other_cluster(&polled.name.to_string(), is_split);
             sleep(Duration::from_millis(MEMBER_POLL_INTERVAL_MS)).await;
+        }
+    }
+
+    /// Adds or ends the finding about one name. All names are followed in one task, so no update is lost.
+    fn report_other_cluster(&self, name: &str, is_split: bool) {
+        let replica = &self.services.replica;
+        let message = format!(
+            "{name} is listed in initial_cluster, but its node belongs to another cluster, so the two hold different data"
+        );
+        let action = "keep one of the clusters, and start the other's nodes with empty data directories";
+        let mut findings = replica.findings.all();
+        findings.retain(|finding| finding.code == OTHER_CLUSTER && finding.message != message);
+        if is_split && !replica.is_replaced() {
+            findings.push(Finding::new(Severity::Critical, OTHER_CLUSTER, message, action));
+        }
+        for Finding { message, action, .. } in replica.findings.set(OTHER_CLUSTER, findings) {
+            tracing::error!("two clusters run: {message}; {action}");
         }
     }
 
