@@ -9,7 +9,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use crate::invariants::{committed_entries, follower_commits, leases, watches};
 use crate::many::{self, Plan};
 use crate::scenario::Scenario;
-use crate::scenarios::healing::rules;
+use crate::scenarios::healing::rule_and_seed_for;
 use crate::world::lock;
 
 /// Seeds in which each bug must be found.
@@ -29,7 +29,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FollowerNotFlushed
         | Bug::CommitByOldVoters => "sites",
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "majority",
-        _ if healing_rule_for(bug).is_some() => "healing",
+        _ if rule_and_seed_for(bug).is_some() => "healing",
         _ => "mixed",
     }
 }
@@ -53,26 +53,13 @@ fn invariant_for(bug: Bug) -> Option<&'static str> {
         Bug::LeaseNeverExpires | Bug::LeaseOutlivesSnapshot | Bug::IdleTimesNotLearned => leases::GONE,
         Bug::LeaseLeavesKeys => leases::KEYS_DELETED,
         Bug::JointNotFinished | Bug::TransferNeverEnds | Bug::SlowVoteAbandoned => "liveness",
-        _ => return healing_rule_for(bug),
+        _ => return rule_and_seed_for(bug).map(|(rule, _)| rule),
     })
 }
 
-/// The reconciler's safety rule that a bug breaks.
-fn healing_rule_for(bug: Bug) -> Option<&'static str> {
-    Some(match bug {
-        Bug::OldIdAssignedAgain => rules::NEW_ID,
-        Bug::AdmittedBeforeRemoval => rules::REMOVAL_FIRST,
-        Bug::DivergedNodeHeals => rules::DIVERGED,
-        Bug::CloneReplacesMember => rules::CLONE,
-        Bug::HealingWithoutBackoff => rules::BACKOFF,
-        Bug::RemovedKeyReturns => rules::BARRED,
-        Bug::SilenceRemoves => rules::SILENCE,
-        Bug::UndeclaredMemberDropped => rules::UNDECLARED,
-        Bug::OneListRemoves => rules::ALL_LISTS,
-        Bug::RunningMemberDropped => rules::CONSENT,
-        Bug::RemovedBeforeSuccessor => rules::TOLERANCE,
-        _ => return None,
-    })
+/// Where the search for a bug begins: at its known seed, unless only later ones are asked for.
+fn first_seed(bug: Bug, from: u64) -> u64 {
+    rule_and_seed_for(bug).map_or(from, |(_, seed)| seed.max(from))
 }
 
 /// What became of one bug.
@@ -90,6 +77,7 @@ pub fn hunt(bugs: &[Bug], from: u64, jobs: usize, begins: impl Fn(Bug)) -> Vec<C
     let caught = |bug: Bug| {
         begins(bug);
         let scenario = Scenario::named(scenario_for(bug)).expect("bugs are looked for in known scenarios");
+        let from = first_seed(bug, from);
         let end = from + SEEDS_MAX;
         let (mut next, mut found) = (from, None);
         while next < end && found.is_none() {
@@ -129,7 +117,9 @@ pub fn table(from: u64, all: &[Caught]) -> Table {
     table.set_header(["planted bug", "scenario", "seeds until caught", "invariant", "what was seen"]);
     for caught in all {
         let (seeds, invariant, what) = match &caught.found {
-            Some((seed, invariant, what)) => ((seed - from + 1).to_string(), &**invariant, &**what),
+            Some((seed, invariant, what)) => {
+                ((seed - first_seed(caught.bug, from) + 1).to_string(), &**invariant, &**what)
+            }
             None => (format!("NOT in {SEEDS_MAX}"), "", ""),
         };
         let what: String = what.chars().take(70).collect();

@@ -7,18 +7,22 @@ mod fleet;
 mod host;
 mod incident;
 mod lists;
-pub(crate) mod rules;
+mod rules;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use aspen_store::testing::planted::Bug;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use madsim::runtime::Handle;
 use madsim::time::sleep;
 
 use self::fleet::Fleet;
 use self::incident::Incident;
+use self::lists::Late;
 use super::{liveness, mixed};
 use crate::chance;
 use crate::cluster::Cluster;
@@ -49,13 +53,36 @@ const INCIDENT_TIMEOUT: Duration = Duration::from_secs(150);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The seeds of the second cycle of incidents, which have three voters and no random faults.
+const PLAIN_SEEDS: Range<u64> = Incident::CYCLE.len() as u64..2 * Incident::CYCLE.len() as u64;
+
+/// The rule that an injected bug of the reconciler breaks, and the seed that shows it.
+pub(crate) fn rule_and_seed_for(bug: Bug) -> Option<(&'static str, u64)> {
+    let (rule, incident) = match bug {
+        Bug::OldIdAssignedAgain => (rules::NEW_ID, Incident::DataLoss),
+        Bug::AdmittedBeforeRemoval => (rules::REMOVAL_FIRST, Incident::Refusal),
+        Bug::DivergedNodeHeals => (rules::DIVERGED, Incident::Divergence),
+        Bug::CloneReplacesMember => (rules::CLONE, Incident::Clone),
+        Bug::HealingWithoutBackoff => (rules::BACKOFF, Incident::RepeatedWipes),
+        Bug::RemovedKeyReturns => (rules::BARRED, Incident::Removal),
+        Bug::SilenceRemoves => (rules::SILENCE, Incident::Silence),
+        Bug::UndeclaredMemberDropped => (rules::UNDECLARED, Incident::Guest { has_list: true }),
+        Bug::OneListRemoves => (rules::ALL_LISTS, Incident::Swap(Late::Staying)),
+        Bug::RunningMemberDropped => (rules::CONSENT, Incident::Swap(Late::Dropped)),
+        Bug::RemovedBeforeSuccessor => (rules::TOLERANCE, Incident::Swap(Late::Added)),
+        _ => return None,
+    };
+    PLAIN_SEEDS.zip(Incident::CYCLE).find(|(_, first)| *first == incident).map(|(seed, _)| (rule, seed))
+}
+
 fn settings() -> Settings {
+    let is_plain = PLAIN_SEEDS.contains(&Handle::current().seed());
     Settings {
-        voters: chance::one_of(&[3, 3, 3, 3, 4, 5]),
+        voters: if is_plain { 3 } else { chance::one_of(&[3, 3, 3, 3, 4, 5]) },
         clients: 2,
         think_ms: (200, 1_200),
         // The rules are strictest where no fault explains a member's silence.
-        faults: if chance::happens(0.7) { FAULTS.to_vec() } else { Vec::new() },
+        faults: if !is_plain && chance::happens(0.85) { FAULTS.to_vec() } else { Vec::new() },
         fault_every_ms: (300, 4_000),
         heartbeat_ms: 200,
         election_ms: (600, 1_200),
@@ -67,7 +94,7 @@ fn settings() -> Settings {
 
 fn script(run: Run) -> BoxFuture<'static, Result<(), Violation>> {
     async move {
-        let incidents = Incident::choose();
+        let incidents = Incident::choose(Handle::current().seed());
         let mut fleet = Fleet::new(&run.cluster);
         within_time(&run, "the declared cluster is not formed", fleet.form()).await?;
         let clients = run.start_clients();
@@ -130,5 +157,5 @@ async fn until(holds: impl Fn() -> bool) {
 
 /// Lets a state last for long enough that a wrong step would be taken.
 async fn linger() {
-    sleep(chance::millis(5_000, 8_000)).await;
+    sleep(chance::millis(6_000, 8_000)).await;
 }

@@ -9,8 +9,9 @@ use madsim::time::sleep;
 
 use super::fleet::{Fleet, findings};
 use super::host::Host;
+use super::lists::{self, Late};
 use super::rules::FREE_HEALINGS_COUNT;
-use super::{linger, lists, until};
+use super::{linger, until};
 use crate::chance;
 use crate::machine::End;
 use crate::network::CLIENTS;
@@ -36,30 +37,48 @@ pub(super) enum Incident {
     /// The operator removes a declared host, and admits it again later.
     Removal,
     /// A host that is in no list joins by ticket.
-    Guest,
+    Guest { has_list: bool },
     /// A host is off for a while.
     Silence,
-    /// The lists change.
+    /// The lists swap a host, and reach one host late.
+    Swap(Late),
+    /// The lists change in any way.
     Lists,
 }
 
 impl Incident {
-    /// The incidents of one run.
-    pub fn choose() -> Vec<Self> {
-        let rare = [
-            Self::Refusal,
-            Self::NewKey,
-            Self::Divergence,
-            Self::Clone,
-            Self::Removal,
-            Self::Guest,
-            Self::Silence,
-        ];
-        let all = [&rare[..], &[Self::DataLoss; 3], &[Self::Lists; 5]].concat();
-        match chance::between(0, 20) {
-            0 => vec![Self::RepeatedWipes],
-            1..10 => vec![chance::one_of(&all)],
-            _ => vec![chance::one_of(&all), chance::one_of(&all)],
+    /// The first incidents of consecutive seeds.
+    pub const CYCLE: [Self; 20] = [
+        Self::RepeatedWipes,
+        Self::DataLoss,
+        Self::DataLoss,
+        Self::DataLoss,
+        Self::Refusal,
+        Self::NewKey,
+        Self::Divergence,
+        Self::Clone,
+        Self::Removal,
+        Self::Guest { has_list: true },
+        Self::Guest { has_list: false },
+        Self::Silence,
+        Self::Swap(Late::Staying),
+        Self::Swap(Late::Dropped),
+        Self::Swap(Late::Added),
+        Self::Lists,
+        Self::Lists,
+        Self::Lists,
+        Self::Lists,
+        Self::Lists,
+    ];
+
+    /// The incidents of one run. Repeated wipes stay alone, because each further healing doubles the backoff.
+    pub fn choose(seed: u64) -> Vec<Self> {
+        let first = Self::CYCLE[(seed % Self::CYCLE.len() as u64) as usize];
+        match first {
+            Self::RepeatedWipes => vec![first],
+            Self::Guest { .. } => vec![first, chance::one_of(&[Self::Lists, Self::DataLoss])],
+            _ if chance::happens(0.15) => vec![first, chance::one_of(&Self::CYCLE[1..])],
+            _ => vec![first],
         }
     }
 
@@ -95,9 +114,9 @@ impl Incident {
             Self::Divergence => diverge(fleet, &host).await,
             Self::Clone => clone(fleet, &host).await,
             Self::Removal => remove_and_admit(fleet, &host).await,
-            Self::Guest => {
+            Self::Guest { has_list } => {
                 let guest = fleet.new_host();
-                if chance::happens(0.5) {
+                if has_list {
                     guest.set_list(&fleet.list());
                 }
                 guest.start_empty(Some(fleet.ticket().await));
@@ -105,9 +124,10 @@ impl Incident {
             }
             Self::Silence => {
                 node.end(End::PowerCut);
-                sleep(chance::millis(5_000, 20_000)).await;
+                sleep(chance::millis(5_000, 15_000)).await;
                 node.start();
             }
+            Self::Swap(late) => lists::swap(fleet, late).await,
             Self::Lists => lists::change(fleet).await,
         }
     }

@@ -8,8 +8,53 @@ use madsim::time::sleep;
 use super::fleet::Fleet;
 use super::host::Host;
 use super::incident::damage;
-use super::linger;
+use super::{linger, until};
 use crate::chance;
+use crate::machine::End;
+
+/// The host that a swap reaches last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Late {
+    Staying,
+    Dropped,
+    Added,
+}
+
+/// Swaps one host for a new one. The swap may be undone once it is complete, so that the old host returns with its data.
+pub(super) async fn swap(fleet: &mut Fleet, late: Late) {
+    let (before, mut early) = (fleet.declared.clone(), fleet.wanted());
+    let (old, new) = (take_any(&mut fleet.declared), fleet.new_host());
+    let last = match late {
+        Late::Staying => chance::one_of(&fleet.declared),
+        Late::Dropped => old.clone(),
+        Late::Added => new.clone(),
+    };
+    fleet.declared.push(new.clone());
+    fleet.dropped = vec![old];
+    early.retain(|host| host.key != last.key);
+    deploy(&fleet.list(), early).await;
+    if late == Late::Added {
+        linger().await;
+    }
+    new.set_list(&fleet.list());
+    new.start_empty(None);
+    until(|| new.member_id().is_some()).await;
+    if let Some(node) = new.node().filter(|_| late != Late::Added) {
+        if late == Late::Staying {
+            // Before its promotion, it is then silent while one list lacks it.
+            sleep(chance::millis(1_000, 2_000)).await;
+            node.end(End::PowerCut);
+        }
+        linger().await;
+        node.start();
+        last.set_list(&fleet.list());
+    }
+    if chance::happens(0.3) {
+        fleet.settle().await;
+        (fleet.declared, fleet.dropped) = (before, vec![new.clone()]);
+        deploy(&fleet.list(), [fleet.wanted(), vec![new]].concat()).await;
+    }
+}
 
 /// Changes the list to another one of three to five hosts.
 pub(super) async fn change(fleet: &mut Fleet) {
