@@ -10,5 +10,6 @@
 
 pub(crate) mod admission;
 mod applicant;
+pub(crate) mod diverged;
 pub(crate) mod running;
 pub(crate) mod stopped;

@@ -5,8 +5,19 @@
 use std::fmt;
 
 use aspen_model::{Joiner, NodeId, SecretHash};
+use aspen_store::mvcc::machine::Machine;
 use aspen_store::types::LogId;
 use serde::{Deserialize, Serialize};
+
+/// Time for which an admission, or the removal of its old ID at its own request, lets a key join. No command can bar a key
+/// that is not a member's, so it must end.
+pub const RETURNS_WITHIN_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Whether a machine is to vote, if its record lets it return by its key alone.
+pub fn returns_to_vote(machine: &Machine, now_ms: u64) -> Option<bool> {
+    let is_recent = now_ms.saturating_sub(*machine.healed_at_ms.last()?) < RETURNS_WITHIN_MS;
+    machine.returns_to_vote.filter(|_| is_recent)
+}
 
 /// Why a machine applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,4 +104,6 @@ pub enum Decision {
         /// What an operator can do.
         action: String,
     },
+    /// It holds committed writes that the cluster lacks.
+    Diverged,
 }

@@ -116,8 +116,16 @@ fn set_aside(dir: &Path, node_id: NodeId) -> io::Result<()> {
     RealDisk.sync_dir(&copies)?;
     RealDisk.sync_dir(dir)?;
     for name in names_in(dir)? {
-        if [METADATA_FILE, LOG_DIR, STATE_FILE, SNAPSHOT_DIR].iter().any(|own| name.starts_with(own)) {
-            fs::rename(dir.join(&name), copy.join(&name))?;
+        if [METADATA_FILE, LOG_DIR, STATE_FILE, SNAPSHOT_DIR].contains(&&*name) || is_corrupt_state(&name) {
+            fs::rename(dir.join(&name), copy.join(&name)).map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!(
+                        "{name} was not moved to {}: {error}. If it is a mount point, unmount it",
+                        copy.display()
+                    ),
+                )
+            })?;
         }
     }
     RealDisk.sync_dir(&copy)?;
@@ -138,6 +146,11 @@ fn set_aside(dir: &Path, node_id: NodeId) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether a file is one that a repair has kept.
+pub(super) fn is_corrupt_state(name: &str) -> bool {
+    name.strip_prefix(&format!("{STATE_FILE}.damaged-")).is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// The names in a directory.
@@ -166,7 +179,7 @@ mod tests {
     async fn an_interrupted_admission_is_completed_and_the_last_two_copies_are_kept() {
         let (dir, cluster_id) = (tempfile::tempdir().unwrap(), ClusterId::random());
         let dir = dir.path();
-        fs::write(dir.join("notes"), "an operator's").unwrap();
+        fs::write(dir.join("state.redb.bak"), "an operator's").unwrap();
         for (steps_done, id) in (8..12).enumerate() {
             fs::write(dir.join(STATE_FILE), format!("before {id}")).unwrap();
             admit(dir, cluster_id, id).await;
@@ -181,7 +194,7 @@ mod tests {
             assert_eq!((stored.node_id(), stored.incarnation()), (NodeId(id), id));
             let kept = dir.join(format!("set-aside/before-node-{id}/state.redb"));
             assert_eq!(fs::read_to_string(kept).unwrap(), format!("before {id}"));
-            assert!(!dir.join(STATE_FILE).exists() && dir.join("notes").exists());
+            assert!(!dir.join(STATE_FILE).exists() && dir.join("state.redb.bak").exists());
         }
         let mut copies = names_in(&dir.join(SET_ASIDE_DIR)).unwrap();
         copies.sort();

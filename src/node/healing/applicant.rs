@@ -15,6 +15,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::admission::Admission;
+use super::diverged;
 use crate::bootstrap::by_name::poll::{self, Reached};
 use crate::declaration::MemberSettings;
 
@@ -108,7 +109,14 @@ impl Applicant {
         for Found { info, cluster_id, .. } in found.into_iter().filter(|member| member.has_leader) {
             let (own_secret, ticket) =
                 (self.own_secret.clone(), self.ticket.clone().map(|ticket| ticket.secret));
-            let request = ApplyRequest { cluster_id, application, own_secret, ticket };
+            let mut request = ApplyRequest { cluster_id, application, own_secret, ticket };
+            let dir = &self.settings.config.data_dir;
+            if let Some(committed) = &mut request.application.held.committed
+                && diverged::is_noted(dir, cluster_id).await
+            {
+                // No log has this entry, so the leader keeps reporting the machine.
+                committed.index = u64::MAX;
+            }
             match ask(&self.endpoint, &info, Ask::Apply(Box::new(request.clone()))).await {
                 Some(Answer::Decided(Decision::Admitted { node_id, by_ticket }, members)) => {
                     tracing::info!(%cluster_id, "admitted to cluster {cluster_id} as node {node_id}");
@@ -124,6 +132,10 @@ impl Applicant {
                         self.ticket = Some(JoinTicket { cluster_id, members: Vec::new(), secret });
                     }
                     outcome = Outcome::Decided(decision);
+                }
+                Some(Answer::Decided(Decision::Diverged, _)) => {
+                    diverged::note(dir, cluster_id).await;
+                    return Outcome::Decided(Decision::Diverged);
                 }
                 Some(Answer::Decided(decision, _)) => return Outcome::Decided(decision),
                 Some(Answer::Failed(ClusterError::JoinRefused(refusal))) => {

@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use aspen_access::AccessList;
-use aspen_model::{ClusterVersion, Finding, Joiner, NodeId, Peer, PublicKey};
+use aspen_model::{ClusterVersion, Finding, JoinRefusal, Joiner, NodeId, Peer, PublicKey};
 use aspen_raft::application::{Application, Cause, Decision, Held};
 use aspen_raft::service::membership::applicant::obstacle;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
@@ -16,15 +17,16 @@ use aspen_store::state::store::STATE_FILE;
 use aspen_transport::NodeEndpoint;
 use aspen_transport::address_book::AddressBook;
 use aspen_transport::bootstrap::by_name::waiting_port::turn_away;
+use aspen_transport::bootstrap::join::JoinError;
 use aspen_transport::relay::RelayServer;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::admission::{ADMITTED, Admission, names_in};
+use super::admission::{ADMITTED, Admission, is_corrupt_state, names_in};
 use super::applicant::{Applicant, Outcome, fresh_incarnation, own_host};
 use crate::bootstrap::by_name::newcomer::NewcomerError;
-use crate::bootstrap::join::ComeIn;
+use crate::bootstrap::join::{ComeIn, ComeInError, JOIN_TIMEOUT_MS};
 use crate::config::Config;
 use crate::declaration::MemberSettings;
 use crate::endpoint::{endpoint_settings, listen_for_relay, reach};
@@ -164,6 +166,20 @@ impl Stopped<'_> {
             Application { joiner, cause, held, refused_boot: None, forbids_healing: !config.heals() };
         let applicant = Applicant::new(endpoint.clone(), self.settings.clone(), ticket);
         let refusal = refusal.filter(|_| !config.declares_members());
+        let is_member = matches!(
+            refusal,
+            Some(NodeError::ComeIn(ComeInError::Refused {
+                source: JoinError::Refused { refusal: JoinRefusal::AlreadyMember { .. } },
+                ..
+            }))
+        );
+        // The members may reach each other only once they have found this relay again.
+        let patience = Duration::from_millis(if is_member || config.serve_relay.is_some() {
+            JOIN_TIMEOUT_MS
+        } else {
+            0
+        });
+        let refusal = refusal.map(|refusal| (refusal, Instant::now() + patience));
         let admitted = tokio::select! {
             admitted = keep_applying(applicant, application, stored, refusal) => admitted,
             () = turn_away(&endpoint) => Err(NewcomerError::PortClosed.into()),
@@ -177,7 +193,7 @@ impl Stopped<'_> {
 /// Rebuilds the state if that loses nothing, and returns whether it has. It blocks.
 fn repair(plan: &Plan) -> bool {
     let names = names_in(&plan.report.data_dir).unwrap_or_default();
-    let kept = names.iter().filter(|name| name.starts_with(&format!("{STATE_FILE}.damaged-"))).count();
+    let kept = names.iter().filter(|name| is_corrupt_state(name)).count();
     if !plan.is_lossless() {
         return false;
     }
@@ -195,12 +211,12 @@ fn repair(plan: &Plan) -> bool {
     repaired.is_ok()
 }
 
-/// Waits without a timeout, unless there is a `refusal` to return when the cluster does not take the key.
+/// Waits without a timeout, unless there is a `refusal` to return when the cluster does not take the key by then.
 async fn keep_applying(
     mut applicant: Applicant,
     application: Application,
     stored: Option<&Metadata>,
-    mut refusal: Option<NodeError>,
+    mut refusal: Option<(NodeError, Instant)>,
 ) -> Result<Admission, NodeError> {
     let (status, mut waiting) = (BootstrapStatus::new(""), None);
     loop {
@@ -208,7 +224,10 @@ async fn keep_applying(
             .apply(stored.and_then(Metadata::cluster_id), stored.and_then(own_host), application)
             .await;
         let is_hopeful = matches!(outcome, Outcome::Admitted(_) | Outcome::Decided(Decision::Wait { .. }));
-        if let Some(refusal) = refusal.take().filter(|_| !is_hopeful) {
+        let is_decided = matches!(outcome, Outcome::Decided(_));
+        if let Some((refusal, _)) =
+            refusal.take_if(|(_, until)| is_decided || Instant::now() >= *until).filter(|_| !is_hopeful)
+        {
             return Err(refusal);
         }
         let decision = match outcome {

@@ -51,6 +51,8 @@ impl Settling<'_> {
         let Some(refusal) = self.redeem(&given).await? else { return Ok(Some(given)) };
         let Some(names) = names else { return Err(self.by_key(&given, refusal).await) };
         tracing::warn!("the node tries initial_cluster instead of its ticket: {refusal}");
+        // The ticket shows that a cluster exists.
+        let names = &InitialCluster { may_bootstrap: false, ..names.clone() };
         // The names may never admit it, and the next start tries the ticket again.
         tokio::time::timeout(Duration::from_millis(JOIN_TIMEOUT_MS), self.by_name(names))
             .await

@@ -27,6 +27,7 @@ use super::self_check::SelfCheck;
 use super::{Tasks, peers, presence};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::Presence;
+use crate::healing::diverged;
 use crate::healing::running::Running;
 use crate::medium::{self, Medium};
 use crate::metrics::{Metrics, gauges};
@@ -136,11 +137,17 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         observe::log_leaders(raft, move |leader| replica.name_of(leader))
     });
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
-    let rollback = rollback.clone();
+    let (rollback, metadata, dir) =
+        (rollback.clone(), resources.metadata.clone(), resources.config.data_dir.clone());
     tasks.vital("the rollback check", async move {
         tokio::select! {
             Err(set_back) = rollback.keep_progress_known() => Err(set_back.into()),
-            diverged = rollback.diverged() => Err(diverged.into()),
+            error = rollback.diverged() => {
+                if let Some(cluster_id) = metadata.cluster_id() {
+                    diverged::note(&dir, cluster_id).await;
+                }
+                Err(error.into())
+            }
         }
     });
     let running = Running {

@@ -43,7 +43,9 @@ impl AddressBook {
     /// All known nodes without their unverified addresses, to be stored.
     pub fn to_keep(&self) -> Vec<Peer> {
         let state = self.lock();
-        state.ids().into_iter().filter_map(|id| Some(limited(id, state.joined(id, &[])?))).collect()
+        let known = state.ids().into_iter().filter_map(|id| Some(limited(id, state.joined(id, &[])?)));
+        // The next start may have another list.
+        known.filter(|peer| !state.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
     }
 }
 

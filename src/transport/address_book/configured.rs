@@ -55,9 +55,15 @@ impl AddressBook {
         AppliedPeers { ignored, replaced }
     }
 
-    /// Sets the keys that the settings declare as members.
+    /// Sets the keys that the settings declare as members. A key that leaves the list without having joined is forgotten.
     pub fn set_listed(&self, keys: BTreeSet<PublicKey>) {
-        self.lock().listed = keys;
+        let mut state = self.lock();
+        let mut declared = std::mem::take(&mut state.declared);
+        declared.retain(|id, info| {
+            keys.contains(&info.public_key) || !state.is_only_listed(*id, &info.public_key)
+        });
+        (state.declared, state.listed) = (declared, keys);
+        drop(state);
         self.notify();
     }
 
@@ -132,6 +138,11 @@ impl AddressBook {
 }
 
 impl State {
+    /// Whether a node is known by the list of members alone, although the membership is known.
+    pub(super) fn is_only_listed(&self, node_id: NodeId, key: &PublicKey) -> bool {
+        self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
+    }
+
     /// Removes the declarations of an ID or a key that are neither a member's nor from the current list.
     fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
         // Until the log is open, `once_members` shows which of the stored peers are members.

@@ -129,6 +129,9 @@ impl Dialer {
         target: NodeId,
         lane: ConnectionClass,
     ) -> Result<Connection, LinkError> {
+        if let Some(refusal) = self.links.failures.standing_refusal(target) {
+            return Err(refusal);
+        }
         // In a task of its own: what a caller with little patience began serves the next one.
         let dialer = self.clone();
         let dialed = tokio::spawn(async move {
@@ -153,6 +156,7 @@ impl Dialer {
     /// Whether a dial failed because the other node was removed, or because this one was: several members reject it.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
+            || *error == LinkError::Renumbered
             || matches!(error, LinkError::TurnedAway { .. }) && self.links.shut_out_by().len() > 1
     }
 
@@ -289,6 +293,11 @@ impl Dialer {
                 self.endpoint.book.have_members_asked();
                 return Err(LinkError::Unknown);
             };
+            let key = peer.info.public_key;
+            if key == self.endpoint.metadata.public_key() || self.endpoint.book.admitted(&key) > Some(target)
+            {
+                return Err(LinkError::Renumbered);
+            }
             // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
             let addr = endpoint_addr(&self.endpoint.dialable(&peer.info)).ok_or(LinkError::Unknown)?;
             places += 1;

@@ -51,6 +51,8 @@ pub(crate) enum LinkError {
     Legacy(String),
     #[error("it first closed the stale connections of this node")]
     Restarted,
+    #[error("its machine has a new node ID")]
+    Renumbered,
 }
 
 fn began_anew(node_id: &NodeId) -> String {
@@ -108,7 +110,11 @@ impl LinkError {
 
     fn way(&self) -> Way {
         match self {
-            Self::Unknown | Self::Connect(_) | Self::ConnectTimeout(_) | Self::Restarted => Way::NotFound,
+            Self::Unknown
+            | Self::Connect(_)
+            | Self::ConnectTimeout(_)
+            | Self::Restarted
+            | Self::Renumbered => Way::NotFound,
             Self::OtherKey(_) => Way::OtherKey,
             Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => Way::Refused,
             Self::TurnedAway { .. } => Way::TurnedAway,
@@ -121,6 +127,7 @@ struct Failure {
     /// When it began to be lost, or to refuse.
     since: Instant,
     last: LinkError,
+    last_at: Instant,
     /// In which ways it was said to fail.
     said: BTreeSet<Way>,
 }
@@ -164,7 +171,7 @@ impl Failures {
                 }
             }
         }
-        failures.insert(target, Failure { since, last: error.clone(), said });
+        failures.insert(target, Failure { since, last: error.clone(), last_at: Instant::now(), said });
     }
 
     /// Notes a failure that has a known cause, so that it is not logged.
@@ -174,6 +181,7 @@ impl Failures {
         let failure = failures.entry(target).or_insert_with(|| Failure {
             since: Instant::now(),
             last: error.clone(),
+            last_at: Instant::now(),
             said,
         });
         failure.last = error.clone();
@@ -208,6 +216,15 @@ impl Failures {
     pub(crate) fn lost_for(&self, target: NodeId) -> Option<Duration> {
         let failures = self.lock();
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())
+    }
+
+    /// The verdict of a recent hello that either node must not take part. Each dial costs both a handshake.
+    pub(crate) fn standing_refusal(&self, target: NodeId) -> Option<LinkError> {
+        const STANDS_FOR: Duration = Duration::from_secs(2);
+        let stands = |failure: &&Failure| {
+            matches!(failure.last, LinkError::Unfit { .. }) && failure.last_at.elapsed() < STANDS_FOR
+        };
+        self.lock().get(&target).filter(stands).map(|failure| failure.last.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Failure>> {

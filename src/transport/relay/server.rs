@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
 use aspen_model::clock::now_ms;
+use aspen_raft::application::returns_to_vote;
 use aspen_store::state::StateReader;
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
@@ -155,7 +156,11 @@ impl RelayAccess {
         // It needs the relay to apply for an ID, or to learn why it gets none.
         let may_apply = || {
             endpoint.book.is_listed(&key)
-                || reader.machine(&key).ok().flatten().is_some_and(|it| it.returns_to_vote.is_some())
+                || reader
+                    .machine(&key)
+                    .ok()
+                    .flatten()
+                    .is_some_and(|it| returns_to_vote(&it, now_ms()).is_some())
         };
         // Members are in the book, and those who were one must not come in by what is left of them here.
         let is_on_its_way = || {

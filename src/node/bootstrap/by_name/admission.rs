@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aspen_model::{ClusterError, KvError, Member, PublicKey, Role};
+use aspen_model::{ClusterError, ClusterVersion, KvError, Member, PublicKey, Role};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
@@ -46,7 +46,14 @@ impl Admission {
         let has_name = |member: &&Member| {
             member.public_key.is_some_and(|other| other != key && replaces.contains(&other))
         };
-        for old in self.cluster.status().members.iter().filter(has_name) {
+        let members = self.cluster.status().members;
+        let is_older =
+            |it: &Member| it.supports_version.is_some_and(|supports| supports < ClusterVersion::FOURTH);
+        for old in members.iter().filter(has_name) {
+            // Such a leader would give the new node a vote beside the old one.
+            if members.iter().any(|it| it.role == Role::Leader && is_older(it)) {
+                return Err("the leader runs an older release, so only it can replace a member".to_owned());
+            }
             self.ensure_silent(old, name)?;
         }
         let secret = JoinSecret::random();

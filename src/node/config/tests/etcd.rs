@@ -73,7 +73,7 @@ fn etcds_variables_are_named_without_their_values_and_change_nothing() {
     let given =
         Given::env("ETCD_DATA_DIR", "/hidden").and_env("ETCD_NAME", "hidden").and_env("ETCDCTL_API", "3");
     let loaded = given.load().unwrap();
-    assert!(loaded.warning().unwrap().ends_with(": ETCD_DATA_DIR (use --data-dir), ETCD_NAME"));
+    assert!(loaded.warning().unwrap().ends_with(": ETCD_DATA_DIR (use --data-dir), ETCD_NAME (use --name)"));
     assert_eq!(loaded.config, Given::default().config());
 }
 

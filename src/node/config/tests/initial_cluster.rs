@@ -19,7 +19,6 @@ fn names_get_the_nodes_port_and_one_order() {
 fn a_list_that_could_form_no_cluster_is_refused() {
     let (_dir, path) = private_file(SECRET);
     for (names, part) in [
-        ("a", "one node"),
         ("a,b,A:4601", "a:4601 twice"),
         ("a,b c", "'b c' is not"),
         ("a,10.0.0.1:0", "is not"),

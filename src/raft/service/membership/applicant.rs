@@ -6,6 +6,7 @@ use std::time::Duration;
 use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
 use aspen_store::metadata::Metadata;
 
+use super::verdict::DIVERGED_ACTION;
 use crate::application::{Application, Cause, Decision, Held};
 use crate::consensus::observe;
 use crate::service::replica::Replica;
@@ -66,6 +67,10 @@ pub fn obstacle(decision: &Decision) -> Option<Finding> {
         Decision::NotDeclared(None) => {
             ("a cluster exists, but most of its voters do not declare this machine".to_owned(), declare)
         }
+        Decision::Diverged => (
+            "this machine holds committed writes that its cluster lacks, so it does not heal".to_owned(),
+            DIVERGED_ACTION,
+        ),
         Decision::Wait { reason, action } => (reason.clone(), action.as_str()),
     };
     Some(Finding::new(Severity::Critical, WAITS_TO_JOIN, message, action))

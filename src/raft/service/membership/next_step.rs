@@ -17,7 +17,18 @@ use super::verdict::{self, HEALINGS_FREE_COUNT};
 use super::view::{Contact, Seen, View};
 
 /// Host names that many machines have after their installation.
-const DEFAULT_HOST_NAMES: [&str; 4] = ["", "localhost", "localhost.localdomain", "nixos"];
+const DEFAULT_HOST_NAMES: [&str; 10] = [
+    "",
+    "localhost",
+    "localhost.localdomain",
+    "nixos",
+    "debian",
+    "ubuntu",
+    "fedora",
+    "archlinux",
+    "alpine",
+    "raspberrypi",
+];
 
 /// The step that is due, and what else the reconciler waits for.
 pub(super) fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
@@ -87,6 +98,22 @@ impl<'a> Plan<'a> {
     /// Replaces a member whose machine has joined again with a new key.
     fn superseded(&mut self) -> Option<Step> {
         let view = self.view;
+        for new in self.candidates().into_iter().filter(|new| new.machine.entry.is_some()) {
+            if let Some(old) =
+                view.voting().find(|old| old.answers() && old.machine.entry == new.machine.entry)
+            {
+                self.successors.insert(new.id);
+                let message = format!(
+                    "{} stays a learner, because {} has the same host and still answers",
+                    new.label(),
+                    old.label()
+                );
+                self.waits(
+                    message,
+                    format!("stop the old one, or stop the new one and run `aspen member remove {}`", new.id),
+                );
+            }
+        }
         let mut step = None;
         for old in
             view.members.values().filter(|old| !old.answers() && !view.departures.contains_key(&old.id))

@@ -8,11 +8,12 @@
 //! - A view has all entries that earlier leaders committed, and a committed membership.
 //! - A member is removed only on declarations that were reported in the same round.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, Declaration, Finding, NodeId, Severity, limits};
+use aspen_store::types::LogId;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
@@ -32,7 +33,7 @@ mod applicants;
 /// Pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pause between two polls of the members while all of them are steady, and nothing is to be done.
+/// Pause between two polls of the members while no step is due, and each answers as before.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Pause after a step has failed, in which requested changes get their turn.
@@ -68,8 +69,8 @@ struct Tenure {
     term: u64,
     contacts: Contacts,
     applicants: Applicants,
-    /// The voters, and until when they need no poll.
-    idle: Option<(BTreeSet<NodeId>, Instant)>,
+    /// The membership and the contacts for which no step was due, and until when they need no poll.
+    idle: Option<(Option<LogId>, BTreeMap<NodeId, Contact>, Instant)>,
     /// The step that is due, and since when.
     due: Option<(Step, Instant)>,
     /// Why that step has failed.
@@ -140,9 +141,9 @@ impl Reconciler {
             (self.tenure.due, self.tenure.failure) = (step.map(|step| (step, Instant::now())), None);
         }
         self.publish(&view, findings);
-        let is_idle =
-            self.tenure.due.is_none() && view.members.values().all(|it| it.contact == Contact::Steady);
-        self.tenure.idle = is_idle.then(|| (view.voters.clone(), Instant::now() + IDLE_POLL_INTERVAL));
+        let until = Instant::now() + IDLE_POLL_INTERVAL;
+        self.tenure.idle =
+            self.tenure.due.is_none().then(|| (*metrics.membership_config.log_id(), contacts, until));
         // A requested change passes through the same states, and completes itself within a moment.
         let is_overdue =
             |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= ROUND_INTERVAL;
@@ -167,10 +168,8 @@ impl Reconciler {
 
     fn is_idle(&mut self) -> bool {
         let (metrics, contacts) = self.observe();
-        let Some((voters, until)) = &self.tenure.idle else { return false };
-        Instant::now() < *until
-            && metrics.membership_config.get_joint_config() == std::slice::from_ref(voters)
-            && contacts.values().all(|contact| *contact == Contact::Steady)
+        let Some((membership, seen, until)) = &self.tenure.idle else { return false };
+        Instant::now() < *until && metrics.membership_config.log_id() == membership && contacts == *seen
     }
 
     fn publish(&self, view: &View, mut findings: Vec<Finding>) {
@@ -215,7 +214,10 @@ impl Reconciler {
         let text = step.describe(view);
         match step {
             Step::Promote(new) => new.iter().for_each(|id| {
-                tracing::info!("{} has caught up and was promoted to voter", view.members[id].label())
+                tracing::info!(
+                    member = view.members[id].machine.name,
+                    "node {id} has caught up and was promoted to voter"
+                );
             }),
             _ if step.is_completion() => {
                 tracing::info!("completed an interrupted membership change with this step: {text}")

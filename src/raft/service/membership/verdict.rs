@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A machine is admitted only once no member has its key or the ID of its data.
-//! - A machine with committed entries that the cluster lacks is never admitted, so it keeps them where they are.
+//! - A machine whose committed entries the leader's log contradicts is never admitted, so it keeps them where they are.
 //! - A member is not replaced while another process answers under its ID.
 //! - A key that an operator has removed returns only with a ticket and an empty data directory.
 
@@ -13,7 +13,7 @@ use aspen_store::testing::planted::{self, Bug};
 
 use super::step::{HEALINGS_KEPT_COUNT, Step, Why};
 use super::view::{Contact, Seen, View};
-use crate::application::{Application, ApplyCall, Cause, Decision};
+use crate::application::{Application, ApplyCall, Cause, Decision, RETURNS_WITHIN_MS, returns_to_vote};
 
 /// Time within which healings count as repeated.
 const HEALINGS_WINDOW_MS: u64 = 60 * 60 * 1_000;
@@ -26,6 +26,8 @@ const _: () = assert!(
     "the manual says that the pause doubles four times"
 );
 
+pub(super) const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
+
 /// What the leader's state and log say about an applicant.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dossier {
@@ -35,6 +37,8 @@ pub(super) struct Dossier {
     /// Its admission, if it has redeemed a ticket that is not revoked, and is no member yet.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
+    /// Whether a leader has issued the ticket for its own secret already.
+    pub has_own_ticket: bool,
     /// Whether the leader's log contradicts its last committed entry.
     pub has_diverged: bool,
 }
@@ -50,6 +54,7 @@ pub(super) enum Verdict {
     Take(Step),
     /// Tell it and the operator why it waits.
     Wait(Finding),
+    Diverged(Finding),
     Answer(Decision),
 }
 
@@ -85,8 +90,12 @@ pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdi
         let message = format!(
             "the machine of {who} holds committed writes that the cluster lacks, so it does not heal"
         );
-        let action = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
-        return Verdict::Wait(Finding::new(Severity::Critical, "member_diverged", message, action));
+        return Verdict::Diverged(Finding::new(
+            Severity::Critical,
+            "member_diverged",
+            message,
+            DIVERGED_ACTION,
+        ));
     }
     let is_intact = matches!(cause, Cause::Empty | Cause::NoLeader) && refused_boot.is_none();
     let has_joined = |member: &Seen| {
@@ -148,7 +157,9 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
     let Application { joiner, cause, .. } = *application;
     let by_key = |wants_vote| Verdict::Admit { wants_vote, by_ticket: false };
     let by_ticket = Verdict::Admit { wants_vote: joiner.wants_vote, by_ticket: true };
-    if let Some((_, pending)) = dossier.pending {
+    if let Some((_, pending)) =
+        dossier.pending.filter(|(_, it)| view.now_ms.saturating_sub(it.since_ms) < RETURNS_WITHIN_MS)
+    {
         let is_repeated = (pending.ticket, pending.incarnation) == (*ticket, joiner.incarnation);
         return if is_repeated { by_ticket } else { by_key(pending.wants_vote) };
     }
@@ -156,10 +167,15 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         let released = dossier.machine.as_ref().filter(|machine| machine.has_released(former));
         #[cfg(madsim)]
         let released = released.or(dossier.machine.as_ref().filter(|_| planted::has(Bug::RemovedKeyReturns)));
-        if let Some(votes) = released.and_then(|machine| machine.returns_to_vote) {
+        if let Some(votes) = released.and_then(|machine| returns_to_vote(machine, view.now_ms)) {
             return by_key(votes);
         }
-        if released.is_none() && !view.declarations().any(|it| it.lost.contains(&former)) {
+        if dossier.has_own_ticket {
+            return by_key(joiner.wants_vote);
+        }
+        // With any data, it would bring that of the cluster from before the recovery.
+        let is_lost = cause == Cause::Empty && view.declarations().any(|it| it.lost.contains(&former));
+        if released.is_none() && !is_lost {
             let is_readmitted = dossier.has_open_ticket && cause == Cause::Empty;
             return if is_readmitted { by_ticket } else { Verdict::Answer(Decision::Barred(former)) };
         }

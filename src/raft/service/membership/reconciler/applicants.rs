@@ -19,7 +19,7 @@ use crate::service::{Services, stopping, unreadable};
 /// Time for which a waiting machine is reported after it has last applied. It applies several times within it.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// Lifetime of the ticket that is issued for a machine's own secret. It is redeemed at once.
+/// Lifetime of the ticket that is issued for a machine's own secret. It outlasts a change of the leader.
 const TICKET_TTL_MS: u64 = 60_000;
 
 /// What a leader remembers about applicants.
@@ -37,7 +37,7 @@ impl Applicants {
         services: &Services,
         view: &View,
         pending: Vec<Pending>,
-    ) -> Result<Option<Step>, KvError> {
+    ) -> Result<Option<Step>, ClusterError> {
         self.note_unused(services, view)?;
         self.waiting.retain(|_, (_, at)| at.elapsed() < REPORTED_FOR);
         let mut release = None;
@@ -46,6 +46,15 @@ impl Applicants {
             self.waiting.remove(&key);
             let decision = match verdict(view, &call, &dossier) {
                 Verdict::Take(step) => {
+                    if view.version < ClusterVersion::FOURTH && !dossier.has_own_ticket {
+                        // The next leader would not know the record in memory, and would take the key for barred.
+                        let issued = services
+                            .reconfiguration
+                            .admissions
+                            .issue_ticket(call.own_secret, TICKET_TTL_MS, 1)
+                            .await;
+                        issued.into_result(limits::REQUEST_TIMEOUT_MS)?;
+                    }
                     release.get_or_insert(step);
                     services.reconfiguration.applications.push((call, reply));
                     continue;
@@ -59,6 +68,10 @@ impl Applicants {
                 Verdict::Wait(finding) => {
                     self.waiting.insert(key, (finding.clone(), Instant::now()));
                     Ok(Decision::Wait { reason: finding.message, action: finding.action })
+                }
+                Verdict::Diverged(finding) => {
+                    self.waiting.insert(key, (finding, Instant::now()));
+                    Ok(Decision::Diverged)
                 }
                 Verdict::Answer(decision) => Ok(decision),
             };
@@ -139,6 +152,7 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
         pending: pending
             .find(|(_, it)| it.ticket.is_some_and(|hash| reader.knows_ticket(&hash).unwrap_or(false))),
         has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
+        has_own_ticket: open.contains(&call.own_secret),
         has_diverged: has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?,
     })
 }
