@@ -72,7 +72,7 @@ fn assert_data_kept(node: &Node) {
 #[test]
 fn damaged_state_is_reported_and_made_anew_and_the_node_serves_the_same() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = written(dir.path());
+    let mut node = written(dir.path()).with_flags(["--healing", "off"]);
     assert!(node.terminate().success(), "{}", node.log());
     assert_says(
         &aspen_node(&["verify"], &node.dir),
@@ -313,18 +313,31 @@ fn running_node_is_left_alone() {
 }
 
 #[test]
-fn damage_under_a_running_node_ends_it_with_file_and_offset() {
-    for file in ["state.redb", LOG] {
+fn a_single_node_repairs_its_state_three_times_and_ends_when_its_log_is_damaged() {
+    for (file, repairs) in [("state.redb", 3), (LOG, 0)] {
         let dir = tempfile::tempdir().unwrap();
         let mut node = written(dir.path());
-        wait_until("the scrub has passed once", || node.figure("aspen_scrub_passes_total") > 0.0);
-        damage(&node.dir.join(file));
+        for repaired in 0..=repairs {
+            wait_until("it has started", || node.log().matches("the node is up").count() > repaired);
+            node.wait_until_ready();
+            assert_data_kept(&node);
+            if repaired == 1 {
+                assert_eq!(node.figure("aspen_automatic_steps_total{step=\"repair\"}"), 1.0);
+                wait_until("the repair is audited", || node.get("/audit").body.contains("repair"));
+            }
+            wait_until("the scrub has passed once", || node.figure("aspen_scrub_passes_total") > 0.0);
+            damage(&node.dir.join(file));
+        }
         let status = node.wait_for_end();
         let log = node.last_log();
         assert_eq!(status.code(), Some(1), "{log}");
         let last = log.trim_end().lines().last().unwrap();
-        assert!(last.contains("the node exits") && last.contains(&format!("{file}, offset ")), "{log}");
-        assert!(last.contains("aspen-node repair --data-dir "), "{log}");
+        assert!(last.contains("the node exits") && last.contains(file), "{log}");
+        assert!(
+            log.contains(&format!("{file}, offset ")) && last.contains("aspen-node repair --data-dir "),
+            "{log}"
+        );
+        assert_eq!(node.dir.join("state.redb.damaged-3").exists(), repairs == 3);
     }
 }
 

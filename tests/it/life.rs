@@ -2,6 +2,7 @@
 
 mod elections;
 mod founder;
+mod healing;
 mod join;
 mod priority;
 mod readiness;

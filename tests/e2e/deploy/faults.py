@@ -19,41 +19,37 @@ def restart_empty(nodes: list[Container], *more: str) -> None:
 def one_volume(a: Container, b: Container, c: Container, cluster_id: str) -> None:
     nodes = [a, b, c]
     with phase("an empty node that is cut off waits, and replaces its member once it is connected"):
-        shutil.copy(c.volume / "node/iroh-secret-key", "removed-key")
         c.set_connected(False)
         restart_empty([c])
         c.await_log(f"{a.name}:4601 is not reachable")
         c.assert_has_no_cluster()
         c.set_connected(True)
         assert await_voters(nodes, {1, 2, 4}) == cluster_id
-    with phase("the key of a member or of a removed member is not admitted"):
+    with phase("an empty node that has kept its key replaces its member too"):
         shutil.copy(c.volume / "node/iroh-secret-key", "member-key")
-        for key, owner in (("member-key", "node 4"), ("removed-key", "a removed member")):
-            restart_empty([c], f"--secret-key-file={key}")
-            c.await_log(f"belongs to {owner}")
-            c.assert_has_no_cluster()
-        await_voters([a, b], {1, 2, 4})
+        restart_empty([c], "--secret-key-file=member-key")
+        assert await_voters(nodes, {1, 2, 5}) == cluster_id
     with phase("an empty node waits for a quorum while another member is down"):
         b.program.crash()
         restart_empty([c])
         c.await_log("the cluster has no quorum")
         c.assert_has_no_cluster()
         b.start()
-        assert await_voters(nodes, {1, 2, 5}) == cluster_id
+        assert await_voters(nodes, {1, 2, 6}) == cluster_id
     with phase("a member that still responds is not replaced when its name leads to an empty node"):
         twin = Container(c.switch, "twin", c.arguments, {}, c.secrets)
         twin.hosts.write_text(f"{a.address} {a.name}\n{b.address} {b.name}\n{twin.address} {c.name}\n")
         twin.start()
-        twin.await_log("node 5, which has responded")
+        twin.await_log("node 6, which has responded")
         twin.stop()
-        await_voters(nodes, {1, 2, 5})
+        await_voters(nodes, {1, 2, 6})
     with phase("a node that cannot reach its own name learns it from the members, at a new address"):
         a.lose_volume()
         a.move()
         publish_names(nodes)
         a.hosts.write_text(f"{b.address} {b.name}\n{c.address} {c.name}\n")
         a.start()
-        assert await_voters(nodes, {2, 5, 6}) == cluster_id
+        assert await_voters(nodes, {2, 6, 7}) == cluster_id
         assert a.aspen("get greeting") == "hello"
         publish_names(nodes)
 
@@ -73,7 +69,7 @@ def several_volumes(a: Container, b: Container, c: Container, cluster_id: str) -
         c.stop()
         c.host.run(f"aspen-node recover --yes --data-dir {c.volume}/node")
         c.start()
-        recovered = await_voters(nodes, {5, 7, 8})
+        recovered = await_voters(nodes, {6, 8, 9})
         assert recovered != cluster_id and b.aspen("get greeting") == "hello"
     with phase("three empty nodes start no cluster with --bootstrap manual"):
         restart_empty(nodes, "--bootstrap=manual")

@@ -81,7 +81,7 @@ fn second_process_on_a_directory_is_refused_and_the_first_serves_on() {
 #[test]
 fn truncated_databases_are_refused_and_left_alone() {
     let dir = temporary_directory();
-    let mut node = stopped_with_data(1, dir.path());
+    let mut node = stopped_with_data(1, dir.path()).with_flags(["--healing", "off"]);
     for name in ["metadata.redb", "raft-log/1.segment", "state.redb"] {
         let path = node.dir.join(name);
         let whole = fs::read(&path).expect("the database is there");
@@ -100,7 +100,7 @@ fn truncated_databases_are_refused_and_left_alone() {
 #[test]
 fn databases_that_hold_something_else_are_refused_and_left_alone() {
     let dir = temporary_directory();
-    let mut node = stopped_with_data(1, dir.path());
+    let mut node = stopped_with_data(1, dir.path()).with_flags(["--healing", "off"]);
     for name in ["metadata.redb", "raft-log/1.segment", "state.redb"] {
         let path = node.dir.join(name);
         let whole = fs::read(&path).expect("the database is there");

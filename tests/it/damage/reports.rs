@@ -96,7 +96,7 @@ fn reports_on_intact_and_corrupt_directories_match_their_snapshots() {
 #[test]
 fn the_repair_command_in_a_startup_error_works_in_another_directory() {
     let base = tempfile::tempdir().unwrap();
-    let mut node = Node::new(1, base.path(), &[]);
+    let mut node = Node::new(1, base.path(), &["--healing", "off"]);
     node.dir = base.path().join("it's $HOME");
     node.start_serving();
     node.put("key", "value");

@@ -167,7 +167,8 @@ fn a_member_that_lost_its_directory_founds_no_second_cluster_of_the_same_id() {
     let peers = [nodes[1].endpoint(), nodes[2].endpoint()];
     let flags =
         ["--secret-key-file", &key, "--bootstrap", "manual", "--peer", &peers[0], "--peer", &peers[1]];
-    let mut lost = Node::new(1, dir.path(), &flags).at_iroh_addr(nodes[0].iroh_addr());
+    let mut lost =
+        Node::new(1, dir.path(), &flags).with_flags(["--healing", "off"]).at_iroh_addr(nodes[0].iroh_addr());
     lost.start();
     wait_until("it hears of its cluster", || cluster_id(&lost).as_ref() == Some(&own));
     let refused = lost.post("/init", &json!({}));

@@ -333,7 +333,8 @@ async fn a_member_that_lost_its_disk_is_refused_under_its_old_id_and_joins_under
 
     // The same key and id, and nothing else left of it.
     let dir = temporary_directory();
-    let mut wiped = Node::new(id, dir.path(), &["--peer", &leader_endpoint]).at_iroh_addr(at);
+    let mut wiped =
+        Node::new(id, dir.path(), &["--peer", &leader_endpoint, "--healing", "off"]).at_iroh_addr(at);
     std::fs::create_dir(&wiped.dir).expect("a directory can be made");
     let place = wiped.dir.join("iroh-secret-key");
     std::fs::write(&place, key).expect("the key can be written");

@@ -14,7 +14,7 @@ use crate::support::node::Node;
 use crate::support::wait_until;
 use crate::support::writers::{Load, check};
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory can be made");
     for entry in fs::read_dir(from).expect("the directory is there") {
         let from = entry.expect("the directory can be listed").path();
@@ -28,7 +28,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Puts an earlier copy in the place of a stopped node's directory.
-fn put_back(node: &Node, earlier: &Path) {
+pub(super) fn put_back(node: &Node, earlier: &Path) {
     fs::remove_dir_all(&node.dir).expect("the directory can be removed");
     copy(earlier, &node.dir);
 }
@@ -39,13 +39,13 @@ fn assert_refused(node: &Node, by: &Node) {
     wait_for_log(by, &[&verdict]);
     wait_for_log(node, &[&verdict, "aspen ticket new", "--join"]);
     wait_until("its status says so", || {
-        cluster(node)["detail"].as_str().is_some_and(|detail| detail.contains(&verdict))
+        cluster(node)["detail"].as_str().is_some_and(|detail| detail.contains("was rolled back"))
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
-    let mut three = Cluster::start(3, &[]).await;
+    let mut three = Cluster::start(3, &["--healing", "off"]).await;
     let leader = three.leader().await;
     let (member, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let earlier = temporary_directory();
@@ -141,6 +141,13 @@ async fn a_member_ends_when_the_others_went_on_without_its_committed_writes() {
     leader.spawn();
     assert_eq!(leader.wait_for_end().code(), Some(1));
     assert!(leader.last_log().contains("has committed writes that the leader"), "{}", leader.last_log());
+
+    println!("phase: it does not heal when it loses its log too");
+    fs::remove_dir_all(leader.dir.join("raft-log")).unwrap();
+    leader.spawn();
+    wait_for_log(leader, &["holds committed writes that its cluster lacks"]);
+    wait_until("the doctor says so", || away.get("/doctor").body.contains("member_diverged"));
+    assert!(leader.dir.join("diverged").exists() && !leader.dir.join("set-aside").exists());
 }
 
 /// Copies a member's directory while its process stands still, and has it acknowledge a write afterwards.
@@ -160,7 +167,7 @@ fn write_after_a_copy(member: &Node, leader: &Node, earlier: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_taken_while_a_member_ran_is_recognized_by_the_leader_that_it_answered() {
-    let mut three = Cluster::start(3, &[]).await;
+    let mut three = Cluster::start(3, &["--healing", "off"]).await;
     let leader = three.leader().await;
     let member = (leader + 1) % 3;
     let earlier = temporary_directory();
@@ -173,7 +180,7 @@ async fn copy_taken_while_a_member_ran_is_recognized_by_the_leader_that_it_answe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_taken_while_a_member_ran_is_recognized_after_the_leader_was_lost_as_well() {
-    let mut three = Cluster::start(3, &[]).await;
+    let mut three = Cluster::start(3, &["--healing", "off"]).await;
     let leader = three.leader().await;
     let (member, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let earlier = temporary_directory();

@@ -179,7 +179,10 @@ fn a_node_that_is_to_found_a_cluster_with_others_makes_none_by_init() {
 #[test]
 fn a_first_node_that_lost_its_disk_founds_no_second_cluster_and_is_told_how_to_rejoin() {
     let dir = temporary_directory();
-    let mut nodes = three_nodes(dir.path());
+    let mut nodes = three_nodes(dir.path())
+        .into_iter()
+        .map(|node| node.with_flags(["--healing", "off"]))
+        .collect::<Vec<_>>();
     for node in &mut nodes {
         node.start();
     }
@@ -196,6 +199,7 @@ fn a_first_node_that_lost_its_disk_founds_no_second_cluster_and_is_told_how_to_r
         })
     });
     nodes[1].put("without-the-first", "written");
+    wait_for_log(&nodes[0], &["`healing` is off", "member remove 1"]);
     assert_eq!(cluster(&nodes[0])["state"], "waiting_for_init");
     assert_eq!((cluster_id(&nodes[1]), cluster_id(&nodes[2])), (id.clone(), id));
 }
@@ -246,10 +250,15 @@ fn a_founder_that_was_removed_stays_out_of_members_that_are_restarted_and_still_
     for node in &mut nodes[..2] {
         assert!(node.terminate().success());
         node.start();
-        wait_for_log(node, &["node 3", "was removed from the cluster: remove it from `peers`"]);
     }
     nodes[2].start();
     wait_for_log(&nodes[2], &["was removed from its cluster"]);
+    wipe(&mut nodes[2]);
+    nodes[2].start();
+    wait_for_log(&nodes[2], &["removed from the cluster by an operator"]);
+    wait_until("the doctor reports its entry", || {
+        nodes[0].get("/doctor").body.contains("declared_not_member")
+    });
     nodes[0].put("after", "the removal");
 }
 
@@ -276,7 +285,7 @@ fn members_start_with_a_list_that_has_a_rejoined_key_under_either_id() {
     println!("phase: node 2 restarts with the old list");
     nodes[1].terminate();
     nodes[1].start_serving();
-    wait_for_log(&nodes[1], &["ignoring node 4 in `peers`", "belongs to node 5"]);
+    assert!(!nodes[1].last_log().contains("ignoring node"), "{}", nodes[1].last_log());
 
     println!("phase: node 3 restarts with the new list");
     let list = [&tickets[..3], &[rejoined.endpoint()]].concat().join(",");
@@ -310,18 +319,19 @@ fn no_list_stops_a_member_or_gives_a_vote_to_another_key() {
 
     for (what, entries, reason) in [
         ("an empty list", [].as_slice(), None),
-        ("another key under its own ID", &[(1, 4)], Some("the entry names node 1, which is this")),
-        ("its own key under another ID", &[(2, 1)], Some("the entry has this node's own key")),
-        ("swapped keys", &[(3, 2), (2, 3)], Some("node 2 is known with the key")),
-        ("a member under a new ID", &[(9, 2)], Some("belongs to node 2, not 9")),
+        ("another key under its own ID", &[(1, 4)], None),
+        ("its own key under another ID", &[(2, 1)], None),
+        ("swapped keys", &[(3, 2), (2, 3)], None),
+        ("a member under a new ID", &[(9, 2)], None),
         ("one ID twice", &[(8, 5), (8, 4)], Some("node 8 is known with the key")),
-        ("a new key under an old ID", &[(1, 1), (2, 2), (3, 4)], Some("node 3 is known with the key")),
+        ("a new key under an old ID", &[(1, 1), (2, 2), (3, 4)], None),
     ] {
         println!("phase: node 1 is reloaded and restarted with {what}");
         let reports =
             |node: &Node| reason.iter().for_each(|reason| wait_for_log(node, &["in `peers`", reason]));
         declare(entries);
         nodes[0].signal("HUP");
+        wait_for_log(&nodes[0], &["reloaded the configuration"]);
         reports(&nodes[0]);
         assert!(nodes[0].terminate().success());
         nodes[0].start_serving();
@@ -335,13 +345,10 @@ fn no_list_stops_a_member_or_gives_a_vote_to_another_key() {
     let warns = String::from_utf8_lossy(&checked.stderr).contains("ignoring node 3 in `peers`");
     assert!(checked.status.success() && warns, "{checked:?}");
 
-    println!("phase: the new key is refused as node 3");
+    println!("phase: one list alone does not admit the new key");
     nodes[0].start_serving();
     reinstalled.start();
-    wait_for_log(
-        &nodes[0],
-        &["rejected a connection", &reinstalled.peer().info.public_key.to_string()[..10]],
-    );
+    wait_for_log(&reinstalled, &["most of its voters do not declare this machine"]);
     assert_eq!(cluster_id(&reinstalled), None);
     assert_one_cluster(&mut nodes);
 }

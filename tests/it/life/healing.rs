@@ -1,0 +1,211 @@
+//! Machines lose their data and lists change, and no request changes the membership.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use aspen_model::PublicKey;
+use aspen_node::identity;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::rollback::{copy, put_back};
+use super::{cluster, temporary_directory, voters, wait_for_log};
+use crate::support::node::Node;
+use crate::support::{PATIENCE, wait_until, wait_within};
+
+/// Machines named `m0`, `m1` and so on, each with its own configuration file.
+struct Fleet {
+    nodes: Vec<Node>,
+    keys: Vec<PublicKey>,
+    written: Vec<String>,
+    dir: TempDir,
+}
+
+impl Fleet {
+    fn new(count: u64) -> Self {
+        let dir = temporary_directory();
+        let node = |n| {
+            let config = dir.path().join(format!("{n}.toml"));
+            fs::write(&config, "").unwrap();
+            let flags = ["--config", config.to_str().unwrap(), "--name", &format!("m{n}")];
+            Node::new(n, dir.path(), &flags).without_id()
+        };
+        let key = |n| identity::keygen(&dir.path().join(format!("{n}.key"))).unwrap();
+        Self {
+            nodes: (0..count).map(node).collect(),
+            keys: (0..count).map(key).collect(),
+            written: Vec::new(),
+            dir,
+        }
+    }
+
+    fn secret(&self, name: &str, text: &str) -> String {
+        let path = self.dir.path().join(name);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
+        format!("{name}_file = \"{}\"\n", path.display())
+    }
+
+    /// Reloads a machine with these settings, or starts it.
+    fn deploy(&mut self, n: usize, settings: &str) {
+        let path = self.dir.path().join(format!("{n}.toml"));
+        fs::write(path.with_extension("new"), settings).unwrap();
+        fs::rename(path.with_extension("new"), path).unwrap();
+        if self.nodes[n].is_running() { self.nodes[n].signal("HUP") } else { self.nodes[n].spawn() }
+    }
+
+    fn deploy_keys(&mut self, machines: &[usize], list: &[usize]) {
+        let entry = |n: &usize| {
+            format!(
+                "{{node_id={},public_key='{}',addresses=['{}']}}",
+                n + 1,
+                self.keys[*n],
+                self.nodes[*n].iroh_addr()
+            )
+        };
+        let peers = list.iter().map(entry).collect::<Vec<_>>().join(",");
+        for n in machines {
+            let key = self.dir.path().join(format!("{n}.key")).display().to_string();
+            self.deploy(
+                *n,
+                &format!("node_id={}\nbootstrap='static'\nsecret_key_file='{key}'\npeers=[{peers}]", n + 1),
+            );
+        }
+    }
+
+    fn deploy_hosts(&mut self, machines: &[usize], list: &[usize], more: &str) {
+        let hosts: Vec<String> = list.iter().map(|n| self.nodes[*n].iroh_addr().to_string()).collect();
+        machines.iter().for_each(|n| self.deploy(*n, &format!("initial_cluster={hosts:?}\n{more}")));
+    }
+
+    fn wipe(&mut self, n: usize) {
+        self.nodes[n].kill();
+        fs::remove_dir_all(&self.nodes[n].dir).unwrap();
+    }
+
+    /// Waits until exactly these machines are members, and vote under these IDs. Each must have all earlier writes.
+    fn settles(&mut self, members: &[(usize, u64)]) {
+        println!("phase: the members become {members:?}");
+        let expected: Vec<Value> = members.iter().map(|(n, id)| json!([format!("m{n}"), id, true])).collect();
+        self.nodes[0].await_ports();
+        wait_within(PATIENCE * 2, "the membership settles", || {
+            let seen = |it: &Value| json!([it["name"], it["node_id"], it["role"] != "learner"]);
+            cluster(&self.nodes[0])["members"].as_array().unwrap().iter().map(seen).collect::<Vec<_>>()
+                == expected
+        });
+        self.written.push(format!("key {}", self.written.len()));
+        self.nodes[0].wait_until_writable();
+        self.nodes[0].put(self.written.last().unwrap(), "kept");
+        for (n, _) in members {
+            self.nodes[*n].wait_until_ready();
+            assert!(self.written.iter().all(|key| self.nodes[*n].value(key).as_deref() == Some("kept")));
+        }
+    }
+
+    fn doctor_says(&self, part: &str) {
+        wait_until(&format!("the doctor says '{part}'"), || self.nodes[0].get("/doctor").body.contains(part));
+    }
+}
+
+#[test]
+fn a_declared_key_returns_after_a_wipe_corruption_a_rollback_and_a_change_of_the_key() {
+    let mut fleet = Fleet::new(3);
+    fleet.deploy_keys(&[0, 1, 2], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+    fleet.wipe(2);
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
+
+    println!("phase: without a quorum, a corrupt node moves no file");
+    fleet.nodes[1..].iter_mut().for_each(Node::kill);
+    let (earlier, log) = (temporary_directory(), fleet.nodes[2].dir.join("raft-log/1.segment"));
+    copy(&fleet.nodes[1].dir, earlier.path());
+    let mut corrupt = fs::read(&log).unwrap();
+    let at = corrupt.windows(5).position(|bytes| bytes == b"key 0").unwrap();
+    corrupt[at] ^= 1;
+    fs::write(&log, &corrupt).unwrap();
+    fleet.nodes[2].spawn();
+    wait_for_log(&fleet.nodes[2], &["its data is corrupt", "has no quorum"]);
+    assert!(fs::read(&log).unwrap() == corrupt);
+    fleet.nodes[1].spawn();
+    fleet.settles(&[(0, 1), (1, 2), (2, 5)]);
+    assert!(
+        fs::read(fleet.nodes[2].dir.join("set-aside/before-node-5/raft-log/1.segment")).unwrap() == corrupt
+    );
+
+    fleet.nodes[1].kill();
+    put_back(&fleet.nodes[1], earlier.path());
+    fleet.nodes[1].spawn();
+    fleet.settles(&[(0, 1), (2, 5), (1, 6)]);
+
+    fleet.nodes[2].kill();
+    fs::remove_file(fleet.dir.path().join("2.key")).unwrap();
+    fleet.keys[2] = identity::keygen(&fleet.dir.path().join("2.key")).unwrap();
+    fleet.deploy_keys(&[2], &[0, 1, 2]);
+    wait_for_log(&fleet.nodes[2], &["do not declare this machine"]);
+    fleet.deploy_keys(&[1, 0], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 6), (2, 7)]);
+    let audit = fleet.nodes[0].get("/audit").body;
+    assert!(
+        audit.contains("remove 4 (m2), because its data is corrupt") && audit.contains("member admit"),
+        "{audit}"
+    );
+}
+
+#[test]
+fn reloaded_keys_grow_and_shrink_a_cluster_and_a_dropped_machine_returns() {
+    let mut fleet = Fleet::new(3);
+    fleet.deploy_keys(&[0], &[0]);
+    fleet.settles(&[(0, 1)]);
+    fleet.deploy_keys(&[2, 0], &[0, 1, 2]);
+    fleet.doctor_says("node 3 (m2) stays a learner");
+    fleet.deploy_keys(&[1], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+    fleet.deploy_keys(&[0, 1], &[0, 1]);
+    fleet.doctor_says("runs with the old list");
+    fleet.deploy_keys(&[2], &[0, 1]);
+    fleet.settles(&[(0, 1), (1, 2)]);
+    fleet.deploy_keys(&[2, 1, 0], &[0, 1, 2]);
+    fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
+}
+
+#[test]
+fn hosts_grow_from_one_and_heal_in_spite_of_an_old_ticket() {
+    let mut fleet = Fleet::new(3);
+    let secret = fleet.secret("cluster_secret", &"a".repeat(32));
+    fleet.deploy_hosts(&[0], &[0], &secret);
+    fleet.settles(&[(0, 1)]);
+    fleet.secret("cluster_secret", &"b".repeat(32));
+    fleet.deploy_hosts(&[1], &[0, 1], &secret);
+    wait_for_log(&fleet.nodes[1], &["a different cluster secret"]);
+    fleet.deploy_hosts(&[0], &[0, 1], &secret);
+    fleet.settles(&[(0, 1), (1, 2)]);
+    let ticket = fleet
+        .secret("join_ticket", fleet.nodes[0].post("/tickets", &json!({})).ok()["ticket"].as_str().unwrap());
+    fleet.deploy_hosts(&[0, 1, 2], &[0, 1, 2], &format!("{secret}{ticket}"));
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+    fleet.wipe(2);
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
+    fleet.deploy_hosts(&[2, 1, 0], &[0, 1], &secret);
+    fleet.settles(&[(0, 1), (1, 2)]);
+    fleet.deploy_hosts(&[0, 1, 2], &[0, 1, 2], &secret);
+    fleet.settles(&[(0, 1), (1, 2), (2, 5)]);
+}
+
+#[test]
+fn a_wiped_machine_returns_by_a_valid_ticket_or_by_its_key() {
+    let mut fleet = Fleet::new(3);
+    fleet.nodes[0].start_serving();
+    let made = fleet.nodes[0].post("/tickets", &json!({ "uses": 3 })).ok();
+    let ticket = fleet.secret("join_ticket", made["ticket"].as_str().unwrap());
+    fleet.deploy(1, &format!("{ticket}secret_key_file='{}'", fleet.dir.path().join("1.key").display()));
+    wait_until("it votes", || voters(&fleet.nodes[0]) == [1, 2]);
+    fleet.deploy(2, &ticket);
+    fleet.settles(&[(0, 1), (1, 2), (2, 3)]);
+    for (n, members) in [(2, [(0, 1), (1, 2), (2, 4)]), (1, [(0, 1), (2, 4), (1, 5)])] {
+        fleet.wipe(n);
+        fleet.nodes[n].spawn();
+        fleet.settles(&members);
+    }
+}
