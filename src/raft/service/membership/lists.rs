@@ -102,6 +102,9 @@ impl View {
             machine =
                 Machine { node_id: member.id, entry, is_released: false, returns_to_vote: None, ..machine };
         }
+        if self.admitted_by_list.contains(&member.id) {
+            machine.entry.get_or_insert_with(|| member.key().to_string());
+        }
         // The others map a host to its old key for as long as that is a member's.
         let listed =
             member.declaration.iter().chain(self.declarations()).find_map(|it| it.listing(member.key()));

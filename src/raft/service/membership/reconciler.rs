@@ -132,6 +132,7 @@ impl Reconciler {
             return Ok(());
         }
         let mut view = View::of(admissions, &metrics, &contacts, declarations)?;
+        view.admitted_by_list.clone_from(&self.tenure.applicants.by_list);
         admissions.record_machines(view.update_machines()).await?;
         let (step, mut findings) = next_step(&view);
         let release = self.tenure.applicants.decide(&self.services, &view, pending).await?;

@@ -159,6 +159,7 @@ fn lists_remove_a_declared_member_only_if_all_agree_and_it_is_not_needed() {
     declared(3, 3).listing(&[1, 2, 3], &[9]).takes("");
     let with_ticket = cluster(4, 4).listing(&[1, 2, 3, 4], &[1, 2, 3]);
     with_ticket.listing(&[1, 2, 3, 4], &[1, 2]).takes("remove 3");
+    View { admitted_by_list: [id(4)].into(), ..declared(3, 4) }.listing(&[4], &[1, 2, 3]).takes("remove 4");
     let unreported = declared(5, 5).silent(5).listing(&[1, 2, 3], &[1, 2, 3]);
     unreported.with(4, |it| it.declaration = None).takes("");
 }

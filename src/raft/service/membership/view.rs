@@ -74,6 +74,8 @@ pub(super) struct View {
     pub members: BTreeMap<NodeId, Seen>,
     /// Members that are to leave, each with the node that replaces it.
     pub departures: BTreeMap<NodeId, Option<NodeId>>,
+    /// The nodes that this leader has admitted by the lists, which may have dropped them before they joined.
+    pub admitted_by_list: BTreeSet<NodeId>,
     pub now_ms: u64,
 }
 
@@ -109,6 +111,7 @@ impl View {
             voters: membership.voter_ids().collect(),
             members,
             departures: replica.reader.departures().map_err(unreadable)?,
+            admitted_by_list: BTreeSet::new(),
             now_ms: now_ms(),
         })
     }

@@ -28,6 +28,8 @@ pub(super) struct Applicants {
     waiting: BTreeMap<PublicKey, (Finding, Instant)>,
     /// The listed IDs that were never used. The state knows only the highest ID, and machines join in any order.
     unused: BTreeSet<NodeId>,
+    /// See [`View::admitted_by_list`].
+    pub by_list: BTreeSet<NodeId>,
 }
 
 impl Applicants {
@@ -92,6 +94,7 @@ impl Applicants {
         let used: BTreeSet<NodeId> = view.members.keys().copied().chain(admitted).chain(former).collect();
         let is_unused =
             |id: &NodeId| Some(id) > used.last() || self.unused.contains(id) && !used.contains(id);
+        self.by_list.retain(|id| used.contains(id));
         self.unused = listed.filter(is_unused).collect();
         Ok(())
     }
@@ -120,6 +123,7 @@ impl Applicants {
             None => Admission::redeem(&hash, &joiner),
         };
         let node_id = admissions.admit(redemption).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        self.by_list.extend(view.declared_key(joiner.public_key).map(|_| node_id));
         count_step("admit");
         audit.note(
             "leader",
