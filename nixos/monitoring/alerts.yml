@@ -67,10 +67,10 @@ groups:
             Run `aspen doctor`. It names the machine, and says how to read those writes. Do not erase its data
             directory before that.
       - alert: AspenClusterSplit
-        expr: max by (job) (aspen_cluster_findings{code=~"cluster_replaced|recovered_node_runs|old_member_runs"}) > 0
+        expr: max by (job) (aspen_cluster_findings{code=~"cluster_replaced|recovered_node_runs|old_member_runs|other_cluster"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: In {{ $labels.job }}, a recovered node and members of its former cluster are both running.
+          summary: In {{ $labels.job }}, the machines of one cluster run as two clusters.
           description: >-
             Run `aspen doctor` on both sides, and decide which one to keep. See
             docs/operating/recovery.md#if-the-old-members-return.

@@ -26,6 +26,7 @@ const ALERTED_CODES: &[&str] = &[
     "cluster_replaced",
     "recovered_node_runs",
     "old_member_runs",
+    "other_cluster",
 ];
 
 /// Pause between two searches for a newer backup, each of which may read the whole audit log.

@@ -32,7 +32,7 @@ use super::poll::{self, Reached};
 use crate::declaration::{InitialCluster, MemberSettings};
 
 /// The source and the code of the findings about listed names.
-const OTHER_CLUSTER: &str = "other_cluster";
+const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 
 /// Pause between two polls of a name whose member is not connected.
 const MEMBER_POLL_INTERVAL_MS: u64 = 2_000;
@@ -66,7 +66,7 @@ pub(crate) async fn keep(
             changed = settings.changed() => changed?,
         }
         if let Some(replica) = replica {
-            replica.findings.set(OTHER_CLUSTER, Vec::new());
+            replica.findings.set(LISTS_OTHER_CLUSTER, Vec::new());
         }
     }
 }
@@ -204,11 +204,11 @@ impl NamedMember {
         );
         let action = "keep one of the clusters, and start the other's nodes with empty data directories";
         let mut findings = replica.findings.all();
-        findings.retain(|finding| finding.code == OTHER_CLUSTER && finding.message != message);
+        findings.retain(|finding| finding.code == LISTS_OTHER_CLUSTER && finding.message != message);
         if is_split && !replica.is_replaced() {
-            findings.push(Finding::new(Severity::Critical, OTHER_CLUSTER, message, action));
+            findings.push(Finding::new(Severity::Critical, LISTS_OTHER_CLUSTER, message, action));
         }
-        for Finding { message, action, .. } in replica.findings.set(OTHER_CLUSTER, findings) {
+        for Finding { message, action, .. } in replica.findings.set(LISTS_OTHER_CLUSTER, findings) {
             tracing::error!("two clusters run: {message}; {action}");
         }
     }
