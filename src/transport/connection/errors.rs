@@ -23,7 +23,7 @@ const UNKNOWN_CA: u8 = 48;
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("its address is unknown; add its ticket with POST /peers")]
+    #[error("its address is unknown; add its ticket with `aspen peer add` (POST /peers)")]
     Unknown,
     #[error("no connection: {0}")]
     Connect(String),

@@ -31,7 +31,7 @@ const RELEASE_TIMEOUT_MS: u64 = 20_000;
 const RELEASE_CHECK_INTERVAL_MS: u64 = 10;
 
 /// What members are told, who call this machine under its old ID.
-const WAITS: &str = "it has lost its data, and waits for a new node ID";
+const WAITS: &str = "it has no intact data, and waits for a new node ID";
 
 /// An endpoint with the node's key, at the node's address.
 pub struct WaitingPort {
