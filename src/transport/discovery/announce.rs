@@ -155,7 +155,7 @@ impl Announcer {
         }
         let for_s = shortest.filter(|time| time.as_millis() >= u128::from(LOST_AFTER_MS))?.as_secs();
         Some(format!(
-            "no other member has been reachable for {for_s} s at its last known address: {}. If they have moved, give this node the current ticket from each member's file `endpoint` (`--peer`, or POST /peers); with iroh_mdns = true, nodes in one local network find each other",
+            "no other member has been reachable for {for_s} s at its last known address: {}. If they have moved, give this node the current ticket from each member's file `endpoint` (`--peer`, `aspen peer add` or POST /peers); with iroh_mdns = true, nodes in one local network find each other",
             places.join("; ")
         ))
     }
