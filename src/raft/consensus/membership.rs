@@ -64,8 +64,22 @@ pub async fn add_learner(raft: &RaftHandle, peer: Peer) -> Result<MembershipChan
     let node_id = peer.node_id;
     let changed = within_bound(raft.add_learner(node_id, peer.info, false)).await?;
     // Once it has the entry that added it, it knows of its cluster.
-    await_log_at(raft, node_id, changed.log_index, CATCH_UP_TIMEOUT_MS).await?;
-    Ok(changed)
+    tokio::select! {
+        biased;
+        caught_up = await_log_at(raft, node_id, changed.log_index, CATCH_UP_TIMEOUT_MS) => caught_up.map(|()| changed),
+        gone = gone(raft, node_id) => Err(gone),
+    }
+}
+
+/// Waits until a node has been silent for as long as a request may take. It must not hold up the change that replaces it.
+async fn gone(raft: &RaftHandle, node_id: NodeId) -> ClusterError {
+    let silent_for = Duration::from_millis(limits::REQUEST_TIMEOUT_MS).max(answered_within(raft) * 2);
+    tokio::time::sleep(silent_for).await;
+    while observe::look(raft, |metrics| observe::answers(metrics, node_id, silent_for)) {
+        tokio::time::sleep(answered_within(raft)).await;
+    }
+    let reason = format!("it has not answered the leader within {} ms", silent_for.as_millis());
+    ClusterError::Unreachable { node_id, reason }
 }
 
 /// Changes voters and members.

@@ -113,7 +113,7 @@ impl View {
             Some(_) if self.is_dropped(member) && !machine.name.is_empty() => {}
             Some(declaration) => machine.name.clone_from(&declaration.name),
             None if machine.name.is_empty() => {
-                machine.name = listed.and_then(|it| it.name.clone()).unwrap_or_default()
+                machine.name = listed.and_then(|it| it.name.clone()).unwrap_or_default();
             }
             None => {}
         }

@@ -221,7 +221,7 @@ impl Reconciler {
                 );
             }),
             _ if step.is_completion() => {
-                tracing::info!("completed an interrupted membership change with this step: {text}")
+                tracing::info!("completed an interrupted membership change with this step: {text}");
             }
             _ => tracing::info!("the reconciler has taken this step: {text}"),
         }
