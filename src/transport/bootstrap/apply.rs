@@ -105,7 +105,11 @@ pub(crate) async fn serve(endpoint: &NodeEndpoint, handlers: &Handlers, connecti
             .ok();
     }
     connection.close(VarInt::from_u32(0), b"answered");
-    endpoint.book.is_listed(&key) || endpoint.book.admitted(&key).is_some()
+    endpoint.book.is_listed(&key) || endpoint.book.admitted(&key).is_some() || has_released(handlers, &key)
+}
+
+fn has_released(handlers: &Handlers, key: &PublicKey) -> bool {
+    handlers.reader.machine(key).ok().flatten().is_some_and(|machine| machine.is_released)
 }
 
 async fn answer(

@@ -129,9 +129,7 @@ impl Dialer {
         target: NodeId,
         lane: ConnectionClass,
     ) -> Result<Connection, LinkError> {
-        if let Some(refusal) = self.links.failures.standing_refusal(target) {
-            return Err(refusal);
-        }
+        self.links.begin_dial(target)?;
         // In a task of its own: what a caller with little patience began serves the next one.
         let dialer = self.clone();
         let dialed = tokio::spawn(async move {

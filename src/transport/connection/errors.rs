@@ -218,13 +218,9 @@ impl Failures {
         failures.get(&target).filter(|failure| failure.last.is_lost()).map(|failure| failure.since.elapsed())
     }
 
-    /// The verdict of a recent hello that either node must not take part. Each dial costs both a handshake.
-    pub(crate) fn standing_refusal(&self, target: NodeId) -> Option<LinkError> {
-        const STANDS_FOR: Duration = Duration::from_secs(2);
-        let stands = |failure: &&Failure| {
-            matches!(failure.last, LinkError::Unfit { .. }) && failure.last_at.elapsed() < STANDS_FOR
-        };
-        self.lock().get(&target).filter(stands).map(|failure| failure.last.clone())
+    /// The last failure of a dial, and its time.
+    pub(crate) fn last(&self, target: NodeId) -> Option<(LinkError, Instant)> {
+        self.lock().get(&target).map(|failure| (failure.last.clone(), failure.last_at))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Failure>> {

@@ -3,14 +3,14 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aspen_model::{NodeId, NodeInfo, PublicKey};
 use iroh::endpoint::{Connection, ConnectionError, VarInt, WeakConnectionHandle};
 use iroh::{RelayUrl, TransportAddr};
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::errors::Failures;
+use super::errors::{Failures, LinkError};
 use crate::endpoint::allowlist::STRANGER;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
@@ -21,6 +21,10 @@ pub(super) const DIAL_AGAIN: u32 = 409;
 
 /// What the connections of a removed node are closed with.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";
+
+/// Pause between two dials of a node that keeps refusing this one. More would use up its rate limit for unknown callers, which
+/// this node needs in order to apply for a new ID.
+const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
 
 /// What a connection is for. Each purpose has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,8 +70,8 @@ pub(crate) struct Links {
     /// How often a connection was replaced while it was still open.
     pub(crate) replacements: AtomicU64,
     open: Mutex<HashMap<PublicKey, Vec<WeakConnectionHandle>>>,
-    /// Nodes that do not know this one, by their own word.
-    shut_out_by: Mutex<BTreeSet<NodeId>>,
+    /// Nodes that do not know this one, by their own word, each with when it first said so and when it was last dialed.
+    shut_out_by: Mutex<HashMap<NodeId, (Instant, Instant)>>,
     /// The process that a node last said hello from.
     boots: Mutex<HashMap<PublicKey, u64>>,
     /// What others know of this node by its own word.
@@ -99,7 +103,21 @@ impl Links {
     }
 
     pub(super) fn note_shut_out(&self, peer: NodeId) {
-        lock(&self.shut_out_by).insert(peer);
+        lock(&self.shut_out_by).entry(peer).or_insert_with(|| (Instant::now(), Instant::now()));
+    }
+
+    /// Notes a dial, or returns the last refusal of a node that is not to be dialed again yet.
+    pub(super) fn begin_dial(&self, peer: NodeId) -> Result<(), LinkError> {
+        let mut is_early = false;
+        if let Some((since, dialed_at)) = lock(&self.shut_out_by).get_mut(&peer) {
+            is_early = since.elapsed() >= REFUSAL_STANDS_FOR && dialed_at.elapsed() < REFUSAL_STANDS_FOR;
+            *dialed_at = if is_early { *dialed_at } else { Instant::now() };
+        }
+        match self.failures.last(peer) {
+            Some((error @ LinkError::Unfit { .. }, at)) if at.elapsed() < REFUSAL_STANDS_FOR => Err(error),
+            Some((error, _)) if is_early => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn note_let_in(&self, peer: NodeId) {
@@ -108,7 +126,7 @@ impl Links {
     }
 
     pub(crate) fn shut_out_by(&self) -> BTreeSet<NodeId> {
-        lock(&self.shut_out_by).clone()
+        lock(&self.shut_out_by).keys().copied().collect()
     }
 
     pub(crate) fn failure_of(&self, target: NodeId) -> Option<String> {

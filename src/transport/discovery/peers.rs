@@ -28,6 +28,8 @@ impl KnownPeers {
 
     /// Connects to a node that was given the ticket of a member, whichever member that is.
     async fn meet(&self, peer: &Peer) -> Result<(), LinkError> {
+        // An earlier refusal must not stand in for this attempt.
+        self.dialer.links.note_let_in(peer.node_id);
         let error = match self.dialer.connection(peer.node_id, ConnectionClass::Control).await {
             Ok(connection) => {
                 Gossip::new(self.dialer.clone()).send_members(connection).await;
@@ -38,6 +40,7 @@ impl KnownPeers {
         match error {
             LinkError::Refused(reason) if self.dialer.links.shut_out_by().contains(&peer.node_id) => {
                 if Gossip::new(self.dialer.clone()).have_vouched_for_members(peer).await {
+                    self.dialer.links.note_let_in(peer.node_id);
                     return self.dialer.connection(peer.node_id, ConnectionClass::Control).await.map(drop);
                 }
                 let to_do = "start it with the ticket of a member (`--peer`)";

@@ -18,6 +18,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::staleness::Freshness;
 use aspen_raft::consensus::timings::RaftTimings;
+use aspen_raft::service::membership::applicant::WAITS_TO_JOIN;
 use aspen_raft::service::replica::Replica;
 use futures::future::{BoxFuture, join_all};
 use iroh::endpoint::{Connection, VarInt};
@@ -43,6 +44,9 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Least time from one round of exchanges to the next, which stays below the rate limit for unknown callers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same on a node that its cluster does not admit, which needs that limit for its applications.
+const OUTSIDE_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pause between two checks of the quorum, about one heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -172,7 +176,7 @@ impl SplitWatch {
         let (at_ms, mut state) = (now_ms().saturating_sub(age_ms), self.lock());
         match state.quorum_at_ms.replace(at_ms) {
             Some(before_ms) if before_ms.abs_diff(at_ms) < self.election_ms() => {
-                state.record.extend_quorum(at_ms)
+                state.record.extend_quorum(at_ms);
             }
             _ => state.record.begin_quorum(at_ms),
         }
@@ -221,7 +225,7 @@ impl SplitWatch {
                 members.keys().for_each(|key| self.parts.dialer.links.close_all_of(*key, STOPPED.as_bytes()));
             }
             (true, false) => {
-                tracing::warn!("this node serves again, because another member has kept the cluster")
+                tracing::warn!("this node serves again, because another member has kept the cluster");
             }
             _ => {}
         }
@@ -295,7 +299,9 @@ impl SplitWatch {
     async fn ask_members(&self) {
         let (endpoint, mut sent) = (&self.parts.dialer.endpoint, None);
         loop {
-            let (next, heard) = (Instant::now() + ROUND_INTERVAL, self.lock().record.heard.clone());
+            let is_outside = self.parts.replica.findings.first_of(WAITS_TO_JOIN).is_some();
+            let interval = if is_outside { OUTSIDE_ROUND_INTERVAL } else { ROUND_INTERVAL };
+            let (next, heard) = (Instant::now() + interval, self.lock().record.heard.clone());
             let asks_all =
                 sent.replace(heard.clone()).as_ref() != Some(&heard) || !self.parts.replica.has_leader();
             let due = self.members().into_iter().filter(|(key, _)| asks_all || !self.is_connected(key));

@@ -187,10 +187,15 @@ fn hosts_grow_from_one_and_heal_in_spite_of_an_old_ticket() {
     fleet.wipe(2);
     fleet.nodes[2].spawn();
     fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
-    fleet.deploy_hosts(&[2, 1, 0], &[0, 1], &secret);
-    fleet.settles(&[(0, 1), (1, 2)]);
-    fleet.deploy_hosts(&[0, 1, 2], &[0, 1, 2], &secret);
-    fleet.settles(&[(0, 1), (1, 2), (2, 5)]);
+    fleet.deploy_hosts(&[2, 1, 0], &[0], &secret);
+    fleet.settles(&[(0, 1)]);
+
+    println!("phase: two removed nodes at one address stay below the rate limit, and return");
+    fleet.nodes[1..].iter().for_each(|node| wait_for_log(node, &["and is not declared"]));
+    fleet.deploy_hosts(&[0, 1], &[0, 1, 2], &secret);
+    fleet.doctor_says("node 5 (m1) stays a learner");
+    fleet.deploy_hosts(&[2], &[0, 1, 2], &secret);
+    fleet.settles(&[(0, 1), (1, 5), (2, 6)]);
 }
 
 #[test]
