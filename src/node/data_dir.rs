@@ -140,7 +140,7 @@ pub enum DataDirError {
     },
     /// It is not there any more.
     #[error(
-        "data_dir {} was removed, replaced or unmounted while the node was running, so further writes would be lost. Put the directory back before you restart the node. If it is lost and the cluster has other members, run `aspen member remove ID` and `aspen ticket new` on one of them, then start this node on an empty directory with `--join TICKET`",
+        "data_dir {} was removed, replaced or unmounted while the node was running, so further writes would be lost. Put the directory back before you restart the node. If it is lost and the settings list the members, just start the node, and it joins again. Otherwise run `aspen member remove ID` and `aspen ticket new` on another member, then start this node on an empty directory with `--join TICKET`",
         path.display()
     )]
     Gone {
@@ -277,6 +277,10 @@ fn create(path: &Path, sync_dir: impl Fn(&Path) -> io::Result<()>) -> Result<(),
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => {}
         Ok(_) => return Err(DataDirError::NotADirectory { path: path.to_owned() }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {
+            let reason = "it is a link to a directory that does not exist. Create that directory";
+            return Err(DataDirError::of(path, io::Error::other(reason)));
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
             created.map_err(|source| DataDirError::of(path, source))?;

@@ -343,7 +343,7 @@ fn unknown_keys_are_refused_with_the_nearest_known_one() {
         "unknown key 'http_adr'",
         "file /",
         "Did you mean 'http_addr'?",
-        "node_id, data_dir",
+        "node_id, name, data_dir",
     ]);
     Given::file("[raft]\nheartbeat = 1").refused(&["'raft.heartbeat'", "'raft.heartbeat_interval_ms'"]);
     Given::file("[http]\naddr = 1").refused(&["unknown key 'http'"]);

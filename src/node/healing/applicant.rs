@@ -143,7 +143,10 @@ impl Applicant {
                     outcome = wait(&refusal.to_string(), "wait for the next attempt");
                 }
                 Some(Answer::Failed(ClusterError::Kv(KvError::LeaderVersion { .. }))) => {
-                    return wait("the leader runs an older release", "upgrade it");
+                    return wait(
+                        "the leader runs an older release",
+                        "make an upgraded member the leader, with `aspen member transfer-leader`",
+                    );
                 }
                 _ => {
                     outcome =
@@ -218,7 +221,8 @@ impl Applicant {
 
     /// Asks a member for a ticket, with the cluster secret.
     async fn ask_by_secret(&self, member: &NodeInfo, host: Option<String>) -> Option<JoinSecret> {
-        match self.caller()?.call(member, Request::Admit { name: host?, replaces: Vec::new() }).await {
+        let name = host.filter(|host| self.hosts.iter().any(|listed| listed.name.to_string() == *host))?;
+        match self.caller()?.call(member, Request::Admit { name, replaces: Vec::new() }).await {
             Ok(by_name::Answer::Admitted(secret)) => Some(secret),
             _ => None,
         }

@@ -126,6 +126,9 @@ impl Stopped<'_> {
 
     /// Applies by its key for an empty node whose ticket has failed. Returns that `refusal` if the key does not help either.
     pub async fn apply_by_key(&self, refusal: NodeError) -> NodeError {
+        if self.settings.config.declares_members() {
+            tracing::warn!("the node applies by its key instead of a ticket: {refusal}");
+        }
         let stored = Metadata::read_only(self.dir()).ok().flatten();
         let Err(error) =
             self.apply(Cause::Empty, Held::default(), stored.as_ref(), Vec::new(), Some(refusal)).await;
@@ -223,11 +226,12 @@ async fn keep_applying(
         let outcome = applicant
             .apply(stored.and_then(Metadata::cluster_id), stored.and_then(own_host), application)
             .await;
-        let is_hopeful = matches!(outcome, Outcome::Admitted(_) | Outcome::Decided(Decision::Wait { .. }));
-        let is_decided = matches!(outcome, Outcome::Decided(_));
-        if let Some((refusal, _)) =
-            refusal.take_if(|(_, until)| is_decided || Instant::now() >= *until).filter(|_| !is_hopeful)
-        {
+        let gives_up = |(_, until): &mut (NodeError, Instant)| match outcome {
+            Outcome::Admitted(_) | Outcome::Decided(Decision::Wait { .. }) => false,
+            Outcome::Decided(_) => true,
+            Outcome::Undecided(_) | Outcome::NoCluster => Instant::now() >= *until,
+        };
+        if let Some((refusal, _)) = refusal.take_if(gives_up) {
             return Err(refusal);
         }
         let decision = match outcome {

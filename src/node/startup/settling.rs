@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use aspen_model::JoinRefusal;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_store::disk::METADATA_FILE;
 use aspen_store::metadata::Metadata;
@@ -68,6 +69,12 @@ impl Settling<'_> {
         let config = &self.settings.config;
         let reach = reach(config, self.identity, Some(come_in));
         match Box::pin(come_in.settle(self.medium.disk(), &config.data_dir, self.identity, &reach)).await {
+            Err(
+                error @ ComeInError::Refused {
+                    source: JoinError::Refused { refusal: JoinRefusal::TooOld { .. } },
+                    ..
+                },
+            ) => Err(error.into()),
             Err(
                 error @ (ComeInError::Refused { source: JoinError::Refused { .. }, .. }
                 | ComeInError::TimedOut { .. }),
