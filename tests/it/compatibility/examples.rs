@@ -51,7 +51,8 @@ const DIFFERENCES: &[Difference] = &[
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is dropped.
 fn pattern(documented: &str) -> Option<Value> {
     let (mut json, mut in_string, mut is_escaped) = (String::new(), false, false);
-    for character in documented.replace(",…}", "}").replace("{…}", "{}").chars() {
+    for character in documented.replace(",…}", "}").replace("{…}", "{}").replace("}…]", "},…]").chars()
+    {
         match character {
             '…' if !in_string => json += "\"…\"",
             _ => json.push(character),
@@ -89,7 +90,9 @@ fn fits(pattern: &Value, reply: &Value) -> bool {
     match (pattern, reply) {
         (Value::String(text), _) if text == "…" => true,
         (Value::String(text), Value::String(reply)) => matches(text, reply),
-        (Value::Array(items), Value::Array(_)) if items[..] == ["…"] => true,
+        (Value::Array(items), Value::Array(reply)) if items.last().is_some_and(|last| last == "…") => {
+            items.len() <= reply.len() + 1 && items.iter().zip(reply).all(|(item, reply)| fits(item, reply))
+        }
         (Value::Array(items), Value::Array(reply)) => {
             items.len() == reply.len() && items.iter().zip(reply).all(|(item, reply)| fits(item, reply))
         }

@@ -235,6 +235,10 @@ async fn a_ticket_that_a_follower_made_is_taken_by_any_member_and_not_without_a_
         ids(&cluster.nodes[followers[0]], |_| true) == [1, 2, 3, 4]
     });
     new.await_ports();
+    wait_until("it gets no vote while a voter is down", || {
+        new.get("/doctor").body.contains("would cost the quorum")
+    });
+    cluster.nodes[leader].start();
     wait_until("it votes", || voters(&cluster.nodes[followers[0]]) == [1, 2, 3, 4]);
 }
 

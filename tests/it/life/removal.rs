@@ -53,7 +53,8 @@ async fn a_leader_that_is_removed_hands_over_first_and_says_that_it_was_removed(
     assert_eq!(changed["voters"].as_array().map(Vec::len), Some(2), "{changed}");
     wait_for_log(old, &["transfers the leadership", "before it is removed as a voter"]);
 
-    wait_for_log(old, &["was removed from its cluster", "--join"]);
+    wait_for_log(old, &["was removed from its cluster"]);
+    wait_for_log(old, &["removed from the cluster by an operator", "aspen ticket new"]);
     wait_until("its status says so", || cluster(old)["state"] == "removed");
     let status = aspen(&[old], &["status"]);
     let status = String::from_utf8_lossy(&status.stdout);
