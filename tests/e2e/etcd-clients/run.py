@@ -138,7 +138,9 @@ async def run(suite, log, suites):
     """Runs a suite on a cluster of its own, whose files are beside the suite's log."""
     with contextlib.ExitStack() as stack:
         async with at_most(CLUSTER_TIMEOUT_S, "the start of a cluster"):
-            processes = await asyncio.to_thread(start_joined, stack, log.parent, [["--log-format", "text"]] * 3)
+            # aetcd expects the names that it gives etcd's members.
+            flags = [["--log-format", "text", "--name", f"node-{number}"] for number in (1, 2, 3)]
+            processes = await asyncio.to_thread(start_joined, stack, log.parent, flags)
         address = processes[suite.node - 1].address
         host, port = address.split(":")
         others = " ".join(str(process.pid) for process in processes if process is not processes[suite.node - 1])
