@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             return run_offline(data_dir, |dir| offline::recover(dir, *yes));
         }
         Some(Command::Resume { data_dir }) => {
-            return run_offline(data_dir, |dir| offline::resume(dir));
+            return run_offline(data_dir, offline::resume);
         }
         None => {}
     }

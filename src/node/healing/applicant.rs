@@ -150,7 +150,7 @@ impl Applicant {
                 }
                 _ => {
                     outcome =
-                        wait("the leader has not answered", "if this lasts, run `aspen doctor` on a member")
+                        wait("the leader has not answered", "if this lasts, run `aspen doctor` on a member");
                 }
             }
         }

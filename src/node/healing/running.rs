@@ -84,7 +84,7 @@ impl Running {
                 },
                 Outcome::Decided(decision) => note(&replica, &decision),
                 Outcome::Undecided(decision) if !self.may_be_member(&application) => {
-                    note(&replica, &decision)
+                    note(&replica, &decision);
                 }
                 Outcome::NoCluster if application.cause == Cause::Empty => note(&replica, &Decision::Member),
                 Outcome::Undecided(_) | Outcome::NoCluster => {}
