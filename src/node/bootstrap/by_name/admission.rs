@@ -43,8 +43,15 @@ impl Admission {
                 "an operator has removed the key {key}. Start the node with a ticket from `aspen ticket new`, or on an empty data directory with a new key"
             ));
         }
+        // The members' own records follow a replacement only with their next poll.
+        let is_recorded = |key: &PublicKey| {
+            let machine = self.services.replica.reader().machine(key).ok().flatten();
+            machine.is_some_and(|machine| machine.entry.as_deref() == Some(name))
+        };
         let has_name = |member: &&Member| {
-            member.public_key.is_some_and(|other| other != key && replaces.contains(&other))
+            member
+                .public_key
+                .is_some_and(|other| other != key && (replaces.contains(&other) || is_recorded(&other)))
         };
         let members = self.cluster.status().members;
         let is_older =
