@@ -55,7 +55,7 @@ impl StaticStart {
     /// Runs until this node belongs to a cluster.
     pub async fn run(self) {
         while !observe::look(&self.raft, observe::is_initialized) {
-            // It has found a cluster, which would count these calls as a stranger's.
+            // It has found a cluster, which would count these calls as an unknown peer's.
             if self.replica.findings.first_of(WAITS_TO_JOIN).is_some() {
                 tokio::time::sleep(Duration::from_millis(FOUNDING_INTERVAL_MS)).await;
                 continue;
