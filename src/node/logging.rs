@@ -31,9 +31,9 @@ pub use self::writer::flush;
 /// What is logged unless settings say otherwise: everything of Aspen's that an operator should know,
 /// and of libraries what is wrong. openraft warns of each lost connection again and again, which the
 /// transport has said once already. The server of relays has an error of each connection that brings nonsense.
-/// `openraft::raft` logs errors that it also returns, even during an orderly stop. `ractor_cluster` warns of each
-/// session that ends.
-pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,noq_proto=error,hiqlite=error,hiqlite::init=off";
+/// `openraft::raft` logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a
+/// reply that arrives after the stop. `ractor_cluster` warns of each session that ends.
+pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,noq_proto=error,hiqlite=error,hiqlite::init=off";
 
 /// How logs are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -260,6 +260,7 @@ mod tests {
             ("info,aspen_transport=debug", "openraft::engine", Level::INFO, false),
             ("info,aspen_transport=debug", "openraft::engine", Level::ERROR, true),
             ("info,aspen_transport=debug", "aspen_transport", Level::DEBUG, true),
+            ("info", "openraft::core::heartbeat::worker", Level::ERROR, false),
             ("warn", "aspen_node", Level::INFO, false),
             ("info,openraft=info", "openraft::raft", Level::INFO, true),
             ("info,openraft=info", "iroh", Level::INFO, false),
