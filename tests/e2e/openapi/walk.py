@@ -81,6 +81,7 @@ def keys_and_leases(api):
 
 
 def members(api, second, third):
+    assert not api("POST /upgrade/finalize")["raised"]
     api("POST /peers", {"peers": [third]})
     api("POST /add-learner", {"ticket": second})
     api("POST /change-membership", {"promote": [2]})
