@@ -87,3 +87,11 @@ fn keys_agree_with_the_constants_of_other_modules() {
     assert!(key("initial_cluster").allowed.contains(&INITIAL_CLUSTER_MAX_COUNT.to_string()));
     assert!(key("advertise_client_urls").allowed.contains(&validate::CLIENT_URLS_MAX_COUNT.to_string()));
 }
+
+#[test]
+fn the_nixos_module_knows_the_reloadable_settings() {
+    let listed: Vec<&str> = serde_json::from_str(include_str!("../../../../nixos/reloadable.json")).unwrap();
+    let mut reloadable: Vec<&str> = KEYS.iter().filter(|key| key.reloadable).map(|key| key.name).collect();
+    reloadable.sort_unstable();
+    assert_eq!(listed, reloadable, "list them in nixos/reloadable.json, so that a switch reloads the node");
+}
