@@ -38,14 +38,14 @@ rustPlatform.buildRustPackage (finalAttrs: {
   doCheck = false;
 
   postInstall = ''
-    for unit in aspen.service aspen-connect.service aspen-backup.service aspen-backup.timer; do
+    for unit in aspen{,-ready,-connect,-backup}.service aspen-backup.timer; do
       install -D --mode=444 ${units}/$unit $out/lib/systemd/system/$unit
     done
     install -D --mode=555 ${./aspen-backup.sh} $out/libexec/aspen-backup
     substituteInPlace $out/lib/systemd/system/aspen.service \
       --replace-fail /usr/bin/aspen-node $out/bin/aspen-node \
       --replace-fail /bin/kill ${lib.getExe' util-linux "kill"}
-    substituteInPlace $out/lib/systemd/system/aspen-connect.service \
+    substituteInPlace $out/lib/systemd/system/aspen-{ready,connect}.service \
       --replace-fail /usr/bin/aspen $out/bin/aspen
     substituteInPlace $out/lib/systemd/system/aspen-backup.service \
       --replace-fail /usr/libexec/aspen-backup $out/libexec/aspen-backup

@@ -45,19 +45,21 @@ def install_deb(host: Machine) -> None:
         host.succeed("apt-get install -y /dist/aspen.deb", "dpkg -i /dist/aspen.deb")
         assert host.succeed("dpkg --verify aspen") == ""
         check_shared_files(host, "/usr/share", "vendor-completions")
-        for unit in ("aspen", "aspen-connect", "aspen-backup.timer"):
+        for unit in ("aspen", "aspen-ready", "aspen-connect", "aspen-backup.timer"):
             expect(host, f"systemctl show -P UnitFileState {unit}", "disabled")
             host.fail(f"systemctl is-active {unit}")
     with subtest("its node founds no cluster until `aspen init`"):
         host.succeed("systemctl enable --now aspen aspen-backup.timer")
         expect(host, "! aspen status 2>&1", "belongs to no cluster")
         host.succeed("aspen init", "aspen put greeting hello", "systemctl reload aspen")
+        host.succeed("systemctl enable --now aspen-ready")
     with subtest("its backup unit writes a backup"):
         host.succeed("systemctl start aspen-backup", "test -s /var/lib/aspen-backup/aspen-*.backup")
     with subtest("an upgrade restarts the node, and keeps settings and data"):
         before = host.succeed("systemctl show -P InvocationID aspen")
         host.succeed(f"echo '# edited' >>{CONFIG}", "dpkg -i /dist/aspen.deb", f"grep -q edited {CONFIG}")
         assert host.succeed("systemctl show -P InvocationID aspen") != before, "the old process still runs"
+        host.wait_until_succeeds("systemctl is-active aspen-ready", WAIT_S)
         expect(host, "aspen get greeting", "hello")
 
 
