@@ -33,6 +33,9 @@
         aspen =
           { pkgs, ... }:
           {
+            # The module system takes modules with the same key once, however often they are imported.
+            key = "${toString ./flake.nix}#nixosModules.aspen";
+            _file = ./flake.nix;
             imports = [ ./nixos/module.nix ];
             services.aspen.package = lib.mkDefault self.packages.${pkgs.stdenv.hostPlatform.system}.aspen-node;
           };
