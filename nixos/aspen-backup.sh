@@ -27,6 +27,7 @@ credentials="${CREDENTIALS_DIRECTORY:-/nonexistent}"
 [ ! -e "$credentials/http-token" ] || export ASPEN_TOKEN_FILE="$credentials/http-token"
 [ ! -e "$credentials/ca-cert" ] || export ASPEN_CA_CERT="$credentials/ca-cert"
 [ ! -e "$credentials/client-cert" ] || export ASPEN_CERT="$credentials/client-cert"
+[ ! -e "$credentials/client-key" ] || export ASPEN_CERT_KEY="$credentials/client-key"
 [ ! -e "$credentials/s3-credentials" ] || export AWS_SHARED_CREDENTIALS_FILE="$credentials/s3-credentials"
 [ ! -e "$credentials/s3-ca-cert" ] || export AWS_CA_BUNDLE="$credentials/s3-ca-cert"
 

@@ -36,10 +36,11 @@ in
       cfg.nodeId != null
       || cfg.initialCluster != [ ]
       || cfg.joinTicketFile != null
-      || (cfg.peers != { } && cfg.secretKeyFile != null);
+      || cfg.peers == { }
+      || cfg.secretKeyFile != null;
     message = ''
-      services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or
-      set services.aspen.initialCluster or joinTicketFile, with which the cluster assigns one.
+      services.aspen.peers is set, and nothing says which of them this node is. Set services.aspen.secretKeyFile to
+      the file with its key, or set nodeId.
     '';
   }
   {

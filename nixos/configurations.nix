@@ -60,6 +60,8 @@ let
     berlin = evaluate "berlin" threeSites;
     home = evaluate "home" threeSites;
     named = evaluate "paris" {
+      imports = [ ./examples/patroni.nix ];
+      services.patroni.scope = "main";
       services.aspen = {
         initialCluster = names;
         clusterSecretFile = "/run/secrets/cluster";
@@ -110,9 +112,17 @@ let
     "test: the peer port is open" = expect named.networking.firewall.allowedUDPPorts [ 4601 ];
     "test: the client port is open" = expect named.networking.firewall.allowedTCPPorts [ 4600 ];
     "test: the node's unit" = expectLines "aspen.service" [
-      "LoadCredential=cluster-secret:/run/secrets/cluster"
-      "LoadCredential=http-token:/run/secrets/token"
+      "LoadCredential=cluster-secret:/etc/aspen/credentials/cluster-secret"
+      "LoadCredential=http-token:/etc/aspen/credentials/http-token"
+      "X-StopIfChanged=false"
     ];
+    "test: the unit of readiness" = expectLines "aspen-ready.service" [
+      ''Environment="READY_TIMEOUT=120"''
+    ];
+    "test: a disabled part is masked" = expect named.systemd.units."aspen-connect.service".enable false;
+    "test: Patroni and the node read one password" =
+      expect named.environment.etc."credstore/aspen.password.patroni".source
+        named.services.patroni.environmentFiles.PATRONI_ETCD3_PASSWORD;
     "test: the backup's unit" = expectLines "aspen-backup.service" [
       ''Environment="ASPEN_ADDR=http://127.0.0.1:4600"''
       ''Environment="AWS_ENDPOINT_URL=https://s3.example.com"''
@@ -132,6 +142,7 @@ runCommand "aspen-configurations" { } ''
   has named 'advertise_client_urls=["http://paris.example.com:4600"'
   has named 'initial_cluster=["berlin.example.com","paris.example.com","rome.example.com:4611"'
   has named 'leader_priority=2'
+  has named 'read_write=["/service/main/"'
   has berlin 'serve_relay="0.0.0.0:4602"'
   has home 'iroh_relay="http://192.0.2.1:4602"'
 ''

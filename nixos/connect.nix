@@ -63,11 +63,9 @@ in
       }
     ];
 
-    environment.systemPackages = [ aspen.package ];
-    systemd.packages = [ aspen.package ];
-
     systemd.services.aspen-connect = {
       wantedBy = [ "multi-user.target" ];
+      stopIfChanged = lib.mkDefault false;
       environment.CONNECT_LISTEN = cfg.listen;
       serviceConfig.LoadCredential =
         lib.optional (cfg.ticketFile != null) "ticket:${cfg.ticketFile}"

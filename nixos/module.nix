@@ -24,19 +24,10 @@ let
       cfg.settings.hiqlite.api_addr
     ]
   );
-  # These stay out of the file, where they would override the unit's environment variables.
-  daemonDefaults = {
-    bootstrap = "auto";
-    client_keys = [ ];
-    iroh_mdns = false;
-    learner = false;
-    network_profile = "lan";
+  capabilities = import ./capabilities.nix {
+    inherit lib;
+    inherit (cfg) package;
   };
-  settings = lib.filterAttrs (name: value: value != daemonDefaults.${name} or { }) (
-    lib.filterAttrsRecursive (_: value: value != null) cfg.settings
-  );
-  # Earlier packages refuse a peer's name, and read their list of members only at the start.
-  followsLists = lib.versionAtLeast (cfg.package.version or "0") "0.1.3";
   # Any attribute name is allowed in `peers`, but the daemon refuses some.
   isMemberName =
     name: builtins.match "[A-Za-z0-9_.:@-]{1,253}" name != null && builtins.match "[0-9]+" name == null;
@@ -46,47 +37,15 @@ let
     && cfg.joinTicketFile == null
     && !lib.any (peer: peer.nodeId == cfg.nodeId) (lib.attrValues cfg.peers);
 
-  # A running node takes these from its file.
-  reloaded = [
-    "client_keys"
-    "healing"
-    "healing_backoff_s"
-    "leader_priority"
-    "name"
-  ]
-  ++ lib.optional followsLists "initial_cluster"
-  # Other peers are only contacts, which stay admitted until a restart.
-  ++ lib.optional (followsLists && cfg.settings.bootstrap == "static") "peers";
-
-  # Refused here rather than at the next start. Each credential that systemd will hand over has a stand-in, of
-  # the 32 characters that a cluster secret needs. --check-config would need the real secrets and certificates.
-  configFile =
-    let
-      unchecked = format.generate "aspen.toml" settings;
-      checked =
-        pkgs.runCommand "aspen.toml" { }
-          # bash
-          ''
-            umask 077
-            mkdir credentials
-            for name in ${toString (lib.attrNames credentials)}; do
-              echo stand-in-of-a-secret-of-the-machine > credentials/$name
-            done
-            CREDENTIALS_DIRECTORY=$PWD/credentials \
-              ${lib.getExe' cfg.package "aspen-node"} --config ${unchecked} --print-config >/dev/null
-            cp ${unchecked} $out
-          '';
-    in
-    if pkgs.stdenv.buildPlatform.canExecute pkgs.stdenv.hostPlatform then checked else unchecked;
-
-  credentials = lib.filterAttrs (_: path: path != null) {
-    iroh-secret-key = cfg.secretKeyFile;
-    http-token = cfg.httpTokenFile;
-    join-ticket = cfg.joinTicketFile;
-    cluster-secret = cfg.clusterSecretFile;
-    hiqlite-secret-raft = cfg.hiqlite.secretRaftFile;
-    hiqlite-secret-api = cfg.hiqlite.secretApiFile;
-  };
+  # Nothing says that another machine will call this one.
+  isAlone =
+    cfg.nodeId == null
+    && cfg.initialCluster == [ ]
+    && cfg.joinTicketFile == null
+    && cfg.peers == { }
+    && cfg.clients == { }
+    && cfg.relay == "disabled"
+    && !cfg.openFirewall;
 
   # A percent sign is doubled, as systemd takes a single one for the beginning of a specifier.
   backupDirectory = lib.replaceStrings [ "%" ] [ "%%" ] cfg.backup.directory;
@@ -127,7 +86,11 @@ in
     ./clients.nix
     ./connect.nix
     ./monitoring.nix
+    ./ready.nix
+    ./switch.nix
     ./tls.nix
+    ./units.nix
+    ./users.nix
   ];
 
   options.services.aspen = {
@@ -168,7 +131,7 @@ in
       example = "/run/secrets/aspen-cluster-secret";
       description = ''
         File with the secret that the nodes of {option}`initialCluster` share: 32 or more random ASCII characters.
-        Anyone who has it can become a member. systemd copies it when the node starts, so restart the node after a change.
+        Anyone who has it can become a member. Reload the node after its content changes.
       '';
     };
 
@@ -208,7 +171,8 @@ in
       example = "/run/secrets/aspen-join-ticket";
       description = ''
         File with a ticket from `aspen ticket new`, with which a new node joins a running cluster. The node
-        reads it only at its first start, but systemd needs the file at every start.
+        reads it only at its first start, but systemd needs the file at every start and reload. To drop this option
+        later, set {option}`nodeId`.
       '';
     };
 
@@ -314,7 +278,7 @@ in
       description = ''
         Content of {file}`/etc/aspen/aspen.toml`: any key of
         [aspen.example.toml](../aspen.example.toml). The options of {option}`services.aspen` set
-        `node_id`, `initial_cluster`, `peers`, `client_keys` and `iroh_relay`; secrets and TLS have options of their own.
+        `node_id`, `initial_cluster`, `peers`, `client_keys`, `users`, `roles` and `iroh_relay`; secrets and TLS have options of their own.
       '';
       type = types.submodule {
         freeformType = format.type;
@@ -339,9 +303,13 @@ in
           '';
           iroh_addr = mkOption {
             type = address.type;
-            default = "0.0.0.0:4601";
+            default = if isAlone then "127.0.0.1:4601" else "0.0.0.0:4601";
+            defaultText = lib.literalMD ''
+              `0.0.0.0:4601` with any of `nodeId`, `initialCluster`, `joinTicketFile`, `peers`, `clients`, `relay` and
+              `openFirewall`, else `127.0.0.1:4601`
+            '';
             example = "[::]:4601";
-            description = "IP address and UDP port for the other nodes.";
+            description = "IP address and UDP port for the other nodes. The node uses only this IP version.";
           };
           bootstrap = mkOption {
             type = types.enum [
@@ -374,6 +342,12 @@ in
               and can limit a client's permissions.
             '';
           };
+          auth_enabled = setting types.bool true ''
+            With `true`, the cluster ensures that etcd's authentication is on, which needs `root` in {option}`users`.
+          '';
+          cluster_version_max = setting types.ints.positive 3 ''
+            The highest cluster version that this node agrees to. It keeps a rollback to an earlier release possible.
+          '';
           learner = mkOption {
             type = types.bool;
             default = false;
@@ -496,13 +470,10 @@ in
           public_key = peer.publicKey;
           inherit (peer) addresses;
         }
-        // lib.optionalAttrs (followsLists && isMemberName name) { inherit name; }
+        // lib.optionalAttrs (capabilities.followsLists && isMemberName name) { inherit name; }
         // lib.optionalAttrs (peer.relayUrl != null) { relay_url = peer.relayUrl; }
       ) cfg.peers;
     };
-
-    environment.etc."aspen/aspen.toml".source = configFile;
-    environment.systemPackages = [ cfg.package ];
 
     networking.firewall = lib.mkIf cfg.openFirewall {
       allowedUDPPorts = [ (address.port cfg.settings.iroh_addr) ];
@@ -513,14 +484,7 @@ in
         ++ map address.port hiqliteAddresses;
     };
 
-    systemd.packages = [ cfg.package ];
-
-    systemd.services.aspen = {
-      wantedBy = [ "multi-user.target" ];
-      restartTriggers = [ (builtins.toJSON (removeAttrs settings reloaded)) ];
-      reloadTriggers = [ configFile ];
-      serviceConfig.LoadCredential = lib.mapAttrsToList (name: path: "${name}:${path}") credentials;
-    };
+    systemd.services.aspen.wantedBy = [ "multi-user.target" ];
 
     systemd.services.aspen-backup = lib.mkIf cfg.backup.enable {
       path = [ cfg.package ];
@@ -534,7 +498,8 @@ in
         LoadCredential =
           lib.optional (cfg.httpTokenFile != null) "http-token:${cfg.httpTokenFile}"
           ++ lib.optional (cfg.backup.caFile != null) "ca-cert:${cfg.backup.caFile}"
-          ++ lib.optional (cfg.backup.clientCertFile != null) "client-cert:${cfg.backup.clientCertFile}";
+          ++ lib.optional (cfg.backup.clientCertFile != null) "client-cert:${cfg.backup.clientCertFile}"
+          ++ lib.optional (cfg.backup.clientKeyFile != null) "client-key:${cfg.backup.clientKeyFile}";
         ReadWritePaths = ''"${backupDirectory}"'';
       };
     };

@@ -9,17 +9,21 @@
 }:
 let
   # The module with no more of NixOS than it takes to ask for its assertions.
-  evaluate =
-    aspen:
+  evaluate = evaluateWith { };
+  evaluateWith =
+    other: aspen:
     (lib.evalModules {
       modules = [
         module
+        other
         {
           options.assertions = lib.mkOption { type = lib.types.listOf lib.types.raw; };
           options.warnings = lib.mkOption { type = lib.types.listOf lib.types.str; };
           # Lists of several modules are joined, as NixOS does.
           options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
+          options.environment.etc = lib.mkOption { type = lib.types.attrsOf lib.types.raw; };
           config = {
+            systemd.package.version = lib.mkDefault pkgs.systemd.version;
             _module.check = false;
             _module.args = { inherit pkgs; };
             services.aspen = {
@@ -102,7 +106,10 @@ let
       readOnly = true;
     };
   };
-  withPriority = lib.recursiveUpdate good { settings.leader_priority = 2; };
+  withSettings = settings: lib.recursiveUpdate good { inherit settings; };
+  withUser = good // {
+    users."system:ann".passwordFile = "/run/secrets/ann";
+  };
   withS3 =
     s3:
     lib.recursiveUpdate good {
@@ -146,14 +153,27 @@ let
 
   # What is refused, by the sentence.
   refused = {
-    "no node id" = {
-      given = removeAttrs good [
-        "nodeId"
-        "peers"
-      ];
+    "peers without this node's ID or key" = {
+      given = { inherit peers; };
       says = ''
-        services.aspen.nodeId is not set: give each node of the cluster its own ID, 1 or greater, or set
-        services.aspen.initialCluster or joinTicketFile, with which the cluster assigns one.
+        services.aspen.peers is set, and nothing says which of them this node is. Set services.aspen.secretKeyFile to
+        the file with its key, or set nodeId.
+      '';
+    };
+    "authentication without root" = {
+      given.settings.auth_enabled = true;
+      says = ''
+        services.aspen.settings.auth_enabled is set, and authentication needs a user root. Declare
+        services.aspen.users.root, which may be empty.
+      '';
+    };
+    "readiness with an older package" = {
+      given = olderPackage // {
+        ready.enable = true;
+      };
+      says = ''
+        services.aspen.ready.enable is set, and services.aspen.package has no aspen-ready.service. Disable it, or use
+        Aspen 0.1.3 or later.
       '';
     };
     "names without a secret" = {
@@ -247,8 +267,8 @@ let
         };
       };
       says = ''
-        services.aspen.tls.clientCaFile is set, so a backup needs a certificate to connect and the node's token to
-        be allowed. Set both services.aspen.backup.clientCertFile and services.aspen.httpTokenFile.
+        services.aspen.tls.clientCaFile is set, so a backup needs services.aspen.backup.clientCertFile. Unless the node
+        listens on loopback or has settings.auth_enabled, also set services.aspen.httpTokenFile.
       '';
     };
     "backups to S3 without credentials" = {
@@ -367,6 +387,9 @@ let
         ranges = [ [ "a" ] ];
       };
     };
+    "a password in the store" = {
+      users.ann.passwordFile = stored;
+    };
     "a token in the store" = {
       httpTokenFile = stored;
     };
@@ -439,12 +462,23 @@ let
       }
     )).systemd.services.aspen-backup;
 
-  changes =
-    triggers: aspen:
+  # What a switch from `good` does to the node.
+  switchWith =
+    other: aspen:
     let
-      of = given: toString (evaluate given).systemd.services.aspen.${triggers};
+      unit = given: (evaluateWith other given).systemd.services.aspen;
+      changes = part: builtins.toJSON (part (unit aspen)) != builtins.toJSON (part (unit good));
     in
-    of aspen != of good;
+    if changes (service: removeAttrs service [ "reloadTriggers" ]) then
+      "restart"
+    else if changes (service: service.reloadTriggers) then
+      "reload"
+    else
+      "nothing";
+  switch = switchWith { };
+
+  masked =
+    system: lib.attrNames (lib.filterAttrs (_: unit: !unit.enable or true) system.systemd.units);
 
   unlisted = good // {
     peers = { inherit (peers) paris; };
@@ -477,17 +511,17 @@ let
         peers."1" = peers.berlin;
         peers."my laptop" = peers.paris;
       }) [ ];
-      "test: a new list reloads the node" = expect (changes "reloadTriggers" unlisted) true;
-      "test: a new list does not restart the node" = expect (changes "restartTriggers" unlisted) false;
       "test: the names and the secret reach the node" =
         expect
           [
             (evaluate byName).services.aspen.settings.initial_cluster
             (evaluate byName).systemd.services.aspen.serviceConfig.LoadCredential
+            (evaluate byName).environment.etc."aspen/credentials/cluster-secret".source
           ]
           [
             byName.initialCluster
-            [ "cluster-secret:/run/secrets/cluster" ]
+            [ "cluster-secret:/etc/aspen/credentials/cluster-secret" ]
+            byName.clusterSecretFile
           ];
       "test: a good node of Hiqlite" = expect (sentences hiqlite) [ ];
       "test: a good node of Hiqlite's types" = expect (hasRightTypes hiqlite) true;
@@ -513,13 +547,48 @@ let
             settings.metrics_addr = "0.0.0.0:2381";
           })).services.aspen.monitoring.prometheus.targets
           [ "127.0.0.1:2381" ];
-      "test: a new client reloads the node" = expect (changes "reloadTriggers" withClient) true;
-      "test: a new client does not restart the node" =
-        expect (changes "restartTriggers" withClient) false;
-      "test: a new priority reloads the node" = expect (changes "reloadTriggers" withPriority) true;
-      "test: a new priority does not restart the node" =
-        expect (changes "restartTriggers" withPriority) false;
-      "test: other settings restart the node" = expect (changes "restartTriggers" (withTls { })) true;
+      "test: a new list" = expect (switch unlisted) "reload";
+      "test: a new client" = expect (switch withClient) "reload";
+      "test: a new priority" = expect (switch (withSettings {
+        leader_priority = 2;
+      })) "reload";
+      "test: a new log filter" = expect (switch (withSettings {
+        log_filter = "debug";
+      })) "reload";
+      "test: a new user" = expect (switch withUser) "reload";
+      "test: a new user under an older systemd" = expect (switchWith {
+        systemd.package.version = "259";
+      } withUser) "restart";
+      "test: another token file" = expect (switch (good // { httpTokenFile = "/etc/token"; })) "reload";
+      "test: a removed token" = expect (switch (good // { httpTokenFile = null; })) "restart";
+      "test: another key file" = expect (switch (good // { secretKeyFile = "/etc/key"; })) "restart";
+      "test: other settings" = expect (switch (withTls { })) "restart";
+      "test: no link replaces its own secret" = expect (lib.attrNames
+        (evaluate {
+          httpTokenFile = "/etc/aspen/credentials/http-token";
+          users.ann.passwordFile = "/etc/credstore/aspen.password.ann";
+        }).environment.etc
+      ) [ "aspen/aspen.toml" ];
+      "test: new backups" = expect (switch (withS3 { })) "nothing";
+      "test: disabled parts are masked" = expect (masked (evaluate (withConnect { }))) [
+        "aspen-backup.service"
+        "aspen-backup.timer"
+        "aspen-ready.service"
+        "aspen.service"
+      ];
+      "test: a timer that is started by hand is not masked" =
+        expect (masked (evaluateWith { systemd.timers.aspen-backup.wantedBy = [ "timers.target" ]; } good))
+          [
+            "aspen-connect.service"
+            "aspen-ready.service"
+          ];
+      "test: a single node needs no option" = expect (sentences { }) [ ];
+      "test: a single node is on loopback" =
+        expect (evaluate { }).services.aspen.settings.iroh_addr
+          "127.0.0.1:4601";
+      "test: importing twice" =
+        expect (evaluateWith module { }).services.aspen.package.pname
+          "aspen-node";
       "test: good schedules" = expect (lib.filter (
         schedule: !hasRightTypes { backup.schedule = schedule; }
       ) schedules) [ ];

@@ -13,6 +13,7 @@ let
         module
         {
           options.systemd = lib.mkOption { inherit (pkgs.formats.json { }) type; };
+          options.environment.etc = lib.mkOption { type = lib.types.attrsOf lib.types.raw; };
           config = {
             _module.check = false;
             _module.args = { inherit pkgs; };
@@ -26,9 +27,7 @@ let
       ];
     };
   options = aspen: (evaluate aspen).config.services.aspen;
-  # What the daemon's file holds, but for the settings that it reloads.
-  written =
-    aspen: builtins.fromJSON (lib.head (evaluate aspen).config.systemd.services.aspen.restartTriggers);
+  written = aspen: (evaluate aspen).config.environment.etc."aspen/aspen.toml".source.settings;
 
   fixtures = ../tests/fixtures;
   releases = lib.filter (lib.hasPrefix "release-") (lib.attrNames (builtins.readDir fixtures));
@@ -74,6 +73,8 @@ let
       settings.log_filter = null;
       settings.kv.history_revisions = null;
     }) (written { });
+    "test: a node with an ID listens for peers" = expect (written { }).iroh_addr "0.0.0.0:4601";
+    "test: no users are written" = expect (written { } ? users || written { } ? roles) false;
     "test: defaults can be read" = expect (options { }).settings.network_profile "lan";
     "test: defaults do not override the environment" = expect (written { } ? network_profile) false;
     "test: other values are written" =

@@ -14,13 +14,11 @@ let
     lib.filterAttrs isNamed described
   );
 
-  peerExamples = lib.mapAttrs (_: exampleOf) (
-    lib.filterAttrs isNamed (options.peers.type.getSubOptions [ ])
-  );
-
-  clientExamples = lib.mapAttrs (_: exampleOf) (
-    lib.filterAttrs isNamed (options.clients.type.getSubOptions [ ])
-  );
+  subExamples =
+    option: lib.mapAttrs (_: exampleOf) (lib.filterAttrs isNamed (option.type.getSubOptions [ ]));
+  peerExamples = subExamples options.peers;
+  clientExamples = subExamples options.clients;
+  roleExamples = subExamples options.roles;
 
   all = examples // {
     node_id = options.nodeId.example;
@@ -38,6 +36,15 @@ let
         read_only = clientExamples.readOnly;
       }
     ];
+    users.root.roles = [ "root" ];
+    users.patroni = {
+      inherit (subExamples options.users) roles;
+      password_file = "aspen.password.patroni";
+    };
+    roles.patroni = {
+      inherit (roleExamples) read write;
+      read_write = roleExamples.readWrite;
+    };
     peers = [
       {
         name = "berlin";

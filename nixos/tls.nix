@@ -1,12 +1,13 @@
 # services.aspen.tls: TLS on the client port, and what backups need then.
 #
-# The node reads its files in place. systemd copies a credential only at a start, so a renewal would go unseen.
+# The node reads its files in place. systemd copies a credential only at a start or a reload, so a renewal would go unseen.
 { config, lib, ... }:
 let
   inherit (lib) types;
 
   cfg = config.services.aspen;
   inherit (cfg) tls backup;
+  address = import ./address.nix { inherit lib; };
 
   optional =
     type: example: description:
@@ -22,6 +23,11 @@ let
     tls_key = tls.keyFile;
     client_ca = tls.clientCaFile;
   };
+  # A certificate alone makes no administrator. The token does, as do a user's roles, and being root on loopback.
+  mayBackUp =
+    cfg.httpTokenFile != null
+    || cfg.settings.auth_enabled == true
+    || address.isLoopback cfg.settings.http_addr;
   setDirectly = lib.filter (name: files.${name} == null && cfg.settings.${name} or null != null) (
     lib.attrNames files
   );
@@ -30,8 +36,8 @@ in
   options.services.aspen = {
     tls = {
       certFile = optional types.path "/var/lib/acme/berlin.example.com/fullchain.pem" ''
-        PEM file with the node's certificate and any intermediate ones. With it the client port takes TLS only, so
-        `aspen` needs `--addr https://…` on this machine too. The node sees renewed files within a second.
+        PEM file with the node's certificate and any intermediate ones. With it the client port takes TLS only.
+        The node sees renewed files within a second.
       '';
       keyFile = optional types.externalPath "/var/lib/acme/berlin.example.com/key.pem" ''
         PEM file with the certificate's private key. {option}`tls.group` must be able to read it.
@@ -54,6 +60,9 @@ in
       '';
       clientCertFile = optional types.externalPath "/run/secrets/aspen-backup.pem" ''
         PEM file with a client certificate and its private key. Needed with {option}`tls.clientCaFile`.
+      '';
+      clientKeyFile = optional types.externalPath "/run/secrets/aspen-backup-key.pem" ''
+        PEM file with the private key, if {option}`backup.clientCertFile` has only the certificate.
       '';
     };
   };
@@ -87,12 +96,10 @@ in
         '';
       }
       {
-        assertion =
-          backup.enable && tls.clientCaFile != null
-          -> backup.clientCertFile != null && cfg.httpTokenFile != null;
+        assertion = backup.enable && tls.clientCaFile != null -> backup.clientCertFile != null && mayBackUp;
         message = ''
-          services.aspen.tls.clientCaFile is set, so a backup needs a certificate to connect and the node's token
-          to be allowed. Set both services.aspen.backup.clientCertFile and services.aspen.httpTokenFile.
+          services.aspen.tls.clientCaFile is set, so a backup needs services.aspen.backup.clientCertFile. Unless the node
+          listens on loopback or has settings.auth_enabled, also set services.aspen.httpTokenFile.
         '';
       }
     ];

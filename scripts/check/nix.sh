@@ -15,8 +15,8 @@ NIXFMT_VERSION=0.5.3
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have no Kubernetes.
 NIXOS_ONLY='^(k3s|kubernetes)$'
-# Directives that systemd has known since 254. Older ones pass them over, with a warning.
-SINCE_254='^Restart(Steps|MaxDelaySec)='
+# Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
+declare -A SINCE=([RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 
 source scripts/lib/rust-tool.sh
 WORK="$(mktemp -d)"
@@ -110,11 +110,14 @@ END
 
 # The unit files, with programs that are on this machine.
 units() {
-  local unit since=.^
-  (($(systemctl --version | awk 'NR == 1 { print $2 }') < 254)) && since=$SINCE_254
+  local unit directive version unknown=
+  version=$(systemctl --version | awk 'NR == 1 { print $2 }')
+  for directive in "${!SINCE[@]}"; do
+    ((version >= ${SINCE[$directive]})) || unknown+="/^$directive=/d;"
+  done
   mkdir -p "$WORK/units"
   for unit in nixos/*.service nixos/*.timer; do
-    sed -E "s#^(Exec[A-Za-z]+=)/usr/[^ ]+#\1/bin/true#; /$since/d" "$unit" >"$WORK/units/${unit##*/}"
+    sed -E "s#^(Exec[A-Za-z]+=)/usr/[^ ]+#\1/bin/true#; $unknown" "$unit" >"$WORK/units/${unit##*/}"
   done
 }
 verify_units() {
@@ -175,7 +178,7 @@ released_options_in_source() {
   local option code=0
   while read -r option; do
     if ! sed 's/\\//g' docs/nixos-options.md | grep -xF "## $option" >/dev/null ||
-      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/{module,backup,clients,connect,monitoring,tls}.nix; then
+      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/{module,backup,clients,connect,monitoring,ready,tls,users}.nix; then
       echo "$option is gone"
       code=1
     fi

@@ -1,0 +1,31 @@
+{ config, ... }:
+let
+  inherit (config.services.patroni) namespace scope;
+  passwordFile = "/run/secrets/aspen-patroni-password"; # owned by the user patroni
+in
+{
+  services.aspen = {
+    settings.auth_enabled = true;
+    users.root.passwordFile = "/run/secrets/aspen-root-password";
+    users.patroni = {
+      inherit passwordFile;
+      roles = [ "patroni" ];
+    };
+    roles.patroni.readWrite = [ "${namespace}/${scope}/" ];
+    ready.enable = true;
+    backup.enable = true;
+  };
+
+  services.patroni = {
+    settings.etcd3 = {
+      host = config.services.aspen.settings.http_addr;
+      use_proxies = true; # only this machine's member
+      username = "patroni";
+    };
+    environmentFiles.PATRONI_ETCD3_PASSWORD = passwordFile;
+  };
+  systemd.services.patroni = {
+    wants = [ "aspen-ready.service" ];
+    after = [ "aspen-ready.service" ];
+  };
+}

@@ -1,0 +1,52 @@
+# services.aspen.ready: a unit that is active once the node serves, and fails a switch otherwise.
+{ config, lib, ... }:
+let
+  cfg = config.services.aspen;
+  capabilities = import ./capabilities.nix {
+    inherit lib;
+    inherit (cfg) package;
+  };
+in
+{
+  options.services.aspen.ready = {
+    enable = lib.mkOption {
+      type = lib.types.bool;
+      default = false;
+      example = true;
+      description = ''
+        Whether to run `aspen-ready.service`, which is active once this node serves and votes. It runs again whenever
+        the node restarts or a switch changes it, and its failure fails the switch. A new cluster is ready only once all
+        its machines are up, so deploy those together, or enable this afterwards.
+      '';
+    };
+
+    timeout = lib.mkOption {
+      type = lib.types.ints.positive;
+      default = 120;
+      example = 600;
+      description = "Seconds after the node's start at which `aspen-ready.service` fails.";
+    };
+  };
+
+  config = lib.mkIf (cfg.enable && cfg.ready.enable) {
+    assertions = [
+      {
+        assertion = capabilities.hasReadyUnit;
+        message = ''
+          services.aspen.ready.enable is set, and services.aspen.package has no aspen-ready.service. Disable it, or use
+          Aspen 0.1.3 or later.
+        '';
+      }
+    ];
+
+    systemd.services.aspen-ready = {
+      wantedBy = [
+        "aspen.service"
+        "multi-user.target"
+      ];
+      # A switch waits only for the units that it starts itself.
+      restartTriggers = [ config.systemd.units."aspen.service".text ];
+      environment.READY_TIMEOUT = toString cfg.ready.timeout;
+    };
+  };
+}

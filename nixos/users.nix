@@ -1,0 +1,98 @@
+# services.aspen.users and roles: the part of etcd's authentication that the cluster ensures.
+{ config, lib, ... }:
+let
+  inherit (lib) mkOption types;
+
+  cfg = config.services.aspen;
+
+  strings =
+    example: description:
+    mkOption {
+      type = types.listOf types.str;
+      default = [ ];
+      inherit example description;
+    };
+
+  user.options = {
+    passwordFile = mkOption {
+      type = types.nullOr types.externalPath;
+      default = null;
+      example = "/run/secrets/aspen-patroni-password";
+      description = ''
+        File with the user's password, which only root has to read. Reload the node after its content changes. The
+        user of a client certificate needs none.
+      '';
+    };
+    roles = strings [ "patroni" ] "The user's roles. `root` may do everything.";
+  };
+
+  role.options = {
+    read = strings [
+      "/config/"
+    ] "Prefixes of the keys that the role may read. The empty one grants all keys.";
+    write = strings [ "/reports/" ] "Prefixes of the keys that the role may write.";
+    readWrite = strings [ "/service/" ] "Prefixes of the keys that the role may read and write.";
+  };
+
+  # systemd allows fewer characters in a credential's name than etcd does in a user's.
+  credential =
+    name:
+    "aspen.password."
+    + (
+      if builtins.match "[A-Za-z0-9_.-]{1,63}" name != null then
+        name
+      else
+        builtins.hashString "sha256" name
+    );
+  # A link must not replace a file that is already in its place.
+  needsLink =
+    name: user: user.passwordFile != null && user.passwordFile != "/etc/credstore/${credential name}";
+in
+{
+  options.services.aspen = {
+    users = mkOption {
+      type = types.attrsOf (types.submodule user);
+      default = { };
+      description = ''
+        Users that the cluster ensures, by name. Give all nodes the same ones. Removing one here does not delete it.
+        Permissions apply only while authentication is on: see `settings.auth_enabled`.
+      '';
+    };
+
+    roles = mkOption {
+      type = types.attrsOf (types.submodule role);
+      default = { };
+      description = ''
+        Roles that the cluster ensures, by name, for {option}`users` and {option}`clients`. Give all nodes the same ones.
+      '';
+    };
+  };
+
+  config = lib.mkIf cfg.enable {
+    assertions = [
+      {
+        assertion = cfg.settings.auth_enabled == true -> cfg.settings ? users.root;
+        message = ''
+          services.aspen.settings.auth_enabled is set, and authentication needs a user root. Declare
+          services.aspen.users.root, which may be empty.
+        '';
+      }
+    ];
+
+    services.aspen.settings = {
+      users = lib.mapAttrs (name: user: {
+        inherit (user) roles;
+        password_file = lib.mkIf (user.passwordFile != null) (credential name);
+      }) cfg.users;
+      roles = lib.mapAttrs (_: role: {
+        inherit (role) read write;
+        read_write = role.readWrite;
+      }) cfg.roles;
+    };
+
+    # The unit imports these links by a pattern, so a new user does not change it.
+    environment.etc = lib.mapAttrs' (
+      name: user: lib.nameValuePair "credstore/${credential name}" { source = user.passwordFile; }
+    ) (lib.filterAttrs needsLink cfg.users);
+  };
+}
