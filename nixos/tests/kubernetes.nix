@@ -18,7 +18,8 @@
       environment = {
         systemPackages = [ pkgs.kubectl ];
         variables = {
-          ASPEN_ADDR = config.services.aspen.settings.http_addr;
+          ASPEN_CERT = config.services.aspen.tls.certFile;
+          ASPEN_CERT_KEY = config.services.aspen.tls.keyFile;
           KUBECONFIG = "/etc/kubernetes/cluster-admin.kubeconfig";
         };
       };

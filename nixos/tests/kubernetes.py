@@ -2,12 +2,28 @@
 PATIENCE = 600
 
 start_all()
-wait_until_serving(node)
+# The node starts only once its certificate is issued.
+wait(node, "systemctl is-active aspen-ready.service")
 
 with subtest("the API server keeps its state in Aspen"):
     wait(node, "kubectl wait --for=condition=Ready --timeout=5s node/node")
     node.succeed("kubectl create configmap colours --from-literal=sky=blue")
     node.succeed("aspen get /registry/configmaps/default/colours > /dev/null")
+
+with subtest("a kubelet's certificate is refused"):
+    kubelet = "/var/lib/kubernetes/secrets/kubelet-client"
+    node.succeed(f"test -s {kubelet}.pem")
+    node.fail(f"aspen --cert {kubelet}.pem --cert-key {kubelet}-key.pem get /registry/configmaps/default/colours")
+
+with subtest("the user nobody is refused"):
+    nobody = "runuser -u nobody -- env"
+    node.succeed(f"{nobody} aspen --version")
+    for command in ("get /registry/configmaps/default/colours", "put /registry/forged yes"):
+        node.fail(f"{nobody} aspen {command}")
+        node.fail(f"{nobody} -u ASPEN_CERT -u ASPEN_CERT_KEY aspen {command}")
+
+with subtest("the store is backed up"):
+    node.succeed("systemctl start aspen-backup.service", "ls /var/lib/aspen-backup/aspen-*.backup")
 
 with subtest("no etcd runs beside it"):
     node.fail("systemctl is-active etcd.service")
