@@ -31,6 +31,28 @@ let
       doInstallCheck = false;
       dontFixup = true;
     });
+
+  # Each machine and specialisation takes over 200 MiB to evaluate, and these fit in 4 GiB. The public CI builds every
+  # scenario, as .#aspen-node.tests.NAME.
+  scenarios = [
+    "crash"
+    "partition"
+    "single"
+  ];
+
+  # A test refers to the evaluated NixOS of each of its machines, and `nix flake check` holds all checks in memory. So
+  # each check imports the tests again and keeps only a store path, which lets Nix free the machines.
+  scenario =
+    name:
+    pkgs.runCommand "aspen-vm-${name}" { } ''
+      ln -s ${
+        (import ./tests {
+          inherit lib;
+          inherit (pkgs) testers;
+          module = self.nixosModules.aspen;
+        }).${name}
+      } $out
+    '';
 in
 {
   package = own.aspen-node;
@@ -83,10 +105,10 @@ in
       ''
         export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
         analyze() { ${withRoot} systemd-analyze "$@"; }
-        analyze verify --man=no --recursive-errors=no aspen{,-connect}.service aspen-backup.service aspen-backup.timer
+        analyze verify --man=no --recursive-errors=no aspen{,-ready,-connect,-backup}.service aspen-backup.timer
         analyze security --offline=true --threshold=15 aspen.service
         analyze security --offline=true --threshold=15 aspen-connect.service
         touch $out
       '';
 }
-// lib.mapAttrs' (name: lib.nameValuePair "vm-${name}") own.aspen-node.tests
+// lib.listToAttrs (map (name: lib.nameValuePair "vm-${name}" (scenario name)) scenarios)

@@ -202,6 +202,10 @@ jobs:
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       # One check at a time: the tests depend on timing, and the guests of several scenarios exceed the memory.
       - run: nix flake check --print-build-logs --keep-going --max-jobs 1
+      # The scenarios that are not checks, Kubernetes among them. A process for each one limits the evaluation's memory.
+      - run: |
+          nix eval --json .#aspen-node.tests --apply builtins.attrNames >scenarios.json
+          jq --raw-output '".#aspen-node.tests." + .[]' scenarios.json | xargs --max-args=1 nix build --print-build-logs
 
   fuzz:
     name: fuzz
