@@ -39,13 +39,17 @@ let
 
   # Nothing says that another machine will call this one.
   isAlone =
-    cfg.nodeId == null
+    cfg.settings.node_id or null == null
     && cfg.initialCluster == [ ]
     && cfg.joinTicketFile == null
-    && cfg.peers == { }
-    && cfg.clients == { }
+    && cfg.secretKeyFile == null
     && cfg.relay == "disabled"
-    && !cfg.openFirewall;
+    && !cfg.openFirewall
+    && cfg.settings.peers or [ ] == [ ]
+    && cfg.settings.client_keys == [ ]
+    && cfg.settings.bootstrap == "auto"
+    && cfg.settings.serve_relay == null
+    && !cfg.settings.iroh_mdns;
 
   # A percent sign is doubled, as systemd takes a single one for the beginning of a specifier.
   backupDirectory = lib.replaceStrings [ "%" ] [ "%%" ] cfg.backup.directory;
@@ -172,7 +176,7 @@ in
       description = ''
         File with a ticket from `aspen ticket new`, with which a new node joins a running cluster. The node
         reads it only at its first start, but systemd needs the file at every start and reload. To drop this option
-        later, set {option}`nodeId`.
+        later, set `settings.bootstrap = "manual"`.
       '';
     };
 
@@ -305,8 +309,8 @@ in
             type = address.type;
             default = if isAlone then "127.0.0.1:4601" else "0.0.0.0:4601";
             defaultText = lib.literalMD ''
-              `0.0.0.0:4601` with any of `nodeId`, `initialCluster`, `joinTicketFile`, `peers`, `clients`, `relay` and
-              `openFirewall`, else `127.0.0.1:4601`
+              `0.0.0.0:4601`, but `127.0.0.1:4601` if no option or setting gives the node an ID, a key, members, a ticket,
+              clients, a relay, mDNS, another `bootstrap` or an open firewall
             '';
             example = "[::]:4601";
             description = "IP address and UDP port for the other nodes. The node uses only this IP version.";

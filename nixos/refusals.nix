@@ -586,6 +586,14 @@ let
       "test: a single node is on loopback" =
         expect (evaluate { }).services.aspen.settings.iroh_addr
           "127.0.0.1:4601";
+      "test: a node that waits to be added is reachable" =
+        expect (evaluate { settings.bootstrap = "manual"; }).services.aspen.settings.iroh_addr
+          "0.0.0.0:4601";
+      "test: a new log filter on Hiqlite" = expect (switchWith { services.aspen = hiqlite; }
+        (withSettings {
+          log_filter = "debug";
+        })
+      ) "restart";
       "test: importing twice" =
         expect (evaluateWith module { }).services.aspen.package.pname
           "aspen-node";

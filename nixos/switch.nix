@@ -28,7 +28,12 @@ let
   );
 
   # A unit test of the node compares the list with its own.
-  reloadedSettings = lib.subtractLists restartingSettings (lib.importJSON ./reloadable.json);
+  reloadedSettings =
+    if cfg.settings.control_backend == "hiqlite" then
+      # That backend reloads only who may connect.
+      [ "client_keys" ]
+    else
+      lib.subtractLists restartingSettings (lib.importJSON ./reloadable.json);
   restartingSettings =
     if capabilities.followsLists then
       # Other peers are only contacts, which stay admitted until a restart.
