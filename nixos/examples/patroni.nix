@@ -1,4 +1,4 @@
-{ config, ... }:
+{ config, lib, ... }:
 let
   inherit (config.services.patroni) namespace scope;
   passwordFile = "/run/secrets/aspen-patroni-password"; # owned by the user patroni
@@ -11,7 +11,7 @@ in
       inherit passwordFile;
       roles = [ "patroni" ];
     };
-    roles.patroni.readWrite = [ "${namespace}/${scope}/" ];
+    roles.patroni.readWrite = [ "${lib.removeSuffix "/" namespace}/${scope}/" ];
     ready.enable = true;
     backup.enable = true;
   };
