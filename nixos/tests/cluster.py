@@ -14,19 +14,19 @@ with subtest("what is written on one is read on all"):
 
 with subtest("systemd is told how the node stands"):
     for machine in [node1, node2, node3]:
-        wait(machine, "systemctl show --property=StatusText aspen | grep -qE 'leads|follows'")
+        wait(machine, "systemctl show --property=StatusText aspen | grep -E 'leads|follows'")
 
 with subtest("the state directory is the node's alone"):
     node1.succeed("test \"$(stat --format=%a /var/lib/private/aspen)\" = 700")
     node1.succeed("test -e /var/lib/private/aspen/raft-log")
 
 with subtest("logs are in the journal, with their fields"):
-    node1.succeed("journalctl --unit=aspen ASPEN_NODE_ID=1 | grep -q 'the node is up'")
+    node1.succeed("journalctl --unit=aspen ASPEN_NODE_ID=1 | grep 'the node is up'")
 
 with subtest("snapshots are made below the hardening"):
     for id, machine in [(1, node1), (2, node2), (3, node3)]:
         machine.succeed(f"aspen node snapshot {id}")
-        machine.succeed("ls /var/lib/private/aspen/snapshots | grep -q snapshot")
+        machine.succeed("ls /var/lib/private/aspen/snapshots | grep snapshot")
 
 with subtest("the unit is as closed as it says"):
     node1.succeed("systemd-analyze security --threshold=15 aspen.service")

@@ -10,7 +10,7 @@ with subtest("a new machine joins with a ticket, catches up, and gets a vote"):
     wait_until_serving(joiner)
     wait_until_applied(joiner, "before", "joining")
     [joined] = set(members(node1)) - {1, 2, 3}
-    wait(node1, f"aspen --json member list | tr -d ' \\n' | grep -q '\"node_id\":{joined},\"role\":\"follower\"'")
+    wait(node1, f"aspen --json member list | tr -d ' \\n' | grep '\"node_id\":{joined},\"role\":\"follower\"'")
     put(joiner, "from", "joiner")
     assert get(node3, "from") == "joiner"
 
@@ -18,7 +18,7 @@ with subtest("a used ticket lets nobody else in"):
     replacement.succeed("mkdir -p /run/credstore")
     replacement.succeed(f"umask 077; echo {ticket} > /run/credstore/aspen.join-ticket")
     replacement.systemctl("start aspen")
-    wait(replacement, "journalctl --unit=aspen --output=cat | grep -q 'the ticket is used up'")
+    wait(replacement, "journalctl --unit=aspen --output=cat | grep 'the ticket is used up'")
     replacement.succeed("systemctl stop aspen")
     replacement.succeed("rm -r /run/credstore/aspen.join-ticket /var/lib/private/aspen")
 
@@ -32,7 +32,7 @@ with subtest("a machine takes another one's place"):
     wait_until_serving(replacement)
 
 with subtest("the one that was replaced is cut off, says so, and serves nothing"):
-    wait(node3, "journalctl --unit=aspen --output=cat | grep -q 'was removed from its cluster'")
+    wait(node3, "journalctl --unit=aspen --output=cat | grep 'was removed from its cluster'")
     node3.fail("aspen --timeout 5 put removed node")
     node3.fail("aspen --timeout 5 get before")
     node3.fail("aspen --timeout 5 status")

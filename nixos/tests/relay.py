@@ -6,7 +6,7 @@ with subtest("nodes that know no more of each other than keys and a relay become
 
 with subtest("two that have no path to each other speak over the relay of the third"):
     for machine in [node2, node3]:
-        wait(machine, "aspen --timeout 10 status | grep -q 'relay,'")
+        wait(machine, "aspen --timeout 10 status | grep 'relay,'")
 
 with subtest("what is written on one is read on all"):
     for machine, name in [(node1, "one"), (node2, "two"), (node3, "three")]:

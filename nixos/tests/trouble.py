@@ -14,7 +14,7 @@ def set_unit(machine, *lines):
 
 def said_since_start(machine, text):
     """Waits until the service's latest processes have said something."""
-    wait(machine, f"journalctl --unit=aspen --output=cat --since=@$(cat /tmp/began) | grep -qF '{text}'")
+    wait(machine, f"journalctl --unit=aspen --output=cat --since=@$(cat /tmp/began) | grep -F '{text}'")
 
 
 def begin(machine):
@@ -107,7 +107,7 @@ with subtest("a full disk refuses writes in a sentence, and takes them again onc
     node.succeed("systemctl start aspen")
     wait_until_serving(node)
     node.succeed("dd if=/dev/zero of=/var/lib/private/aspen/filler bs=1M 2>/dev/null || true")
-    wait(node, "(aspen put more data 2>&1 || true) | grep -q 'out of storage space'")
+    wait(node, "(aspen put more data 2>&1 || true) | grep 'out of storage space'")
     assert get(node, "kept") == "all-along"
     node.succeed("rm /var/lib/private/aspen/filler")
     wait(node, "aspen put more data")
