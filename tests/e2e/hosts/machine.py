@@ -11,7 +11,7 @@ from driver import DEFAULT_TIMEOUT_S, ENVIRONMENT, SHELL, TIMED_OUT, CommandFail
 # With --keep-unit nspawn puts a host into the group `payload` below its own control group. On version 2 of control
 # groups there would be one `payload` for all hosts, which the systemd of each takes for its own, so each nspawn gets a
 # scope. Its name is a new one with each start: after a crash the old one may not be gone yet. Without systemd on this
-# machine there are no scopes, and on version 1 they are not needed.
+# machine there are no scopes. For version 1, see `version_1_groups`.
 SCOPE = (
     ["systemd-run", "--scope", "--quiet", "--collect", "--property=Delegate=yes"]
     if Path("/run/systemd/system").is_dir() and Path("/sys/fs/cgroup/cgroup.controllers").exists()
@@ -19,21 +19,43 @@ SCOPE = (
 )
 
 
+def version_1_groups(name: str) -> list[Path]:
+    """Control groups for one host, below those of this process, in the hierarchies in which systemd tracks services.
+    In shared ones, a host that stops a service removes the group in which another host is starting it."""
+    own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    mounts = {"name=systemd": "systemd", "": "unified"}
+    parents = [Path(f"/sys/fs/cgroup/{mount}{own[key]}") for key, mount in mounts.items() if key in own]
+    return [parent / name for parent in parents if os.access(parent, os.W_OK)]
+
+
 class Machine(Driver):
     """A container. It shares this machine's kernel, so its unsynced writes survive a crash."""
 
     leader: int | None = None
+    is_booting = False
 
     def start(self) -> None:
+        self.power_on()
+        if self.is_booting:
+            self._await_boot()
+            self.is_booting = False
+
+    def power_on(self) -> None:
         if self.process is not None:
             return
         self._mount_root()
+        self.groups = version_1_groups(f"{self.network}-{self.name}")
+        enter_groups = []
+        for group in self.groups:
+            group.mkdir(exist_ok=True)
+            enter_groups += ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(group)]
         console = self.console.open("ab")
         # Not by `ip netns exec`, which hides the control groups.
         self.process = subprocess.Popen(
             # The scope's command takes the place of systemd-run, as nspawn takes that of nsenter: it is one process.
             [
                 *SCOPE,
+                *enter_groups,
                 "nsenter",
                 f"--net=/run/netns/{self.network}",
                 "systemd-nspawn",
@@ -55,7 +77,7 @@ class Machine(Driver):
         console.close()
         self.leader = self._await_leader()
         self._plug_in()
-        self._await_boot()
+        self.is_booting = True
 
     def _await_leader(self) -> int:
         """The first process of the host, as this machine numbers it."""
@@ -109,4 +131,6 @@ class Machine(Driver):
             self.process.kill()
             self.process.wait()
         self.process = self.leader = None
+        for group in self.groups:
+            subprocess.run(["find", group, "-type", "d", "-delete"], check=False)
         run("umount", "--lazy", self.root)
