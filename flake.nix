@@ -55,6 +55,15 @@
         }
       );
 
+      # `nix flake check` skips these, but `nix build .#checks.SYSTEM.vm-NAME` looks here too, and so finds every scenario.
+      legacyPackages = eachSystem (
+        _: _: {
+          checks = eachSystem (
+            _: own: lib.mapAttrs' (name: lib.nameValuePair "vm-${name}") own.aspen-node.tests
+          );
+        }
+      );
+
       devShells = eachSystem (
         pkgs: own: {
           default = pkgs.mkShell {
