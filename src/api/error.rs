@@ -335,6 +335,7 @@ fn cluster_status(error: &ClusterError) -> StatusCode {
         | ClusterError::JoinRefused(_)
         | ClusterError::QuorumAtStake { .. }
         | ClusterError::NotHandedOver { .. }
+        | ClusterError::UpgradeHeld { .. }
         | ClusterError::CatchingUp { .. }
         | ClusterError::MakesNoCluster { .. }
         | ClusterError::NodeIdTaken { .. }

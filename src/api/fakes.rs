@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use aspen_model::json::{Connection, KnownPeer};
+use aspen_model::json::{Connection, FinalizedForm, KnownPeer};
 use aspen_model::{
     AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus,
     ClusterVersion, KeyValue, KvError, Member, MembershipChange, MembershipChanged, NodeId, NodeInfo,
@@ -152,6 +152,7 @@ pub(crate) fn status(state: NodeState) -> ClusterStatus {
         node_id: NodeId(1),
         cluster_id: Some(ClusterId::random()),
         cluster_version: Some(ClusterVersion::FIRST),
+        upgrade: None,
         state,
         detail: "a sentence".to_owned(),
         role: Role::Leader,
@@ -200,6 +201,10 @@ impl ClusterController for FakeCluster {
 
     async fn replace(&self, old: NodeId, _: Peer) -> Result<MembershipChanged, ClusterError> {
         Err(ClusterError::UnknownNode { node_id: old })
+    }
+
+    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
+        Ok(FinalizedForm { cluster_version: ClusterVersion::FIRST, raised: false })
     }
 
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {

@@ -52,6 +52,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::auth::authenticate::Credentials;
+pub use self::auth::declared::ensure_declared_users;
 pub use self::error::PeerError;
 pub use self::http::peers::PeerExchange;
 use self::metrics::requests::{RequestFigures, TunnelMetrics};
@@ -315,6 +316,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/audit", get(http::audit::list))
         .route("/replace-member", post(http::cluster::replace_member))
         .route("/transfer-leader", post(http::cluster::transfer_leader))
+        .route("/upgrade/finalize", post(http::cluster::finalize_upgrade))
         .route("/cluster", get(http::cluster::cluster))
         .route("/doctor", get(http::cluster::doctor))
         .route("/nodes/{id}", get(http::nodes::report))

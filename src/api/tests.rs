@@ -41,7 +41,7 @@ fn state(kv: FakeStore) -> ApiState {
 
 fn with_token() -> AccessList {
     let tokens = vec![aspen_client::token::HttpToken::new(TOKEN).unwrap()];
-    AccessList::new(aspen_access::Configured { tokens, clients: Vec::new() })
+    AccessList::new(aspen_access::Configured { tokens, ..Default::default() })
 }
 
 /// The router, as root meets it.
@@ -266,6 +266,7 @@ async fn without_a_token_others_may_read_and_write_and_only_root_and_the_own_use
         Request::delete("/tickets/abababababababab").body(Body::empty()).unwrap(),
         post("/replace-member", r#"{"node_id":2,"ticket":"node-3"}"#),
         post("/transfer-leader", "{}"),
+        post("/upgrade/finalize", ""),
         post("/peers", r#"{"peers":["node-4"]}"#),
         post("/nodes/2/snapshot", ""),
         post("/nodes/2/compact-files", ""),

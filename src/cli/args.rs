@@ -8,12 +8,11 @@ pub(crate) mod duration;
 mod keys;
 mod member_ref;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aspen_client::Address;
-use aspen_client::tls::TlsFiles;
+use aspen_client::tls::{Connector, TlsFiles};
+use aspen_client::{Address, BuildError};
 use aspen_model::ClusterId;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
@@ -23,11 +22,13 @@ pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{
     ImportArgs, MemberCommand, NodeCommand, PeerCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs,
+    UpgradeCommand,
 };
 pub use self::keys::{
     DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
 pub use self::member_ref::MemberRef;
+use crate::local_node::{DEFAULT_ADDR, LocalNode};
 
 /// Command-line client for Aspen, a replicated key-value store.
 #[derive(Debug, Parser)]
@@ -50,7 +51,8 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
 /// The flags that every command takes. Without a command, they start the shell.
 #[derive(Clone, Debug, Parser)]
 pub struct Globals {
-    /// Comma-separated client addresses of members; if one fails, the next is tried [default: http://127.0.0.1:4600]
+    /// Comma-separated client addresses of members; if one fails, the next is tried [default: that of the node
+    /// in ASPEN_CONFIG or /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
     #[arg(long, global = true, env = "ASPEN_ADDR", value_name = "http://HOST:PORT", value_delimiter = ',')]
     pub addr: Vec<Address>,
 
@@ -111,15 +113,30 @@ impl Globals {
 
     /// Where members listen, as was said or by default.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        if self.addr.is_empty() {
-            return vec![Address::from(DEFAULT_ADDR)];
+        if !self.addr.is_empty() {
+            return self.addr.clone();
         }
-        self.addr.clone()
+        let node = LocalNode::find();
+        vec![if self.pinned_certificate().is_some() { node.address() } else { node.certified_address() }]
+    }
+
+    /// Opens connections to those addresses.
+    pub(super) fn connector(&self) -> Result<Connector, BuildError> {
+        Ok(match self.pinned_certificate() {
+            Some(certificate) => Connector::pinned(&self.tls_files(), &certificate)?,
+            None => Connector::new(&self.tls_files(), &self.addresses())?,
+        })
+    }
+
+    /// The same flags for just one of those addresses.
+    pub(super) fn only(&self, address: &Address) -> Self {
+        Self { addr: self.addr.iter().filter(|given| *given == address).cloned().collect(), ..self.clone() }
+    }
+
+    fn pinned_certificate(&self) -> Option<PathBuf> {
+        (self.addr.is_empty() && self.ca_cert.is_none()).then(LocalNode::find)?.certificate()
     }
 }
-
-/// Where a node listens unless it is told otherwise.
-const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 4600);
 
 /// A command.
 #[derive(Debug, Subcommand)]
@@ -129,6 +146,16 @@ pub enum Command {
     /// Check whether the cluster survives the loss of any one member or relay, and show what to change
     #[command(after_help = DOCTOR_HELP)]
     Doctor,
+    /// Wait until the local node serves and, unless it is a permanent learner, votes; exits with 3 at the timeout
+    WaitReady {
+        /// Longest wait [default: --timeout, or 60s]
+        #[arg(long, value_name = "TIME", value_parser = duration::wait)]
+        within: Option<Duration>,
+        /// Ask only this socket, which needs no credentials [default: /run/aspen/ready.sock if it exists and --addr is
+        /// not set; otherwise the client port]
+        #[arg(long, value_name = "FILE", value_parser = home_path())]
+        socket: Option<PathBuf>,
+    },
     /// Print the URL of the web console, and open it in a browser
     #[command(after_help = UI_HELP)]
     Ui(UiArgs),
@@ -190,6 +217,12 @@ pub enum Command {
         /// A command about join tickets.
         #[command(subcommand)]
         command: Option<TicketCommand>,
+    },
+    /// Finish an upgrade of the cluster
+    Upgrade {
+        /// A command about upgrades.
+        #[command(subcommand)]
+        command: UpgradeCommand,
     },
     /// Compact the history: discard all revisions before the given one
     Compact {

@@ -12,7 +12,7 @@ use super::args::{MemberCommand, MemberRef};
 use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::output::Terminal;
-use super::{names, nodes};
+use super::{names, nodes, upgrade};
 use crate::nodes::{disk_line, listed_role, shown_role};
 
 pub(super) async fn status(
@@ -83,7 +83,7 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     terminal.line(&format!("node {node_id}: {state} ({})", status.detail))?;
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
     terminal.line(&format!("cluster {cluster}, {version}leader {leader}, term {term}"))?;
-    if let Some(line) = upgrade_line(status) {
+    for line in upgrade::status_lines(status) {
         terminal.line(&line)?;
     }
     terminal.line(&format!("revision {revision}, oldest readable revision {compacted_revision}"))?;
@@ -91,24 +91,6 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
         terminal.line(&disk_line(disk))?;
     }
     Ok(())
-}
-
-/// The members that keep the cluster's version from rising, in a sentence.
-fn upgrade_line(status: &ClusterStatus) -> Option<String> {
-    let next = status.members.iter().filter_map(|member| member.supports_version).max();
-    let next = next.filter(|next| Some(*next) > status.cluster_version)?;
-    let outdated = status.members.iter().filter(|member| member.supports_version < Some(next));
-    let outdated: Vec<String> = outdated.map(|member| member.node_id.to_string()).collect();
-    Some(if outdated.is_empty() {
-        format!(
-            "the cluster moves to version {next} once no member has restarted for raft.version_raised_after_ms (ten minutes by default); a downgrade is then impossible"
-        )
-    } else {
-        format!(
-            "the cluster moves to version {next} once these members are upgraded: {}",
-            outdated.join(", ")
-        )
-    })
 }
 
 pub(super) async fn member(

@@ -6,6 +6,7 @@ pub(crate) mod storage;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use aspen_bench::OperationError;
 use aspen_client::token::HttpTokenError;
@@ -18,6 +19,7 @@ use bytesize::ByteSize;
 use self::connect::ConnectError;
 use self::storage::StorageError;
 use crate::hints::quoted;
+use crate::local_node::LocalNode;
 
 /// The advice about a missing or wrong token. The node's own answer names the header that carries it.
 const TOKEN_ACTION: &str =
@@ -163,6 +165,8 @@ pub(super) enum CliError {
     NotEmpty,
     #[error("the source {url} is a member of the destination cluster; nothing was imported")]
     SameCluster { url: String },
+    #[error("the node is not ready after {} s: {reason}", within.as_secs_f64())]
+    NotReady { within: Duration, reason: String },
     #[error("the benchmark failed: {0}")]
     Bench(OperationError),
     #[error("{mistake}; nothing was run")]
@@ -190,7 +194,7 @@ impl CliError {
             Self::ImportInterrupted | Self::CatalogUnsupported { .. } => Exit::Refused,
             Self::WouldReplace { .. } | Self::SecondCluster { .. } | Self::Interrupted => Exit::Refused,
             Self::BadTransfer { .. } => Exit::Unavailable,
-            Self::Bench(_) => Exit::Unavailable,
+            Self::Bench(_) | Self::NotReady { .. } => Exit::Unavailable,
             _ => Exit::Usage,
         }
     }
@@ -211,6 +215,13 @@ impl CliError {
                     _ => {}
                 }
                 return body;
+            }
+            Self::Client(error) if is_refused_locally(error) => (
+                error.code(),
+                "check the address, and run `systemctl status aspen` to see whether the node on this machine is running or still waits for its cluster",
+            ),
+            Self::NotReady { .. } => {
+                ("not_ready", "check the node with `systemctl status aspen` and `journalctl -u aspen`")
             }
             Self::Client(error) => (error.code(), error.action()),
             Self::Limit(error) => (error.code(), error.action()),
@@ -308,7 +319,7 @@ impl CliError {
             Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
             Self::CatalogUnsupported { .. } => (
                 "cluster_version",
-                "finish the upgrade, which `aspen status` shows. To restore only the keys, add --users skip --bump-revision",
+                "upgrade all members, and run `aspen upgrade finalize`. To restore only the keys, add --users skip --bump-revision",
             ),
             Self::ImportTooLarge { .. } => ("disk_full", "give that member more disk space, and try again"),
             Self::Password(_) => {
@@ -339,6 +350,13 @@ impl CliError {
         }
         body
     }
+}
+
+/// Whether the only address is on this machine, and nothing listens there.
+fn is_refused_locally(error: &ClientError) -> bool {
+    let ClientError::Unreachable { tried, reason, outcome_unknown: None, .. } = error else { return false };
+    reason.contains(&rustix::io::Errno::CONNREFUSED.to_string())
+        && matches!(&tried[..], [only] if only.is_loopback() || *only == LocalNode::find().address())
 }
 
 fn input(path: &Path) -> String {

@@ -20,6 +20,7 @@ mod hints;
 mod import;
 mod kv;
 mod lease;
+mod local_node;
 mod lock;
 mod names;
 mod nodes;
@@ -32,7 +33,9 @@ mod shell;
 mod tests;
 mod tickets;
 mod ui;
+mod upgrade;
 mod usage;
+mod wait_ready;
 mod watch;
 
 pub use args::{Cli, Command, Globals};
@@ -51,7 +54,7 @@ use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
 use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
-use aspen_client::{Address, BuildError, KnownClusters, KvClient};
+use aspen_client::{BuildError, KnownClusters, KvClient};
 
 /// Runs one command and says how it went.
 pub fn run(
@@ -103,7 +106,7 @@ fn client_with(
     token: Option<HttpToken>,
     known: Option<KnownClusters>,
 ) -> Result<KvClient, CliError> {
-    let mut builder = KvClient::builder().addresses(globals.addresses()).tls(globals.tls_files());
+    let mut builder = KvClient::builder().addresses(globals.addresses()).connector(globals.connector()?);
     if let Some(known) = known {
         builder = builder.known_clusters(known);
     }
@@ -131,11 +134,11 @@ async fn dispatch(
     let Cli { globals, command } = cli;
     let (json, outage) = (globals.json, Outage::new(globals.timeout));
     let (addresses, reach) = (globals.addresses(), Reach::of(&globals));
-    let tls_files = globals.tls_files();
-    let connector = |addresses: &[Address]| Connector::new(&tls_files, addresses).map_err(BuildError::from);
     match command {
         Command::Status => cluster::status(client, terminal, json, &reach).await,
         Command::Doctor => doctor::run(client, terminal, json, &reach).await,
+        Command::WaitReady { within, socket } => wait_ready::run(terminal, &globals, within, socket).await,
+        Command::Upgrade { command } => upgrade::run(client, terminal, json, command).await,
         Command::Ui(args) => ui::run(client, terminal, &globals, args).await,
         Command::Get(args) => kv::get(client, terminal, json, args).await,
         Command::Put(args) => kv::put(client, terminal, json, args).await,
@@ -169,12 +172,13 @@ async fn dispatch(
         Command::Backup(args) => Box::pin(backup::run(client, terminal, json, args)).await,
         Command::Restore(args) => restore::run(client, terminal, json, args).await,
         Command::Import(args) => {
-            import::import(client, connector(std::slice::from_ref(&args.old))?, terminal, args).await
+            let source = Connector::new(&globals.tls_files(), std::slice::from_ref(&args.old));
+            import::import(client, source.map_err(BuildError::from)?, terminal, args).await
         }
         Command::Bench(args) => {
             let token = token_of(&globals)?;
             let nodes = HttpNodes {
-                connector: connector(&addresses)?,
+                connector: globals.connector()?,
                 addresses,
                 token,
                 cluster_id: client.cluster_id(),

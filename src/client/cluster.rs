@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_model::json::{
-    AddLearnerForm, AddPeersForm, ChangeMembershipForm, HealthForm, LeaderForm, NewTicket, NewTicketForm,
-    PeersForm, ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
+    AddLearnerForm, AddPeersForm, ChangeMembershipForm, FinalizedForm, HealthForm, LeaderForm, NewTicket,
+    NewTicketForm, PeersForm, ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, Diagnosis, MembershipChange, MembershipChanged, NodeId,
@@ -148,6 +148,14 @@ impl KvClient {
         let LeaderForm { leader } =
             self.change("/transfer-leader", to_json(&TransferLeaderForm { to })).await?;
         Ok(leader)
+    }
+
+    /// Ends the rollback window, and raises the cluster version. The previous release cannot be reinstalled afterwards.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClientError> {
+        self.change("/upgrade/finalize", Bytes::from_static(b"{}")).await
     }
 
     /// Sets the voters, removes members, or both.

@@ -303,6 +303,7 @@ fn describe(request: &ForwardRequest) -> Option<String> {
         }
         ForwardRequest::ChangeMembership(change) | ForwardRequest::Reconcile(change) => change.to_string(),
         ForwardRequest::Apply(_) => "apply for a node ID".to_owned(),
+        ForwardRequest::FinalizeUpgrade => "finalize the upgrade".to_owned(),
         ForwardRequest::IssueTicket { hash, .. } => format!("issue ticket {}", TicketId::of(hash)),
         ForwardRequest::RevokeTicket { id } => format!("revoke ticket {id}"),
         ForwardRequest::Join(call) => format!("join with ticket {}", TicketId::of(&call.hash)),

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::json::FinalizedForm;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, KvError, MembershipChange, MembershipChanged, NodeId, NodeState,
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
@@ -299,6 +300,10 @@ impl ClusterController for HiqliteCluster {
         .await
     }
 
+    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
+        Err(unsupported("cluster version").into())
+    }
+
     async fn transfer_leader(&self, _: Option<NodeId>) -> Result<NodeId, ClusterError> {
         Err(unsupported("transfer of the leadership").into())
     }
@@ -320,6 +325,7 @@ impl ClusterController for HiqliteCluster {
             node_id,
             cluster_id: None,
             cluster_version: None,
+            upgrade: None,
             state,
             detail,
             role: Role::Learner,

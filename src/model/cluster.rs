@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PublicKey, Revision};
+use super::{ClusterId, ClusterVersion, NodeId, NodeInfo, PendingUpgrade, PublicKey, Revision};
 
 /// A node that can be talked to: what a ticket holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,6 +202,9 @@ pub struct ClusterStatus {
     /// The cluster's version, which says which requests it takes. Absent on a backend that has none.
     #[serde(default)]
     pub cluster_version: Option<ClusterVersion>,
+    /// Present while a member supports a newer cluster version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Box<PendingUpgrade>>,
     /// What it can do.
     pub state: NodeState,
     /// The state in a sentence, with what to do where something is to be done.

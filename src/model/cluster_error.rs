@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{JoinRefusal, KvError, NodeId, TicketId};
+use super::{ClusterVersion, JoinRefusal, KvError, NodeId, TicketId};
 use crate::error::{are, list};
 
 /// Why an operation on the cluster failed.
@@ -100,6 +100,14 @@ pub enum ClusterError {
         /// The id that was asked for.
         id: TicketId,
     },
+    /// An upgrade that cannot be finalized.
+    #[error("the cluster stays at version {version}: {reason}")]
+    UpgradeHeld {
+        /// The cluster's version.
+        version: ClusterVersion,
+        /// Which members hold it back, and why.
+        reason: String,
+    },
 }
 
 impl ClusterError {
@@ -119,6 +127,7 @@ impl ClusterError {
             Self::NotHandedOver { .. } => "not_handed_over",
             Self::CatchingUp { .. } => "catching_up",
             Self::UnknownTicket { .. } => "unknown_ticket",
+            Self::UpgradeHeld { .. } => "upgrade_held",
         }
     }
 
@@ -145,6 +154,9 @@ impl ClusterError {
                 "bring the unresponsive voters back first, or remove them if they are permanently lost; `--force` (\"force\": true) makes the change anyway"
             }
             Self::UnknownTicket { .. } => "`aspen ticket list` shows the outstanding tickets",
+            Self::UpgradeHeld { .. } => {
+                "run the new build without cluster_version_max on each of these members, or remove those that are permanently lost; then repeat `aspen upgrade finalize`"
+            }
             Self::NotHandedOver { .. } => {
                 "check which voters respond with `aspen member list`, then try again"
             }

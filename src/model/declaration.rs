@@ -2,9 +2,11 @@
 //!
 //! It travels in reports, as JSON. These types may get more fields, each with a default.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use super::{NodeId, PublicKey};
+use super::{NodeId, PublicKey, RollbackTerms};
 
 /// The settings of one node that the leader's reconciler acts on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +28,27 @@ pub struct Declaration {
     /// The members that `aspen-node recover` on this node has removed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<NodeId>,
+    /// Its declared users and roles, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<UsersReport>,
+    /// When the cluster version may rise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackTerms>,
+}
+
+/// How a node's declared users and roles compare with the cluster's. Nothing in it is computed from a password.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsersReport {
+    /// The revision of the users and roles that it has compared. It is absent until the first comparison.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth_revision: Option<u64>,
+    /// A digest of each declared user and role, and of `auth_enabled`.
+    pub entries: BTreeSet<u32>,
+    /// The stored passwords that it declares too, each as a digest of its salt.
+    pub held: BTreeSet<u32>,
+    /// The stored passwords that it has yet to verify, in the same form.
+    pub unverified: BTreeSet<u32>,
 }
 
 /// A machine in a list.

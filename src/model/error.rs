@@ -317,7 +317,7 @@ pub enum KvError {
     #[error(
         "the request requires cluster version {needed}, but the cluster is at version {version}: {}",
         if outdated.is_empty() {
-            "all members were upgraded only recently".to_owned()
+            "the upgrade is not finalized".to_owned()
         } else {
             format!("{} not upgraded yet", are(outdated))
         }
@@ -507,10 +507,10 @@ impl KvError {
             }
             Self::JoinRefused(refusal) => refusal.action(),
             Self::ClusterVersion { outdated, .. } if outdated.is_empty() => {
-                "retry later: the cluster version rises automatically once no member has started for raft.version_raised_after_ms"
+                "run `aspen upgrade finalize`, which rules out a rollback, or retry after the rollback window that `aspen status` shows"
             }
             Self::ClusterVersion { .. } => {
-                "upgrade those nodes, or remove them if they are permanently lost, then retry: the cluster version rises automatically some time after all members support the next one"
+                "upgrade those nodes, or remove them if they are permanently lost, then run `aspen upgrade finalize`, which rules out a rollback"
             }
             Self::BadRestore { .. } => {
                 "check the backup with `aspen backup --check FILE`; the next restore, or an abort, discards the staged keys"

@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 pub use access::{AuditForm, AuditRecordForm, ClientForm, ClientsForm, NewClient, NewClientForm, RightsForm};
 pub use cluster::{
-    AddLearnerForm, AddPeersForm, ChangeMembershipForm, Connection, HealthForm, KnownPeer, LeaderForm,
-    LogFilterForm, NewTicket, NewTicketForm, OTHER_CLUSTER, OTHER_CLUSTER_ACTION, PeersForm,
+    AddLearnerForm, AddPeersForm, ChangeMembershipForm, Connection, FinalizedForm, HealthForm, KnownPeer,
+    LeaderForm, LogFilterForm, NewTicket, NewTicketForm, OTHER_CLUSTER, OTHER_CLUSTER_ACTION, PeersForm,
     ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 pub use error::{ErrorBody, ErrorForm};

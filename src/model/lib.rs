@@ -29,6 +29,7 @@ mod restore;
 mod restore_id;
 mod revision;
 mod size;
+mod upgrade;
 mod version;
 mod written;
 
@@ -42,7 +43,7 @@ pub use self::restore_id::RestoreId;
 pub use activity::{Activity, ActivitySample};
 pub use agent::{
     AgentError, AgentReply, AgentRequest, ClusterOverview, Election, FilesCompacted, LEADER_PRIORITY_DEFAULT,
-    LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, SnapshotMade,
+    LogFilterSet, NodeReport, NodeView, NodeVitals, PathType, PeerPath, RestartTurn, SnapshotMade,
 };
 pub use auth::ROOT;
 pub use cluster::{
@@ -50,7 +51,7 @@ pub use cluster::{
     MembershipChange, MembershipChanged, NodeState, Peer, Role,
 };
 pub use cluster_error::ClusterError;
-pub use declaration::{Declaration, Listed};
+pub use declaration::{Declaration, Listed, UsersReport};
 pub use diagnosis::{Diagnosis, Loss, MemberCheck};
 pub use error::{KvError, LeaderHint};
 pub use finding::{Finding, Severity};
@@ -77,4 +78,5 @@ pub use range::{KeyRange, ReadReply, ReplyShare, Staleness, next_key};
 pub use requests::WriteReply;
 pub use restore::{BackupOrigin, ensure_reached};
 pub use revision::{Revision, signed};
+pub use upgrade::{PendingUpgrade, RollbackTerms, WindowTimer};
 pub use version::ClusterVersion;

@@ -47,6 +47,7 @@ mod setting_flags;
 #[cfg(test)]
 mod tests;
 mod text_or;
+mod users;
 mod validate;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
@@ -60,6 +61,7 @@ use layers::Layer;
 pub use offline::configured_data_dir;
 pub use peer::PeerSetting;
 use secret_file::{Secret, SecretFileError};
+pub use users::{RoleSetting, UserSetting};
 
 pub use self::hiqlite::{HiqliteConfig, HiqliteMode, HiqliteTls};
 pub use self::key::Key;
@@ -117,6 +119,14 @@ pub struct Config {
     pub peers: Vec<PeerSetting>,
     /// Clients that may use `aspen connect`, beside those that the cluster admits.
     pub client_keys: Vec<ClientSetting>,
+    /// Whether the node ensures that authentication is on.
+    pub auth_enabled: bool,
+    /// The users that it ensures, by name.
+    #[serde(default)]
+    pub users: BTreeMap<String, UserSetting>,
+    /// The roles that it ensures, by name.
+    #[serde(default)]
+    pub roles: BTreeMap<String, RoleSetting>,
     /// How a new node comes to its cluster.
     pub bootstrap: Bootstrap,
     /// The host names of all nodes, which find each other by them.
@@ -133,6 +143,10 @@ pub struct Config {
     pub healing: Healing,
     /// The first pause between repeated healings of one machine, in seconds.
     pub healing_backoff_s: u64,
+    /// The time for which an upgrade can be rolled back, in seconds.
+    pub rollback_window_s: u64,
+    /// The cluster version does not rise above this.
+    pub cluster_version_max: Option<u32>,
     /// The leadership moves to the healthy voter for which this is highest.
     pub leader_priority: u32,
     /// Where the data is kept.
@@ -226,7 +240,7 @@ pub struct RaftConfig {
     /// Longest such silence.
     pub election_timeout_max_ms: u64,
     /// Time after the last start of a member at which the cluster's version is raised.
-    pub version_raised_after_ms: u64,
+    pub version_raised_after_ms: Option<u64>,
     /// Applied entries after which a snapshot is made.
     pub snapshot_every_entries: u64,
     /// Bytes of applied requests after which a snapshot is made.
@@ -350,7 +364,8 @@ impl Config {
             ("hiqlite.secret_raft_file", self.hiqlite.secret_raft_file.as_mut()),
             ("hiqlite.secret_api_file", self.hiqlite.secret_api_file.as_mut()),
         ];
-        paths.into_iter().filter_map(|(key, path)| Some((key, path?)))
+        let passwords = self.users.values_mut().map(|user| ("users", user.password_file.as_mut()));
+        paths.into_iter().chain(passwords).filter_map(|(key, path)| Some((key, path?)))
     }
 
     /// Whether a new node without a join ticket creates a cluster of one.
@@ -420,6 +435,7 @@ impl Config {
     pub fn file_warnings(&self) -> Vec<String> {
         let secrets = self.http_token_path().into_iter().chain(self.hiqlite_secret_paths());
         let secrets = secrets.chain(self.cluster_secret_path());
+        let secrets = secrets.chain(self.users.values().filter_map(|user| self.password_path(user)));
         let secrets = secrets.filter_map(|path| secret_file::warning(&path, self.credentials_dir.as_deref()));
         home::warnings(self).into_iter().chain(secrets).collect()
     }
@@ -476,9 +492,13 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
     let lookalike = value.as_str().and_then(aspen_client::text::lookalike);
     ConfigError::BadValue {
         key: key.name,
-        value: print::short(&value),
+        value: print::refused(key, &value),
         origin,
-        reason: lookalike.map_or_else(|| reason(&error.kind), |found| format!("it has {found}")),
+        reason: match lookalike {
+            _ if key.kind == key::Kind::Tables => users::reason(&path, &error.kind),
+            Some(found) => format!("it has {found}"),
+            None => reason(&error.kind),
+        },
         allowed: key.allowed().into(),
     }
 }

@@ -2,7 +2,7 @@
 
 mod initial_cluster;
 
-use aspen_model::{Declaration, Listed, Peer, PublicKey};
+use aspen_model::{ClusterVersion, Declaration, Listed, Peer, PublicKey, RollbackTerms};
 use aspen_raft::service::replica::Replica;
 use aspen_store::metadata::Metadata;
 
@@ -40,6 +40,14 @@ impl MemberSettings {
                 forbids_healing: config.healing == Healing::Off,
                 healing_backoff_s: config.healing_backoff_s,
                 lost: std::mem::take(&mut own.lost),
+                // Without this, others could replace its passwords before it has compared them.
+                users: own.users.take().or_else(|| (!config.users.is_empty()).then(Default::default)),
+                rollback: Some(RollbackTerms {
+                    window_s: config.rollback_window_s,
+                    version_max: config.cluster_version_max.map(ClusterVersion),
+                    starts: metadata.starts(),
+                    timer: own.rollback.take().map_or_else(|| metadata.window_timer(), |terms| terms.timer),
+                }),
             };
         });
     }

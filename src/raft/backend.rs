@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use aspen_model::json::FinalizedForm;
 use aspen_model::{
     AgentError, AgentReply, AgentRequest, BackupOrigin, ClusterError, ClusterId, ClusterStatus, Diagnosis,
     KvError, MembershipChange, MembershipChanged, NodeId, NodeView, OutstandingTicket, Peer, RangeRequest,
@@ -37,6 +38,9 @@ pub trait ClusterController: Send + Sync + 'static {
 
     /// Hands the leadership over, to a certain voter or to the best, and says who leads then.
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError>;
+
+    /// Ends the rollback window, and raises the cluster version as far as all members allow.
+    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError>;
 
     /// Changes voters and members.
     async fn change_membership(&self, change: MembershipChange) -> Result<MembershipChanged, ClusterError>;

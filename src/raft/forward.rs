@@ -3,6 +3,7 @@
 //! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
 //! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
 
+use aspen_model::json::FinalizedForm;
 use aspen_model::{
     ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
     NodeId, Peer, Reply, SecretHash, TicketId,
@@ -80,10 +81,12 @@ pub enum ForwardRequest {
     Apply(Box<ApplyCall>),
     /// Like `ChangeMembership`, from the leader's own reconciler. It bars no key.
     Reconcile(MembershipChange),
+    /// End the rollback window. The leader must support cluster version 4.
+    FinalizeUpgrade,
 }
 
 impl ForwardRequest {
-    /// Whether it changes members, tickets or the leader, and therefore goes to the leader's control actor.
+    /// Whether it changes members, tickets, the version or the leader, and therefore goes to the leader's control actor.
     pub fn is_control_call(&self) -> bool {
         match self {
             Self::AddLearner(_)
@@ -92,6 +95,7 @@ impl ForwardRequest {
             | Self::IssueTicket { .. }
             | Self::Apply(_)
             | Self::Reconcile(_)
+            | Self::FinalizeUpgrade
             | Self::Join(_)
             | Self::TransferLeader(_)
             | Self::RevokeTicket { .. } => true,
@@ -155,6 +159,8 @@ pub enum ForwardReply {
     IdleLeases(IdleLeases),
     /// The answer to an application.
     Decided(Decision),
+    /// The upgrade is final.
+    Finalized(FinalizedForm),
 }
 
 impl ForwardReply {
@@ -179,6 +185,7 @@ impl ForwardReply {
             }
             ForwardRequest::IssueTicket { .. } => matches!(self, Self::TicketIssued { .. }),
             ForwardRequest::Apply(_) => matches!(self, Self::Decided(_)),
+            ForwardRequest::FinalizeUpgrade => matches!(self, Self::Finalized(_)),
             ForwardRequest::Join(_) => matches!(self, Self::Joined { .. }),
             ForwardRequest::TransferLeader(_) => matches!(self, Self::Leads { .. }),
             ForwardRequest::RevokeTicket { .. } => matches!(self, Self::TicketRevoked),

@@ -13,6 +13,7 @@
 
 pub mod answer;
 pub mod audit;
+mod audit_line;
 mod backup;
 mod coalesce;
 pub mod compactor;
@@ -39,6 +40,7 @@ mod retry;
 mod router;
 mod served_reads;
 pub mod timers;
+mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -161,6 +163,7 @@ impl Services {
             removed: AtomicBool::new(false),
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
+            starts: Default::default(),
             findings: Default::default(),
             replaced: AtomicBool::new(false),
             may_campaign: AtomicBool::new(true),

@@ -12,11 +12,12 @@ mod assignment;
 pub mod rollback;
 pub mod roster;
 pub mod vouchers;
+mod window;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aspen_model::{ClusterId, Founding, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::{ClusterId, Founding, NodeId, NodeInfo, Peer, PublicKey, WindowTimer};
 use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -80,6 +81,8 @@ const BOOTS: &str = "boots";
 const PROCESSES: &str = "processes";
 /// A list of [`Voucher`]. Releases before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
+/// The number of a start, and the `WindowTimer` that it has saved. Releases before 0.1.3 ignore it. Must stay stable.
+const WINDOW: &str = "window";
 
 /// A [`Recovery`], while one is under way. Must stay stable.
 const RECOVERY: &str = "recovery";
@@ -222,6 +225,7 @@ struct Changing {
     boots: Vec<u64>,
     processes: Vec<(PublicKey, Process)>,
     vouchers: Vec<Voucher>,
+    window: Option<(u64, WindowTimer)>,
 }
 
 impl Metadata {
@@ -386,6 +390,7 @@ impl Metadata {
             !self.boots().is_empty(),
             !self.processes().is_empty(),
             !self.vouchers().is_empty(),
+            self.lock().window.is_some(),
         ];
         ALWAYS_THERE + sometimes.into_iter().map(u64::from).sum::<u64>()
     }
@@ -466,7 +471,8 @@ impl Metadata {
         })?;
         let (cluster_id, recovery, starts, boots) =
             (Some(recovery.to), Some(recovery), self.starts(), self.boots());
-        *self.lock() = Changing { cluster_id, recovery, starts, boots, ..Changing::default() };
+        let window = self.lock().window.clone();
+        *self.lock() = Changing { cluster_id, recovery, starts, boots, window, ..Changing::default() };
         Ok(())
     }
 
@@ -564,9 +570,14 @@ impl Metadata {
         let starts = self.starts() + 1;
         let boots: Vec<u64> =
             [rand::random()].into_iter().chain(self.boots()).take(BOOTS_MAX_COUNT).collect();
-        self.change(|table| put(table, STARTS, &starts).and_then(|()| put(table, BOOTS, &boots)))?;
+        let window = (starts, self.window_timer());
+        self.change(|table| {
+            put(table, STARTS, &starts)?;
+            put(table, BOOTS, &boots)?;
+            put(table, WINDOW, &window)
+        })?;
         let mut changing = self.lock();
-        (changing.starts, changing.boots) = (starts, boots);
+        (changing.starts, changing.boots, changing.window) = (starts, boots, Some(window));
         Ok(())
     }
 
@@ -680,6 +691,7 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
         boots,
         processes,
         vouchers: stored.optional(VOUCHERS)?.unwrap_or_default(),
+        window: stored.optional(WINDOW)?,
     };
     let changing = Mutex::new(changing);
     Ok(Inner {

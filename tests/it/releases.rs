@@ -13,6 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use aspen_client::KvClient;
 use aspen_model::{ClusterVersion, Peer, limits};
 use aspen_store::StorageOptions;
+use aspen_store::metadata::Metadata;
 use aspen_store::state::store;
 use aspen_transport::ticket::node::NodeTicket;
 use data_encoding::{BASE64, HEXLOWER};
@@ -365,6 +366,40 @@ async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
     assert_eq!(number(&etcd(&node, "kv/deleterange", &delete)["deleted"]), KEYS as u64);
     etcd(&node, "kv/put", &put);
     node.post("/write", &twice).ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rollback_window_outlasts_a_restart_and_ends_with_one_audit_record() {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked("e7f28e7/data-dir.tar.gz", base.path());
+    node.start_serving();
+    eventually("the window is open", async || node.status().await.upgrade.is_some()).await;
+    let mut status = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    let status = output_of(status.env_clear().args(["--addr", &node.http().to_string(), "status"]));
+    assert!(status.contains("version 3 is possible until 2") && status.contains("by list"), "{status}");
+    let elapsed_ms = |node: &Node| {
+        let report = node.get("/nodes/1").ok();
+        report["vitals"]["declaration"]["rollback"]["timer"]["elapsed_ms"].as_u64().unwrap()
+    };
+    for _ in 0..2 {
+        // The second step shows that the save after the first has ended.
+        let before_ms = elapsed_ms(&node);
+        eventually("the timer runs", async || elapsed_ms(&node) > before_ms + 1_000).await;
+    }
+    node.kill();
+
+    let mut node = node.with_env("ASPEN_ROLLBACK_WINDOW_S", "3");
+    let saved = Metadata::read_only(&node.dir).unwrap().unwrap().window_timer();
+    assert!(saved.elapsed_ms > 0, "{saved:?}");
+    node.start_serving();
+    assert!(elapsed_ms(&node) >= saved.elapsed_ms);
+    eventually("the version rises", async || {
+        node.status().await.cluster_version == Some(ClusterVersion::NEWEST)
+    })
+    .await;
+    assert!(!node.client().finalize_upgrade().await.unwrap().raised);
+    let audit = node.get("/audit").body;
+    assert_eq!(audit.matches("the rollback window has ended").count(), 1, "{audit}");
 }
 
 fn decompressed(name: &str, base: &Path) -> PathBuf {

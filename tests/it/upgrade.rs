@@ -71,7 +71,7 @@ fn assert_refuses_to_start(node: &mut Node) {
 async fn members_are_upgraded_one_by_one_under_load_and_there_is_a_way_back_until_the_last_one() {
     let Some(new) = next_program("upgrade") else { return };
     let dir = tempfile::tempdir().unwrap();
-    // By default there is a way back for ten minutes.
+    // By default there is a way back for 14 days.
     let nodes = (1..=3).map(|id| Node::new(id, dir.path(), &[]).with_env(RAISED_AFTER_MS, "2000")).collect();
     let mut cluster = Cluster::form(dir, nodes).await;
     let load = Load::start(&cluster.client());
@@ -137,6 +137,29 @@ async fn members_are_upgraded_one_by_one_under_load_and_there_is_a_way_back_unti
     let log = newcomer.last_log();
     assert!(log.contains(&format!("the new node's build supports only versions up to {OLD}")), "{log}");
     assert!(log.contains("install the members' version of Aspen"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_rises_to_its_pin_although_its_founder_has_restarted() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = dir.path().join("pin.toml");
+    std::fs::write(&settings, "cluster_version_max = 3").unwrap();
+    let mut node =
+        Node::new(1, dir.path(), &["--bootstrap", "manual", "--config", settings.to_str().unwrap()]);
+    node.start();
+    node.kill();
+    node.start();
+    node.post("/init", &json!({})).ok();
+    eventually("the version rises", async || version(&node).await == Some(ClusterVersion::THIRD)).await;
+    let refused = node.post("/upgrade/finalize", &json!({}));
+    assert_eq!((refused.status, refused.json()["error"]["code"].as_str()), (409, Some("upgrade_held")));
+    assert!(refused.body.contains("cluster_version_max = 3"), "{refused:?}");
+
+    std::fs::write(&settings, "").unwrap();
+    node.signal("HUP");
+    eventually("the pin is gone", async || node.status().await.upgrade.unwrap().held_by.is_empty()).await;
+    assert!(node.client().finalize_upgrade().await.unwrap().raised);
+    assert_eq!(version(&node).await, Some(ClusterVersion::NEWEST));
 }
 
 /// Ends a node as a power cut of its process would.

@@ -74,7 +74,7 @@ impl RouterSettings {
             heartbeat_interval_ms: 60,
             election_timeout_min_ms: 300,
             election_timeout_max_ms: 600,
-            version_raised_after_ms: 1_500,
+            version_raised_after_ms: Some(1_500),
         };
         Self { storage, timings, snapshot_every_entries: 1_000_000, elections: false, seed: 1 }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aspen_model::json::{
-    AddLearnerForm, ChangeMembershipForm, LeaderForm, NewTicket, NewTicketForm, ReplaceMemberForm,
-    RevokedForm, TicketsForm, TransferLeaderForm,
+    AddLearnerForm, ChangeMembershipForm, FinalizedForm, LeaderForm, NewTicket, NewTicketForm,
+    ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 use aspen_model::{
     ClusterError, ClusterOverview, ClusterStatus, Diagnosis, KvError, MembershipChange, MembershipChanged,
@@ -99,6 +99,14 @@ pub(crate) async fn transfer_leader(
         .run("member transfer-leader", &detail, shared.api.cluster.transfer_leader(body.value.to))
         .await?;
     Ok(Json(LeaderForm { leader }))
+}
+
+/// Ends the rollback window. The body, if any, is ignored.
+pub(crate) async fn finalize_upgrade(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+) -> Result<Json<FinalizedForm>, ApiError> {
+    Ok(Json(audit.run("upgrade finalize", "", shared.api.cluster.finalize_upgrade()).await?))
 }
 
 /// Sets the voters, removes members, or both.

@@ -18,6 +18,13 @@ pub struct UiArgs {
     pub no_open: bool,
 }
 
+/// The commands of `aspen upgrade`.
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// End the rollback window and raise the cluster version now; the previous release cannot be reinstalled afterwards
+    Finalize,
+}
+
 /// Arguments of `aspen restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, ClusterStatus, DiskState, MembershipChange, NodeId, NodeState, OutstandingTicket, PublicKey,
-    Role, TicketId,
+    ClusterId, ClusterStatus, ClusterVersion, DiskState, MembershipChange, NodeId, NodeState,
+    OutstandingTicket, PublicKey, Role, TicketId,
 };
 
 /// Life of a join ticket by default. It is enough time to set up a machine.
@@ -124,6 +124,15 @@ pub struct TransferLeaderForm {
 pub struct LeaderForm {
     /// Who leads now.
     pub leader: NodeId,
+}
+
+/// The answer to `POST /upgrade/finalize`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinalizedForm {
+    /// The cluster's version now.
+    pub cluster_version: ClusterVersion,
+    /// Whether this call has raised it.
+    pub raised: bool,
 }
 
 impl From<ChangeMembershipForm> for MembershipChange {

@@ -6,9 +6,7 @@ use aspen_model::limits::{
     REQUEST_CEILING_BYTES, REQUEST_MAX_BYTES, TXN_OPS_CEILING_COUNT, TXN_OPS_MAX_COUNT,
 };
 use aspen_raft::consensus::snapshot_policy::SNAPSHOT_EVERY_BYTES;
-use aspen_raft::consensus::start::{
-    REPLICATION_LAG_MAX_ENTRIES, SNAPSHOT_EVERY_ENTRIES, VERSION_RAISED_AFTER_MS,
-};
+use aspen_raft::consensus::start::{REPLICATION_LAG_MAX_ENTRIES, SNAPSHOT_EVERY_ENTRIES};
 use aspen_raft::service::compactor::HISTORY_MIN_AGE_S;
 use aspen_raft::service::disk::abandoned_restore::RESTORE_IDLE_TIMEOUT_S;
 use aspen_store::{CACHE_DEFAULT_BYTES, CHECKPOINT_INTERVAL_MS};
@@ -160,6 +158,24 @@ pub const KEYS: &[Key] = &[
         .flag("--client-keys KEY,...", "Comma-separated public keys of clients; can be combined with \
             --client-key")
         .reloadable(),
+    Key::new("auth_enabled", Kind::Bool, Default::No)
+        .allows("true or false")
+        .description("Whether the node ensures that etcd's authentication is on, and refuses anonymous \
+            clients until it is. It needs the user `root` in `users`. `false` never turns it off.")
+        .flag("--auth-enabled", "Ensure that authentication is on; needs the user root in --users")
+        .reloadable(),
+    Key::new("users", Kind::Tables, Default::Unset { example: "{ app = { password_file = \"/etc/aspen/app\", roles = [\"app\"] } }" })
+        .allows("a table for each user, such as [users.app], with an optional password_file and a list of roles")
+        .description("The users that the node ensures. `password_file` is a path, or the name of a systemd \
+            credential. Removing an entry deletes and revokes nothing.")
+        .flag("--users TABLE", "Users to ensure, as TOML: { app = { password_file = \"FILE\", roles = [\"app\"] } }")
+        .reloadable(),
+    Key::new("roles", Kind::Tables, Default::Unset { example: "{ app = { read_write = [\"/app/\"] } }" })
+        .allows("a table for each role, such as [roles.app], with the lists of prefixes read, write and read_write")
+        .description("The roles that the node ensures. The prefix `\"\"` means all keys. Removing an entry \
+            deletes and revokes nothing.")
+        .flag("--roles TABLE", "Roles to ensure, as TOML: { app = { read_write = [\"/app/\"] } }")
+        .reloadable(),
     Key::new("bootstrap", Kind::Text, Default::Text("auto"))
         .allows("auto, manual or static")
         .description("How a new node gets its cluster. With `auto`, it creates a single-node cluster unless \
@@ -197,7 +213,8 @@ pub const KEYS: &[Key] = &[
             node ignores the file once it has joined. If it is not set, the node uses the systemd \
             credential `join-ticket`, if there is one.")
         .flag("--join-ticket-file FILE", "File with a join ticket, with mode 0600 [default: the systemd \
-            credential join-ticket, or none]"),
+            credential join-ticket, or none]")
+        .reloadable(),
     Key::new("learner", Kind::Bool, Default::No)
         .allows("true or false")
         .description("Whether a node that joins with a ticket stays a learner until an operator promotes \
@@ -218,6 +235,18 @@ pub const KEYS: &[Key] = &[
             doubles for each of the next four times. The highest value among the voters counts.")
         .flag("--healing-backoff-s N", "Seconds before a machine heals for the fourth time within an hour \
             [default: {default}]")
+        .reloadable(),
+    Key::new("rollback_window_s", Kind::Number(0..=366 * DAY_S), Default::Number(14 * DAY_S))
+        .allows("{min} to {max} seconds")
+        .description("The time for which the previous release can be reinstalled, counted while the cluster \
+            runs with all members upgraded. The highest value among the members counts.")
+        .flag("--rollback-window-s N", "Seconds for which an upgrade can be rolled back [default: {default}]")
+        .reloadable(),
+    Key::new("cluster_version_max", Kind::Number(1..=1_000), Default::Unset { example: "3" })
+        .allows("{min} to {max}")
+        .description("The highest version to which the cluster may rise, even if it is new. The lowest \
+            value among the members counts. It never lowers the version.")
+        .flag("--cluster-version-max N", "Keep the cluster version from rising above N")
         .reloadable(),
     // Only the order of priorities matters, so this leaves ample gaps.
     Key::new("leader_priority", Kind::Number(0..=1_000),
@@ -284,10 +313,11 @@ pub const KEYS: &[Key] = &[
             the leader for this time, or for up to twice as long if the leader's heartbeats were irregular."),
     // A later return to the old version is a restore.
     Key::new("raft.version_raised_after_ms", Kind::Number(0..=31 * DAY_S * 1_000),
-            Default::Number(VERSION_RAISED_AFTER_MS))
+            Default::Unset { example: "600000" })
         .allows("{min} to {max} milliseconds")
         .description("The time from the last start of any member until the leader raises the cluster \
-            version to the newest that all members support. After that, an upgrade cannot be rolled back."),
+            version to the newest that all members allow. If the leader has this setting, it replaces \
+            `rollback_window_s`."),
     Key::new("raft.snapshot_every_entries", Kind::Number(1..=REPLICATION_LAG_MAX_ENTRIES - 1),
             Default::Number(SNAPSHOT_EVERY_ENTRIES))
         .allows("{min} to {max} entries")

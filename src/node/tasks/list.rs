@@ -11,6 +11,7 @@ use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::{observe, snapshot_policy};
 use aspen_raft::service::disk::{abandoned_restore, monitor, reclaim};
 use aspen_raft::service::membership::{RaftCluster, removal};
+use aspen_raft::service::reconfiguration::window;
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
 use aspen_transport::connection::left_on_relay::move_off_relay;
@@ -59,6 +60,7 @@ pub(crate) fn start(tasks: &Tasks<'_>, member: &Member<'_>) {
     membership(tasks, member);
     addresses(tasks, member);
     process(tasks, member);
+    users(tasks, member);
 }
 
 fn storage(
@@ -132,6 +134,11 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
     tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
+    tasks.once(
+        "rollback-window",
+        &((*services).clone(), resources.metadata.clone()),
+        |(services, metadata)| window::keep_time(services, metadata),
+    );
     tasks.keep("removal", &services.replica, removal::watch);
     tasks.once("leaders", &(started.raft.clone(), services.replica.clone()), |(raft, replica)| {
         observe::log_leaders(raft, move |leader| replica.name_of(leader))
@@ -185,6 +192,13 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
     });
     tasks.keep_fallible("client-urls", &((*api).clone(), dir), |(api, dir)| async move {
         Ok(api.client_urls.keep_known(&*api.agents, &*api.cluster, dir).await?)
+    });
+}
+
+fn users(tasks: &Tasks<'_>, Member { resources, services, api, .. }: &Member<'_>) {
+    let parts = ((*api).clone(), (*services).clone(), resources.data_dir.path().to_owned());
+    tasks.keep("declared-users", &parts, |(api, services, dir)| {
+        aspen_api::ensure_declared_users(api, services, dir)
     });
 }
 

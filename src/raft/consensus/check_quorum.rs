@@ -95,7 +95,7 @@ mod tests {
             heartbeat_interval_ms: 200,
             election_timeout_min_ms: 500,
             election_timeout_max_ms: 800,
-            version_raised_after_ms: 0,
+            version_raised_after_ms: Some(0),
         };
         let after = |ms| speaks(Duration::from_millis(ms), &timings);
         assert!(after(0) && after(1_100), "one slow write is no lost majority");

@@ -50,10 +50,6 @@ pub const HEARTBEAT_WAN_INTERVAL_MS: u64 = 500;
 /// silent for about two seconds, which must not cost a leader its leadership.
 pub const ELECTION_WAN_TIMEOUT_MS: (u64, u64) = (2_500, 5_000);
 
-/// Time after the last start of a member at which the cluster's version is raised, by default. An operator sees within it
-/// whether the new program runs, and can still go back to the old one.
-pub const VERSION_RAISED_AFTER_MS: u64 = 600_000;
-
 const _: () = assert!(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES < SNAPSHOT_EVERY_ENTRIES);
 const _: () = assert!(HEARTBEAT_LAN_INTERVAL_MS * 2 <= ELECTION_LAN_TIMEOUT_MS.0);
 const _: () = assert!(ELECTION_LAN_TIMEOUT_MS.0 < ELECTION_LAN_TIMEOUT_MS.1);

@@ -14,8 +14,8 @@ pub struct RaftTimings {
     pub election_timeout_min_ms: u64,
     /// The leader's lease: no voter elects another one within this time after it has heard the leader.
     pub election_timeout_max_ms: u64,
-    /// Between the last start of a member and a higher cluster version.
-    pub version_raised_after_ms: u64,
+    /// Between the last start of a member and a higher cluster version. It replaces the rollback window.
+    pub version_raised_after_ms: Option<u64>,
 }
 
 impl RaftTimings {

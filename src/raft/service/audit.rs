@@ -15,6 +15,7 @@ use aspen_store::runtime;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub use super::audit_line::log;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::{deadline, unreadable};
@@ -31,19 +32,6 @@ const PENDING_MAX_COUNT: usize = 256;
 /// How far a backup's time may be ahead of this node's clock. A later time comes from a wrong clock, and would hide that
 /// backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
-
-/// Writes a record to this node's own log. The journal gets the fields `ASPEN_AUDIT_USER` and so on.
-pub fn log(AuditRecord { user, action, detail, outcome, .. }: &AuditRecord) {
-    let outcome = if outcome.is_empty() { "begun" } else { outcome };
-    tracing::info!(
-        target: "aspen::audit",
-        audit_user = user,
-        audit_action = action,
-        audit_detail = detail,
-        audit_outcome = outcome,
-        "{action} by {user}: {outcome}"
-    );
-}
 
 /// The cluster's audit log. Clones share it.
 #[derive(Clone)]

@@ -120,6 +120,7 @@ impl ForwardHandler for ForwardedRequests {
             | ForwardRequest::ChangeMembership(_)
             | ForwardRequest::Apply(_)
             | ForwardRequest::Reconcile(_)
+            | ForwardRequest::FinalizeUpgrade
             | ForwardRequest::Join(_)
             | ForwardRequest::TransferLeader(_) => limits::MEMBERSHIP_TIMEOUT_MS,
         };

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
+use aspen_model::json::FinalizedForm;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, ClusterVersion, KvError, MembershipChange, MembershipChanged,
     NodeId, OutstandingTicket, Peer, SecretHash, TicketId, limits,
@@ -29,7 +30,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::bootstrap_status::BootstrapStatus;
-use super::reconfiguration::version::{self, Starts};
+use super::reconfiguration::version;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
 use super::{deadline, left, millis};
@@ -125,7 +126,7 @@ impl RaftCluster {
             // Before anybody votes with it: the first directory of the first member.
             let admissions = &self.state.router.reconfiguration.admissions;
             admissions.note_members().await;
-            version::raise(admissions, &mut Starts::default()).await;
+            version::raise(admissions).await;
             Ok(self.status())
         })
     }
@@ -250,6 +251,20 @@ impl ClusterController for RaftCluster {
             return self.made(&change, bound).await.map_or(changed, Ok);
         }
         changed
+    }
+
+    async fn finalize_upgrade(&self) -> Result<FinalizedForm, ClusterError> {
+        self.state.await_linearizable(deadline()).await?;
+        version::ensure_leader_can_finalize(&self.replica)?;
+        let (request, repeatable) = (ForwardRequest::FinalizeUpgrade, true);
+        match self.state.router.lead_or_forward(request, repeatable, limits::MEMBERSHIP_TIMEOUT_MS).await? {
+            ForwardReply::Finalized(finalized) => {
+                // This node's status then shows the new version.
+                self.state.await_linearizable(deadline()).await.ok();
+                Ok(finalized)
+            }
+            other => panic!("the end of an upgrade was answered with {other:?}"),
+        }
     }
 
     async fn transfer_leader(&self, to: Option<NodeId>) -> Result<NodeId, ClusterError> {

@@ -6,7 +6,9 @@ mod changes;
 mod departures;
 pub(super) mod join;
 mod machines;
+mod rise;
 pub(super) mod version;
+pub mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,12 @@ impl Reconfiguration {
         let replica = leader.replica.clone();
         let changes =
             Arc::new(Changes { replica: replica.clone(), leader, operations, turn: Default::default() });
-        let admissions = Admissions { replica, changes: changes.clone(), unlogged: Default::default() };
+        let admissions = Admissions {
+            replica,
+            changes: changes.clone(),
+            unlogged: Default::default(),
+            rise: Default::default(),
+        };
         Self { admissions, changes, applications: Applications::default(), transfer }
     }
 
@@ -82,6 +89,10 @@ impl Reconfiguration {
                 Err(error) => Attempt::of_refusal(error),
             },
             ForwardRequest::Reconcile(change) => self.change(change, bound).await,
+            ForwardRequest::FinalizeUpgrade => match version::finalize(admissions).await {
+                Ok(finalized) => Attempt::Done(Ok(ForwardReply::Finalized(finalized))),
+                Err(error) => Attempt::of_refusal(error),
+            },
             other => panic!("{other:?} is no control call"),
         }
     }

@@ -1,8 +1,9 @@
 //! This member's Raft node, state and disk, and what it knows without asking another member.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
@@ -53,6 +54,8 @@ pub struct Replica {
     pub(super) is_told_removed: AtomicBool,
     /// Set while it has the finding [`CLUSTER_REPLACED`].
     pub(super) replaced: AtomicBool,
+    /// The last recorded start of each member, and when this node first saw it.
+    pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
     /// What the settings of this node and of others declare.
     pub declarations: Declarations,
     /// The problems that only this node can see.
@@ -160,7 +163,7 @@ impl Replica {
         let names = [
             (node_id == self.node_id()).then(|| own.name.clone()),
             key.and_then(|key| self.reader.machine(&key).ok()?).map(|machine| machine.name),
-            self.declarations.reported_name(node_id),
+            key.and_then(|_| self.declarations.reported(node_id)).map(|reported| reported.name),
             key.and_then(|key| own.listing(key)?.name.clone()),
         ];
         names.into_iter().flatten().find(|name| !name.is_empty())
@@ -270,6 +273,20 @@ impl Replica {
             });
             members.collect()
         }))
+    }
+
+    /// Notes the recorded starts, and returns the time since the last one. Followers do that too, so that a change of
+    /// leader does not restart `raft.version_raised_after_ms`.
+    pub(crate) fn observe_starts(&self) -> Duration {
+        let mut seen = self.starts.lock().expect("no code panics while it holds this lock");
+        let now = tokio::time::Instant::now();
+        let start = |(node_id, known): (NodeId, Option<Admitted>)| {
+            let starts = known?.starts;
+            let before = seen.get(&node_id).filter(|(before, _)| *before == starts);
+            Some((node_id, before.copied().unwrap_or((starts, now))))
+        };
+        *seen = self.recorded_members().into_iter().flatten().filter_map(start).collect();
+        seen.values().map(|(_, seen_at)| now.saturating_duration_since(*seen_at)).min().unwrap_or_default()
     }
 
     /// Refuses a request that needs a newer cluster version than this node has applied.

@@ -15,7 +15,7 @@ use super::distant_writes::ANSWERED_TOTAL;
 use super::lag::Lag;
 use super::replica::Replica;
 use super::router::Router;
-use super::{deadline, kv_error, left, millis};
+use super::{deadline, kv_error, left, millis, upgrade};
 use crate::forward::{ForwardReply, ForwardRequest};
 
 /// How long the answer to a write waits for this node, once the leader has applied the write.
@@ -152,6 +152,7 @@ impl ReplicatedState {
         }
         // This node may lag behind the one that raised the version.
         self.await_linearizable(until).await?;
+        Box::pin(upgrade::await_first_version(&self.replica)).await;
         self.replica.ensure_supported(request)
     }
 }

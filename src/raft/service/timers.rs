@@ -103,7 +103,7 @@ mod tests {
             heartbeat_interval_ms: 200,
             election_timeout_min_ms: 500,
             election_timeout_max_ms: 800,
-            version_raised_after_ms: 0,
+            version_raised_after_ms: Some(0),
         };
         let timeout_ms = |gap_ms| election_timeout(&timings, Some(Duration::from_millis(gap_ms))).as_millis();
         assert_eq!([0, 210, 400, 5_000].map(timeout_ms), [800, 800, 1_200, 1_300]);

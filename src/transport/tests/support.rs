@@ -91,7 +91,9 @@ impl ForwardHandler for Service {
         self.asked.fetch_add(1, Ordering::SeqCst);
         match request {
             ForwardRequest::ReadIndex(_) => Ok(ForwardReply::ReadIndex(READ_INDEX)),
-            ForwardRequest::LeaderView | ForwardRequest::Read(_) => Err(KvError::NotInitialized.into()),
+            ForwardRequest::FinalizeUpgrade | ForwardRequest::LeaderView | ForwardRequest::Read(_) => {
+                Err(KvError::NotInitialized.into())
+            }
             ForwardRequest::IssueTicket { .. } => Ok(ForwardReply::TicketIssued { expires_at_ms: 1 }),
             ForwardRequest::RevokeTicket { .. } => Ok(ForwardReply::TicketRevoked),
             ForwardRequest::TransferLeader(_) => Ok(ForwardReply::Leads { node_id: NodeId(9) }),
@@ -178,7 +180,7 @@ impl TestNode {
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             mdns: false,
             timeouts,
-            access: AccessList::new(Configured { clients: vec![Arc::new(client)], tokens: Vec::new() }),
+            access: AccessList::new(Configured { clients: vec![Arc::new(client)], ..Configured::default() }),
             http_addr: None,
             serves_relay: false,
         };
@@ -316,7 +318,7 @@ pub(super) fn raft_settings(node_id: NodeId) -> RaftSettings {
         heartbeat_interval_ms: 100,
         election_timeout_min_ms: 1_000,
         election_timeout_max_ms: 2_000,
-        version_raised_after_ms: 1_000,
+        version_raised_after_ms: Some(1_000),
     };
     // Most of these nodes run no services, so openraft sends their heartbeats.
     RaftSettings {

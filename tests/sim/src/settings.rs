@@ -66,7 +66,7 @@ impl Settings {
             heartbeat_interval_ms: self.heartbeat_ms,
             election_timeout_min_ms: self.election_ms.0,
             election_timeout_max_ms: self.election_ms.1,
-            version_raised_after_ms: 1_000,
+            version_raised_after_ms: Some(1_000),
         }
     }
 }

@@ -25,7 +25,7 @@ use super::view::{Contact, Contacts, View};
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::operations::Operation;
 use crate::forward::ForwardRequest;
-use crate::service::reconfiguration::version::{self, Starts};
+use crate::service::reconfiguration::version;
 use crate::service::{Services, deadline};
 
 mod applicants;
@@ -59,7 +59,6 @@ pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
 pub struct Reconciler {
     services: Services,
     poll: Poll,
-    starts: Starts,
     tenure: Tenure,
 }
 
@@ -80,7 +79,8 @@ struct Tenure {
 impl Reconciler {
     /// A reconciler that has observed nothing yet.
     pub fn new(services: Services, poll: Poll) -> Self {
-        Self { services, poll, starts: Starts::default(), tenure: Tenure::default() }
+        services.reconfiguration.admissions.rise.poll_with(&poll);
+        Self { services, poll, tenure: Tenure::default() }
     }
 
     /// Takes the step that is due if this node leads, and waits until the next round is due.
@@ -91,7 +91,7 @@ impl Reconciler {
             drop(changes.borrow_and_update());
             if !replica.is_leader() || self.tenure.term != replica.term() {
                 self.tenure = Tenure { term: replica.term(), ..Tenure::default() };
-                self.starts.observe(&replica);
+                replica.observe_starts();
                 replica.findings.set(SOURCE, Vec::new());
                 reconfiguration.admissions.unlogged().clear();
                 reconfiguration.applications.take();
@@ -116,7 +116,7 @@ impl Reconciler {
         let Services { replica, reconfiguration, state, .. } = self.services.clone();
         let admissions = &reconfiguration.admissions;
         admissions.note_members().await;
-        version::raise(admissions, &mut self.starts).await;
+        version::raise(admissions).await;
         let pending = reconfiguration.applications.take();
         if !pending.is_empty() {
             // A deposed leader would answer from an old membership.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aspen_model::clock::now_ms;
 use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
 };
@@ -15,6 +16,7 @@ use super::bootstrap_status::BootstrapStatus;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
 use crate::service::replica::{CLUSTER_REPLACED, Replica};
+use crate::service::upgrade::Upgrade;
 
 pub(super) fn status(
     replica: &Replica,
@@ -100,6 +102,7 @@ pub(super) fn status(
         node_id: metrics.id,
         cluster_id: metadata.cluster_id(),
         cluster_version: replica.reader.cluster_version().ok(),
+        upgrade: Upgrade::of(replica).ok().and_then(|upgrade| upgrade.pending(now_ms())).map(Box::new),
         state,
         detail,
         role: observe::role(&metrics),

@@ -18,6 +18,7 @@ use aspen_store::mvcc::machine::Machine;
 use bytes::Bytes;
 
 use super::changes::Changes;
+use super::rise::Rise;
 use crate::consensus::observe::{self};
 use crate::forward::ForwardReply;
 use crate::service::replica::Replica;
@@ -32,6 +33,7 @@ pub(crate) struct Admissions {
     pub(crate) changes: Arc<Changes>,
     /// The machines, while the cluster's version has no rows for them.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
+    pub(crate) rise: Rise,
 }
 
 impl Admissions {

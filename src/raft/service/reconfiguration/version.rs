@@ -1,76 +1,113 @@
-//! The cluster's version (`aspen_model::ClusterVersion`): raised by the leader.
+//! Raises the cluster version on the leader, when it is due or an operator finalizes the upgrade.
 //!
-//! What each member supports is in the replicated state, by its own word. So a new leader knows it as well, also of
-//! members that are away.
+//! # Invariants
+//! A rise that ends a rollback window is decided on a poll made for it, and its log entry carries its audit record.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_model::{Admission, Admitted, NodeId, limits};
-use tokio::time::Instant;
+use aspen_model::clock::now_ms;
+use aspen_model::json::FinalizedForm;
+use aspen_model::request::Op;
+use aspen_model::{Admission, AuditRecord, ClusterError, ClusterVersion, KvError, Noop, Request, limits};
+use aspen_store::mvcc::encoding::encode_request;
+use tokio::time::{Instant, sleep};
 
-use super::join::Admissions;
+use super::join::{Admissions, JUST_ELECTED};
+use crate::consensus::observe::Route;
+use crate::service::audit_line;
 use crate::service::replica::Replica;
+use crate::service::upgrade::Upgrade;
 
-/// The starts of all members, each with the time at which this node first saw it.
-#[derive(Default)]
-pub(crate) struct Starts(BTreeMap<NodeId, (u64, Instant)>);
+/// Time for which `finalize` waits for answers. A member that has just started has its session within a second.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Starts {
-    /// Notes the recorded starts. Followers do that too, so that a change of leader does not restart the wait for the next
-    /// version.
-    pub(crate) fn observe(&mut self, replica: &Replica) {
-        let Some(members) = recorded_members(replica) else { return };
-        let now = Instant::now();
-        let before = std::mem::take(&mut self.0);
-        self.0 = members
-            .iter()
-            .map(|(node_id, Admitted { starts, .. })| {
-                let seen = before.get(node_id).filter(|(known, _)| known == starts);
-                (*node_id, seen.copied().unwrap_or((*starts, now)))
-            })
-            .collect();
-    }
-
-    /// Time since one of these members was last started. A start that was not observed yet has just happened.
-    fn last_ago(&self, members: &[(NodeId, Admitted)]) -> Duration {
-        let ago = |(node_id, member): &(NodeId, Admitted)| {
-            let seen = self.0.get(node_id).filter(|(starts, _)| *starts == member.starts);
-            seen.map_or(Duration::ZERO, |(_, seen_at)| seen_at.elapsed())
-        };
-        members.iter().map(ago).min().unwrap_or_default()
+/// Raises the version if that is due.
+pub(crate) async fn raise(admissions: &Admissions) {
+    if let Err(error) = raise_if_due(admissions).await {
+        tracing::warn!("the cluster's version was not raised yet: {error}");
     }
 }
 
-/// The records of all members, unless one is missing.
-fn recorded_members(replica: &Replica) -> Option<Vec<(NodeId, Admitted)>> {
-    replica.recorded_members().ok()?.into_iter().map(|(node_id, known)| Some((node_id, known?))).collect()
-}
-
-/// Raises the version to the newest one that all members support, on the leader. An old program cannot come back
-/// afterwards, so this waits until no member was started for a while: the new one may have crashed.
-pub(crate) async fn raise(admissions: &Admissions, starts: &mut Starts) {
+async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
-    starts.observe(replica);
-    let (Ok(version), Some(members)) = (replica.reader.cluster_version(), recorded_members(replica)) else {
-        return;
-    };
-    let last_start_ago = starts.last_ago(&members);
-    let Some(lowest) = members.iter().map(|(_, known)| known.supports).min() else { return };
-    let wait = Duration::from_millis(replica.timings.version_raised_after_ms);
-    if lowest <= version || (last_start_ago < wait && !has_run_no_other_program(replica, &members)) {
-        return;
-    }
-    match admissions.admit(Admission::raise_version(lowest)).await.into_result(limits::REQUEST_TIMEOUT_MS) {
-        Ok(_) => {
-            tracing::info!("raised the cluster version to {lowest}, which all members support");
+    let _turn = admissions.rise.turn.lock().await;
+    // A new leader may not have applied the rise of the last one yet.
+    let is_current = admissions.has_applied_an_own_entry();
+    let upgrade = Upgrade::of(replica)?;
+    let Some(to) = upgrade.due() else { return Ok(()) };
+    if upgrade.is_new() {
+        admissions.admit(Admission::raise_version(to)).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
+        tracing::info!("raised the cluster version to {to}, which all members support");
+    } else if is_current {
+        if replica.declarations.own().rollback.is_some() {
+            admissions.rise.poll().await?;
         }
-        Err(error) => tracing::warn!("the cluster's version was not raised to {lowest} yet: {error}"),
+        if Upgrade::of(replica)?.due() == Some(to) {
+            end_window(admissions, to, "the rollback window has ended").await?;
+        }
+    }
+    Ok(())
+}
+
+/// Raises the version at once, as far as all members allow.
+pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, ClusterError> {
+    let until = Instant::now() + ANSWER_TIMEOUT;
+    loop {
+        let turn = admissions.rise.turn.lock().await;
+        if !admissions.has_applied_an_own_entry() {
+            return Err(KvError::NoQuorum { waited_ms: 0, reason: JUST_ELECTED.to_owned() }.into());
+        }
+        admissions.note_members().await;
+        admissions.rise.poll().await?;
+        let upgrade = Upgrade::of(&admissions.replica)?;
+        match upgrade.finalized() {
+            Ok(cluster_version) => {
+                let raised = cluster_version > upgrade.version;
+                if raised {
+                    end_window(admissions, cluster_version, "the upgrade was finalized").await?;
+                }
+                return Ok(FinalizedForm { cluster_version, raised });
+            }
+            Err(refusal) if upgrade.all_answer() || Instant::now() >= until => return Err(refusal),
+            Err(_) => drop(turn),
+        }
+        sleep(ANSWER_POLL_INTERVAL).await;
     }
 }
 
-/// Whether the cluster is new: each member runs for the first time, and none has left.
-fn has_run_no_other_program(replica: &Replica, members: &[(NodeId, Admitted)]) -> bool {
-    members.iter().all(|(_, known)| known.starts <= 1)
-        && replica.reader.former_members().is_ok_and(|former| former.is_empty())
+/// Refuses in place of a leader whose build does not know the call.
+pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), ClusterError> {
+    let upgrade = Upgrade::of(replica)?;
+    match replica.route() {
+        Route::Remote(leader) if upgrade.outdated().iter().any(|(node_id, _)| *node_id == leader) => {
+            Err(upgrade.refusal())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) -> Result<(), ClusterError> {
+    let replica = &admissions.replica;
+    let detail = format!("from {} to {to}: {cause}", replica.cluster_version()?);
+    let record = AuditRecord::begin(replica.node_id(), "leader", "cluster version", &detail);
+    propose(admissions, Op::Admission(Admission::raise_version(to)), record.clone()).await?;
+    // The entry has no effect if a member with an older build was recorded just before it.
+    let after = Upgrade::of(replica)?;
+    let (record, result) = if after.version >= to {
+        tracing::info!("raised the cluster version to {to}, which all members support");
+        (record.done(), Ok(()))
+    } else {
+        (record.failed(&after.refusal()), Err(after.refusal()))
+    };
+    audit_line::log(&record);
+    // If this fails, the audit log has the rise without its outcome.
+    propose(admissions, Op::Noop(Noop {}), record).await.ok();
+    result
+}
+
+async fn propose(admissions: &Admissions, op: Op, record: AuditRecord) -> Result<(), ClusterError> {
+    let request = Request { accepted_at_ms: now_ms(), audit: Some(Box::new(record)), ..Request::new(op) };
+    let proposed = admissions.changes.leader.propose(encode_request(&request)?).await;
+    proposed.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
 }

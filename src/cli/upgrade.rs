@@ -1,0 +1,56 @@
+//! `aspen upgrade`, and what `aspen status` says about an upgrade.
+
+use aspen_client::KvClient;
+use aspen_model::{ClusterStatus, PendingUpgrade};
+
+use crate::args::UpgradeCommand;
+use crate::error::{CliError, Exit};
+use crate::output::{Terminal, time_of};
+
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    UpgradeCommand::Finalize: UpgradeCommand,
+) -> Result<Exit, CliError> {
+    let finalized = client.finalize_upgrade().await?;
+    let version = finalized.cluster_version;
+    if json {
+        terminal.json(&finalized)?;
+    } else if finalized.raised {
+        terminal.line(&format!("raised the cluster version to {version}"))?;
+    } else {
+        terminal.line(&format!("the cluster is already at version {version}"))?;
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) fn status_lines(status: &ClusterStatus) -> Vec<String> {
+    let (Some(upgrade), Some(current)) = (status.upgrade.as_deref(), status.cluster_version) else {
+        return line_of_older_node(status).into_iter().collect();
+    };
+    let PendingUpgrade { version, rollback_until_ms, held_by, waiting } = upgrade;
+    let until = match rollback_until_ms {
+        Some(until_ms) => format!("until {}, or until `aspen upgrade finalize`", time_of(*until_ms)),
+        None => "while a member holds the version back".to_owned(),
+    };
+    let mut lines = vec![format!("a rollback to a build with cluster version {current} is possible {until}")];
+    lines.extend(held_by.iter().map(|hold| format!("version {version} is held back: {hold}")));
+    if !waiting.is_empty() {
+        lines.push(format!("waiting for version {version}: {}", waiting.join(", ")));
+    }
+    lines
+}
+
+/// A node before release 0.1.3 reports only what each member supports.
+fn line_of_older_node(status: &ClusterStatus) -> Option<String> {
+    let next = status.members.iter().filter_map(|member| member.supports_version).max();
+    let next = next.filter(|next| Some(*next) > status.cluster_version)?;
+    let outdated = status.members.iter().filter(|member| member.supports_version < Some(next));
+    let outdated: Vec<String> = outdated.map(|member| member.node_id.to_string()).collect();
+    Some(if outdated.is_empty() {
+        format!("the cluster moves to version {next} after raft.version_raised_after_ms")
+    } else {
+        format!("version {next} is held back until these members are upgraded: {}", outdated.join(", "))
+    })
+}

@@ -1,0 +1,69 @@
+//! The rollback window: the time after an upgrade in which the cluster keeps its version.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterVersion, NodeId};
+
+/// A cluster version that a member supports, and the cluster does not have yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingUpgrade {
+    /// That version.
+    pub version: ClusterVersion,
+    /// The earliest end of the rollback window, in milliseconds of the Unix epoch. Absent if a pin or an older build
+    /// keeps the window open.
+    pub rollback_until_ms: Option<u64>,
+    /// A sentence for each member that holds the version back.
+    pub held_by: Vec<String>,
+    /// The features that wait for the version.
+    pub waiting: Vec<String>,
+}
+
+/// What a node declares about the rise of the cluster version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RollbackTerms {
+    /// Its setting `rollback_window_s`.
+    pub window_s: u64,
+    /// Its setting `cluster_version_max`.
+    pub version_max: Option<ClusterVersion>,
+    /// How often it was started, this time included.
+    pub starts: u64,
+    /// How much of the window it knows to have passed.
+    pub timer: WindowTimer,
+}
+
+/// The time for which all members have supported a version. It is stored, and must stay stable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowTimer {
+    /// That version.
+    pub version: ClusterVersion,
+    /// The nodes that have run an older build, in order, each with the number of its last such start.
+    pub old_starts: Vec<(NodeId, u64)>,
+    /// The time that was counted after all of those starts.
+    pub elapsed_ms: u64,
+}
+
+impl WindowTimer {
+    /// A timer at zero for this build's version.
+    pub fn after(old_starts: Vec<(NodeId, u64)>) -> Self {
+        Self { version: ClusterVersion::NEWEST, old_starts, elapsed_ms: 0 }
+    }
+
+    /// Combines two timers. The longer time counts, unless its timer has missed a start of an older build.
+    #[must_use]
+    pub fn merge(self, other: &Self) -> Self {
+        if other.version != self.version {
+            return self;
+        }
+        let mut last = BTreeMap::new();
+        for &(node_id, start) in self.old_starts.iter().chain(&other.old_starts) {
+            let known = last.entry(node_id).or_insert(start);
+            *known = start.max(*known);
+        }
+        let old_starts: Vec<_> = last.into_iter().collect();
+        let valid_ms = |timer: &Self| if timer.old_starts == old_starts { timer.elapsed_ms } else { 0 };
+        Self { version: self.version, elapsed_ms: valid_ms(&self).max(valid_ms(other)), old_starts }
+    }
+}

@@ -1,0 +1,34 @@
+//! This node's timer of the rollback window.
+//!
+//! Each start saves the timer with its own number. An older build counts its start without doing so, which reveals that
+//! it has run.
+
+use aspen_model::{ClusterVersion, WindowTimer};
+
+use super::{Metadata, MetadataError, WINDOW};
+
+impl Metadata {
+    /// The saved timer, or one at zero if the last start was that of another build.
+    pub fn window_timer(&self) -> WindowTimer {
+        let known = self.lock();
+        match &known.window {
+            Some((start, timer)) if *start == known.starts && timer.version == ClusterVersion::NEWEST => {
+                timer.clone()
+            }
+            _ if known.starts == 0 => WindowTimer::after(Vec::new()),
+            _ => WindowTimer::after(vec![(self.node_id(), known.starts)]),
+        }
+    }
+
+    /// Replaces the timer. It is on disk when the call returns.
+    ///
+    /// # Errors
+    /// The write failed.
+    pub fn save_window_timer(&self, timer: WindowTimer) -> Result<(), MetadataError> {
+        let _writing = self.lock_writing();
+        let window = (self.starts(), timer);
+        self.save(WINDOW, &window)?;
+        self.lock().window = Some(window);
+        Ok(())
+    }
+}
