@@ -4,12 +4,14 @@
 //! A node that started with a token keeps asking for one. No reload opens it to everybody.
 
 pub mod connection_limit;
+pub mod declared;
 pub mod listener;
 pub mod log_throttle;
 pub mod open_files;
 pub mod tunneled;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use aspen_client::token::HttpToken;
 use aspen_model::clock::now_ms;
@@ -19,16 +21,20 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
+use self::declared::Declared;
+
 /// Begins the token of a client, which tells it from that of a user. Must stay stable.
 pub const CLIENT_TOKEN_PREFIX: &str = "aspentoken";
 
-/// The tokens and keys of a node's settings.
+/// The tokens, keys and users of a node's settings.
 #[derive(Clone, Debug, Default)]
 pub struct Configured {
     /// The node's own token, and a second one while it is replaced.
     pub tokens: Vec<HttpToken>,
     /// The clients of `client_keys`.
     pub clients: Vec<Arc<Client>>,
+    /// The users and roles that the node ensures.
+    pub declared: Arc<Declared>,
 }
 
 /// Looks up tokens and keys. Clones share it.
@@ -38,7 +44,11 @@ pub struct AccessList(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     needs_token: bool,
+    /// A copy of the setting, so that an anonymous request takes no lock.
+    needs_auth: AtomicBool,
     configured: Mutex<Configured>,
+    /// The last declaration whose users, roles and grants have all existed.
+    ensured: Mutex<Weak<Declared>>,
     reader: OnceLock<StateReader>,
     /// The clients of the cluster, with the revision of users and roles at which they were read.
     replicated: Mutex<(u64, Arc<[Arc<Client>]>)>,
@@ -53,7 +63,13 @@ impl AccessList {
     /// Admits what the settings name.
     pub fn new(configured: Configured) -> Self {
         let needs_token = !configured.tokens.is_empty();
-        Self(Arc::new(Inner { needs_token, configured: Mutex::new(configured), ..Inner::default() }))
+        let needs_auth = configured.declared.enables_auth.into();
+        Self(Arc::new(Inner {
+            needs_token,
+            needs_auth,
+            configured: Mutex::new(configured),
+            ..Inner::default()
+        }))
     }
 
     /// Also admits the clients in this state, from now on.
@@ -70,6 +86,7 @@ impl AccessList {
         let mut old = lock(&self.0.configured);
         let removed = old.without(&new).map(|what| format!("removed {what}"));
         let changes = removed.chain(new.without(&old).map(|what| format!("added {what}"))).collect();
+        self.0.needs_auth.store(new.declared.enables_auth, Ordering::Relaxed);
         *old = new;
         Ok(changes)
     }
@@ -77,6 +94,32 @@ impl AccessList {
     /// Whether the node has a token of its own.
     pub fn needs_token(&self) -> bool {
         self.0.needs_token
+    }
+
+    /// Whether the settings demand authentication, which the cluster may not have turned on yet.
+    pub fn needs_auth(&self) -> bool {
+        self.0.needs_auth.load(Ordering::Relaxed)
+    }
+
+    /// Whether the settings demand authentication, and the cluster has it off.
+    pub fn awaits_auth(&self) -> bool {
+        self.needs_auth() && !self.0.reader.get().is_some_and(|reader| reader.auth_mark().is_enabled)
+    }
+
+    /// Whether the users, roles and grants of the current settings are yet to be created.
+    pub fn awaits_users(&self) -> bool {
+        let declared = self.declared();
+        !declared.is_empty() && !lock(&self.0.ensured).ptr_eq(&Arc::downgrade(&declared))
+    }
+
+    /// Notes that those of a declaration exist.
+    pub fn note_ensured(&self, declared: &Arc<Declared>) {
+        *lock(&self.0.ensured) = Arc::downgrade(declared);
+    }
+
+    /// The users and roles of this node's settings. Each reload makes a new `Arc`.
+    pub fn declared(&self) -> Arc<Declared> {
+        lock(&self.0.configured).declared.clone()
     }
 
     /// The node's first token. It must not be logged or sent.

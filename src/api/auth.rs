@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod authenticate;
 mod authorize;
+pub(crate) mod declared;
 pub(crate) mod password;
 mod permissions;
 pub(crate) mod policy;

@@ -2,6 +2,7 @@
 
 mod audit;
 mod connect;
+mod declared;
 mod rights;
 mod tls;
 

@@ -129,6 +129,7 @@ impl Shared {
             }
             (None, _, Some(_)) => Who::Nobody(AuthError::NoUser),
             (_, Channel::Plain | Channel::Tls(None), None) if access.needs_token() => not_admitted,
+            (_, _, None) if access.needs_auth() => Who::Nobody(AuthError::NoUser),
             (_, _, None) => Who::Anyone,
         };
         Ok(Caller { who, through, auth_revision: mark.revision, credentials: credentials.clone() })

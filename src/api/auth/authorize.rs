@@ -62,7 +62,8 @@ impl Shared {
         let Who::Nobody(reason) = &caller.who else { return Ok(()) };
         let needs_identity = match caller.credentials().connection.channel {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
-            Channel::Tls(Some(_)) => true,
+            // Until `auth_enabled` takes effect, a certificate has no user, and must still get the status.
+            Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
             Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }

@@ -26,9 +26,30 @@ const BCRYPT_MAX_COST: u32 = 16;
 /// bcrypt ignores what follows, and counts the password's terminating zero.
 const BCRYPT_INPUT_MAX_BYTES: usize = 72;
 
+/// bcrypt requires this length, and Argon2 recommends it.
+pub(super) const SALT_BYTES: usize = 16;
+
 /// The hash of a new password in a cluster of this version.
 pub(crate) async fn hash(password: String, version: ClusterVersion) -> Result<String, Status> {
-    off_thread(move || hash_now(&password, version)).await?.map_err(Status::internal)
+    hash_with_salt(password, rand::random(), version).await
+}
+
+/// The same with a salt, which must be new.
+pub(super) async fn hash_with_salt(
+    password: String,
+    salt: [u8; SALT_BYTES],
+    version: ClusterVersion,
+) -> Result<String, Status> {
+    off_thread(move || hash_now(&password, salt, version)).await?.map_err(Status::internal)
+}
+
+/// The salt of a valid hash.
+pub(super) fn salt_of(hash: &[u8]) -> Option<[u8; SALT_BYTES]> {
+    let hash = str::from_utf8(hash).ok()?;
+    match hash.parse::<bcrypt::HashParts>() {
+        Ok(parts) => Some(parts.get_salt_raw()),
+        Err(_) => PasswordHash::new(hash).ok()?.salt?.first_chunk().copied(),
+    }
 }
 
 /// A hash that etcd verifies. Like etcd, it uses only the start of a long password.
@@ -57,11 +78,12 @@ async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     done.await.map_err(|error| Status::internal(error.to_string()))
 }
 
-fn hash_now(password: &str, version: ClusterVersion) -> Result<String, String> {
+fn hash_now(password: &str, salt: [u8; SALT_BYTES], version: ClusterVersion) -> Result<String, String> {
     if version >= ClusterVersion::THIRD && password.len() < BCRYPT_INPUT_MAX_BYTES {
-        return bcrypt::hash(password, BCRYPT_COST).map_err(|error| error.to_string());
+        let hashed = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);
+        return hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string());
     }
-    let hashed = Argon2::default().hash_password(password.as_bytes());
+    let hashed = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
     hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
@@ -79,7 +101,7 @@ fn verify_now(password: &str, hash: &[u8], version: ClusterVersion) -> bool {
         return Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     }
     // It takes as long as for a user that exists, so that the time does not reveal which ones do.
-    hash_now(password, version).ok();
+    hash_now(password, rand::random(), version).ok();
     false
 }
 
@@ -95,7 +117,8 @@ mod tests {
         for (password, version, bcrypt) in
             [("pw", NEW, true), ("pw", ClusterVersion::SECOND, false), (&long, NEW, false)]
         {
-            let hash = hash_now(password, version).unwrap().into_bytes();
+            let hash = hash_now(password, [7; SALT_BYTES], version).unwrap().into_bytes();
+            assert_eq!(salt_of(&hash), Some([7; SALT_BYTES]));
             assert_eq!(is_bcrypt(&hash), bcrypt, "{password} in version {version}");
             assert!(verify_now(password, &hash, NEW));
             assert!(!verify_now(&format!("{password}x"), &hash, NEW));

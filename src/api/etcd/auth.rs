@@ -24,10 +24,8 @@ use super::{Caller, Etcd};
 use crate::auth::{password, user_token};
 use crate::middleware;
 use crate::refusal::Refusal;
+use aspen_access::declared::PASSWORD_MAX_BYTES;
 use aspen_access::looks_like_client_token;
-
-/// Longest password.
-const PASSWORD_MAX_BYTES: usize = 1024;
 
 impl Etcd {
     /// Changes users or roles, as an administrator.

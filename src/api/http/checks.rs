@@ -57,6 +57,9 @@ impl Check {
                 return Ok(());
             }
             (Self::LiveRead | Self::SerializableRead, Serving | NoLeader | DiskExhausted) => true,
+            (Self::LinearizableRead, Serving) if shared.api.access.awaits_auth() => {
+                return Err("auth_enabled has not taken effect yet");
+            }
             (Self::LinearizableRead, Serving) => false,
             (_, state) => return Err(state.as_str()),
         };

@@ -196,6 +196,34 @@ pub enum ConfigError {
         /// What is wrong with the file.
         source: SecretFileError,
     },
+    /// A user's password file that cannot be read.
+    #[error("the password_file of the user {user} cannot be used: {source}")]
+    PasswordFile {
+        /// The user.
+        user: String,
+        /// What is wrong with the file.
+        source: SecretFileError,
+    },
+    /// A password file whose text is no password.
+    #[error("the password of the user {user} in {} cannot be used: {source}", path.display())]
+    Password {
+        /// The user.
+        user: String,
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with its text.
+        source: aspen_access::declared::PasswordError,
+    },
+    /// A syntax error in a line that must not be shown.
+    #[error("line {line} of {} is not valid TOML: {reason}. It is not shown, because it may have a password, which belongs in a password_file", path.display())]
+    PasswordLine {
+        /// The file.
+        path: PathBuf,
+        /// The line, from 1.
+        line: usize,
+        /// The parser's message.
+        reason: String,
+    },
     /// A token that no HTTP header can carry.
     #[error(
         "http_token_file = {}, set by {origin}, holds a token that no HTTP header can carry. The file must \

@@ -43,6 +43,8 @@ pub(super) enum Kind {
     Number(RangeInclusive<u64>),
     List,
     Bool,
+    /// Tables under names that the operator chooses. A flag or a variable has them as an inline table of TOML.
+    Tables,
 }
 
 /// The value of a key that no layer sets.

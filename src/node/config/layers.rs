@@ -164,6 +164,11 @@ fn typed(key: &Key, text: &str) -> Value {
         Kind::Text => Value::from(text),
         Kind::Number(_) => text.parse::<u64>().map_or_else(|_| Value::from(text), Value::from),
         Kind::Bool => text.parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
+        Kind::Tables => {
+            let parsed =
+                text.trim().parse::<toml::Value>().ok().and_then(|value| Value::serialize(value).ok());
+            parsed.unwrap_or_else(|| Value::from(text))
+        }
         Kind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             Value::from(items.map(Value::from).collect::<Vec<_>>())
@@ -189,8 +194,12 @@ fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError
     if advice::is_configuration(text) {
         return ConfigError::EtcdFile { path };
     }
-    let lookalike = source.span().and_then(|span| {
-        let line = text.get(..span.start)?.split('\n').count();
+    let number = source.span().and_then(|span| Some(text.get(..span.start)?.split('\n').count()));
+    let may_have_password = |line: &str| line.replace("password_file", "").contains("password");
+    if let Some(line) = number.filter(|line| text.split('\n').nth(line - 1).is_some_and(may_have_password)) {
+        return ConfigError::PasswordLine { path, line, reason: source.message().to_owned() };
+    }
+    let lookalike = number.and_then(|line| {
         // A comment may have any character.
         let content = text.split('\n').nth(line - 1)?.split('#').next()?;
         Some((line, text::lookalike(content)?))

@@ -6,6 +6,7 @@ use aspen_transport::ticket::join::JoinTicket;
 use figment::value::Value;
 
 use super::Loaded;
+use super::key::{Key, Kind};
 use super::keys::KEYS;
 
 impl Loaded {
@@ -58,6 +59,11 @@ pub(super) fn short(value: &Value) -> String {
         Some((end, _)) => format!("{}… ({} bytes)", &text[..end], text.len()),
         None => text,
     }
+}
+
+/// The value of a key in an error. Tables are left out, because a password may have been written into one.
+pub(super) fn refused(key: &Key, value: &Value) -> String {
+    if key.kind == Kind::Tables { "{ … }".to_owned() } else { short(value) }
 }
 
 #[cfg(test)]

@@ -596,3 +596,4 @@ fn every_key_can_be_set_by_the_environment() {
 mod etcd;
 mod initial_cluster;
 mod keys;
+mod users;

@@ -14,7 +14,7 @@ use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
 };
-use super::{Storage, initial_cluster};
+use super::{Storage, initial_cluster, users};
 use crate::logging;
 
 /// Most URLs that a node advertises. Every report of the node carries them.
@@ -31,6 +31,7 @@ pub(super) fn check(
     check_raft(loaded)?;
     initial_cluster::check(loaded)?;
     check_etcd_cluster(loaded)?;
+    users::check(loaded)?;
     if config.control_backend == ControlBackend::Hiqlite {
         hiqlite::check(loaded)?;
     }
@@ -269,7 +270,7 @@ impl Loaded {
         let known = schema::find(key).expect("only known keys are checked");
         ConfigError::BadValue {
             key,
-            value: self.values.get(key).map_or_else(String::new, |(value, _)| print::short(value)),
+            value: self.values.get(key).map_or_else(String::new, |(value, _)| print::refused(known, value)),
             origin: self.origin(key),
             reason,
             allowed: known.allowed().into(),

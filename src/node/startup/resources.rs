@@ -157,7 +157,7 @@ fn has_joined(medium: &Medium, data_dir: &DataDir, identity: &Identity) -> Resul
     Ok(metadata.is_named() && metadata.cluster_id().is_some())
 }
 
-/// Reads the tokens and clients that the settings name. It blocks.
+/// Reads the tokens, clients and passwords that the settings name. It blocks.
 pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError> {
     let file = config.read_http_token()?;
     let tokens =
@@ -165,6 +165,7 @@ pub(crate) fn configured_access(config: &Config) -> Result<Configured, NodeError
     Ok(Configured {
         tokens,
         clients: config.client_keys.iter().map(|client| Arc::new(client.into())).collect(),
+        declared: Arc::new(config.read_users()?),
     })
 }
 

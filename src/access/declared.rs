@@ -1,0 +1,89 @@
+//! The users and roles that a node's settings declare, with their passwords read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use crate::{CLIENT_TOKEN_PREFIX, looks_like_client_token};
+
+/// Longest password. Anyone may have one hashed, by trying to log in.
+pub const PASSWORD_MAX_BYTES: usize = 1024;
+
+/// The settings `users`, `roles` and `auth_enabled`.
+#[derive(Clone, Debug, Default)]
+pub struct Declared {
+    /// The users, by name.
+    pub users: BTreeMap<String, DeclaredUser>,
+    /// The roles, by name.
+    pub roles: BTreeMap<String, DeclaredRole>,
+    /// Whether authentication must be on.
+    pub enables_auth: bool,
+}
+
+impl Declared {
+    /// Whether nothing is declared. Authentication needs a user.
+    pub fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.roles.is_empty()
+    }
+}
+
+/// What a user must have.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredUser {
+    /// Without one, a new user has no password, and an existing one keeps its own.
+    pub password: Option<Password>,
+    /// The names of its roles.
+    pub roles: BTreeSet<String>,
+}
+
+/// What a role must allow.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredRole {
+    /// The prefixes that it may read.
+    pub read: BTreeSet<String>,
+    /// The prefixes that it may write.
+    pub write: BTreeSet<String>,
+}
+
+/// A password with which a user can log in. It prints as nothing.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(String);
+
+/// Why a text is not a password. It never quotes the text.
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordError {
+    #[error("it has several lines or a control character. Write only the password, on one line")]
+    NotOneLine,
+    #[error("it is longer than {PASSWORD_MAX_BYTES} bytes. Choose a shorter password")]
+    TooLong,
+    #[error("only the tokens of clients may begin with '{CLIENT_TOKEN_PREFIX}'. Choose another password")]
+    LikeToken,
+}
+
+impl Password {
+    /// Checks a password.
+    ///
+    /// # Errors
+    /// If a login with it would be refused, or it cannot be typed.
+    pub fn new(text: &str) -> Result<Self, PasswordError> {
+        if text.contains(char::is_control) {
+            Err(PasswordError::NotOneLine)
+        } else if text.len() > PASSWORD_MAX_BYTES {
+            Err(PasswordError::TooLong)
+        } else if looks_like_client_token(text.as_bytes()) {
+            Err(PasswordError::LikeToken)
+        } else {
+            Ok(Self(text.to_owned()))
+        }
+    }
+
+    /// The password itself, to hash or verify it.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password")
+    }
+}

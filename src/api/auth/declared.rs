@@ -1,0 +1,207 @@
+//! Ensures the users and roles of this node's settings (ADR 0058). Each member does so for itself, and `plan` decides.
+//!
+//! # Invariants
+//! - Nothing that depends on a password leaves the node, except its salted hash in the Raft log.
+//! - A change takes effect only on the auth revision for which it was planned, in one log entry with its audit record.
+//! - While the settings, the users and the members' reports stay the same, nothing is written or hashed.
+
+mod findings;
+mod members;
+mod passwords;
+mod plan;
+mod salt;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aspen_access::declared::Declared;
+use aspen_model::auth_change::Change;
+use aspen_model::request::Op;
+use aspen_model::{
+    AuditRecord, AuthChange, AuthEnabling, ClusterVersion, Finding, NodeId, Request, Severity, UsersReport,
+};
+use aspen_raft::service::{Services, audit};
+use aspen_store::mvcc::error::StateError;
+use aspen_store::runtime;
+use aspen_store::state::StateReader;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tonic::Status;
+
+use self::members::Members;
+use self::passwords::Passwords;
+use self::plan::Stored;
+use crate::ApiState;
+use crate::refusal::Refusal;
+
+/// Pause between two checks of the settings and of the auth revision. Both are in memory.
+const CHECK_INTERVAL_MS: u64 = 200;
+
+/// Pause between two polls of the members while nothing changes here, and after a failure.
+const POLL_INTERVAL_MS: u64 = 2_000;
+
+/// Changes in one round. A reload waits for the round in progress.
+const ROUND_CHANGES_MAX_COUNT: usize = 256;
+
+/// Time for a new cluster to get its version. An earlier hash would be Argon2, which etcd cannot verify after an export.
+const FIRST_VERSION_WAIT_MS: u64 = 10_000;
+
+const SOURCE: &str = "declared_users";
+const FAILURE: &str = "users_not_ensured";
+
+/// Keeps the cluster's users and roles as this node declares them. It never ends.
+pub fn ensure_declared_users(api: ApiState, services: Services, data_dir: PathBuf) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (own, members) = (api.cluster.status().node_id, Members::load(data_dir).await);
+        Rounds { api, services, own, members, passwords: Passwords::default(), first_round_at: None }
+            .run()
+            .await;
+    })
+}
+
+struct Rounds {
+    api: ApiState,
+    services: Services,
+    own: NodeId,
+    members: Members,
+    passwords: Passwords,
+    first_round_at: Option<Instant>,
+}
+
+impl Rounds {
+    async fn run(mut self) {
+        let (replica, poll_interval) =
+            (self.services.replica.clone(), Duration::from_millis(POLL_INTERVAL_MS));
+        // The settings and the auth revision of the last round, if it had nothing to do.
+        let mut settled: Option<(Arc<Declared>, u64)> = None;
+        let mut polled_at = Instant::now();
+        loop {
+            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            let (declared, revision) = (self.api.access.declared(), replica.reader().auth_mark().revision);
+            let is_settled =
+                settled.as_ref().is_some_and(|(of, at)| Arc::ptr_eq(of, &declared) && *at == revision);
+            if declared.is_empty() {
+                self.withdraw().await;
+                continue;
+            }
+            if is_settled && polled_at.elapsed() < poll_interval || !replica.has_leader() {
+                continue;
+            }
+            let has_news = self.members.note(self.own, self.api.agents.overview().await).await;
+            polled_at = Instant::now();
+            if is_settled && !has_news {
+                continue;
+            }
+            settled = None;
+            match self.round(&declared).await {
+                Ok(is_idle) => {
+                    settled = is_idle.then_some((declared, revision));
+                    replica.findings.set(FAILURE, Vec::new());
+                }
+                // Another member was faster.
+                Err(refusal) if refusal.is_outdated() => {}
+                Err(refusal) => {
+                    self.report_failure(&refusal);
+                    tokio::time::sleep(poll_interval).await;
+                }
+            }
+        }
+    }
+
+    fn report_failure(&self, refusal: &Refusal) {
+        let findings = &self.services.replica.findings;
+        let message = format!("node {} cannot ensure its declared users and roles: {refusal}", self.own);
+        if findings.first_of(FAILURE).is_none() {
+            tracing::warn!("{message}");
+        }
+        let action = "resolve that cause; the node keeps trying";
+        findings.set(FAILURE, vec![Finding::new(Severity::Warning, FAILURE, message, action)]);
+    }
+
+    async fn withdraw(&mut self) {
+        self.services.replica.findings.set(FAILURE, Vec::new());
+        self.services.replica.declarations.change(|own| own.users = None);
+        self.services.replica.findings.set(SOURCE, Vec::new());
+        self.passwords = Passwords::default();
+        self.members.forget().await;
+    }
+
+    /// Plans once and does a part of the plan. Returns whether there was nothing to do.
+    async fn round(&mut self, declared: &Arc<Declared>) -> Result<bool, Refusal> {
+        let replica = self.services.replica.clone();
+        Box::pin(self.services.state.catch_up()).await?;
+        let (reader, wanted) = (replica.reader().clone(), declared.clone());
+        let stored = runtime::blocking(move || read(&reader, &wanted)).await;
+        let stored = stored.map_err(|error| Status::internal(error.to_string()))??;
+        self.passwords.observe(declared, &stored.users);
+        let plan = plan::plan(declared, &stored, &self.passwords, self.members.all());
+
+        if plan.is_idle() {
+            self.api.access.note_ensured(declared);
+        }
+
+        let entries = findings::entries(declared);
+        let report = UsersReport {
+            auth_revision: Some(stored.revision),
+            entries: entries.iter().map(|(digest, _)| *digest).collect(),
+            held: self.passwords.stamps(Some(true)),
+            unverified: self.passwords.stamps(None),
+        };
+        let is_idle = plan.is_idle() && report.unverified.is_empty();
+        replica.declarations.change(|own| own.users = Some(report));
+        let named = |node_id: NodeId| node_id.named(replica.name_of(node_id).as_deref());
+        let found = findings::all(&named(self.own), &entries, &plan, self.members.all(), named);
+        for Finding { severity, message, action, .. } in replica.findings.set(SOURCE, found) {
+            if severity == Severity::Warning {
+                tracing::warn!("{message}; {action}");
+            }
+        }
+
+        let enable =
+            || Change::Enable(AuthEnabling { token_key: rand::random::<[u8; 32]>().to_vec().into() });
+        let changes = plan.changes.into_iter().chain(plan.enables_auth.then(enable));
+        for (revision, change) in (stored.revision..).zip(changes.take(ROUND_CHANGES_MAX_COUNT)) {
+            self.write(revision, change).await?;
+        }
+        // Hashing comes last, so that the changes are as recent as possible.
+        let version = replica.reader().cluster_version()?;
+        let waited = self.first_round_at.get_or_insert_with(Instant::now).elapsed();
+        if version > ClusterVersion::FIRST || waited > Duration::from_millis(FIRST_VERSION_WAIT_MS) {
+            self.passwords.hash_some(plan.to_hash, self.own, version).await?;
+        }
+        self.passwords.verify_some(version).await?;
+        Ok(is_idle)
+    }
+
+    async fn write(&self, auth_revision: u64, change: Change) -> Result<(), Refusal> {
+        let (action, detail) = super::audit::describe(&change);
+        let record = AuditRecord::begin(self.own, "settings", action, &detail).done();
+        let request = Request {
+            auth_revision: Some(auth_revision),
+            // This makes members compare the revision even while authentication is off.
+            is_of_client: true,
+            audit: Some(Box::new(record.clone())),
+            ..Request::new(Op::Auth(AuthChange::new(change)))
+        };
+        self.api.kv.write(request).await?;
+        audit::log(&record);
+        Ok(())
+    }
+}
+
+/// Reads the users and roles that the settings name. It blocks.
+fn read(reader: &StateReader, declared: &Declared) -> Result<Stored, StateError> {
+    // The mark comes first: if the rows are newer, every change is refused as outdated.
+    let (mark, view) = (reader.auth_mark(), reader.auth());
+    let mut stored = Stored { revision: mark.revision, is_enabled: mark.is_enabled, ..Stored::default() };
+    for name in declared.users.keys() {
+        stored.users.extend(view.user(name)?.map(|user| (name.clone(), user)));
+    }
+    for name in declared.roles.keys().chain(declared.users.values().flat_map(|user| &user.roles)) {
+        if !stored.roles.contains_key(name) {
+            stored.roles.extend(view.role(name)?.map(|role| (name.clone(), role)));
+        }
+    }
+    Ok(stored)
+}

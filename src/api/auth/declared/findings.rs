@@ -1,0 +1,95 @@
+//! What `aspen doctor` says about this node's declared users and roles.
+
+use aspen_access::declared::Declared;
+use aspen_model::{Finding, NodeId, Severity};
+use serde_json::{Value, json};
+
+use super::members::Others;
+use super::plan::{Objection, Plan};
+use super::salt::digest;
+
+/// Names that one finding lists. The others are counted.
+const NAMES_MAX_COUNT: usize = 5;
+
+/// A digest and a label for each declared item. No password goes into them, and the digests must stay stable.
+pub(super) fn entries(declared: &Declared) -> Vec<(u32, String)> {
+    let entry = |content: Value, label: String| (digest(content.to_string().as_bytes()), label);
+    let users = declared.users.iter().map(|(name, user)| {
+        entry(json!(["user", name, user.password.is_some(), user.roles]), format!("user {name}"))
+    });
+    let roles = declared
+        .roles
+        .iter()
+        .map(|(name, role)| entry(json!(["role", name, role.read, role.write]), format!("role {name}")));
+    let auth = declared.enables_auth.then(|| entry(json!(["auth"]), "`auth_enabled`".to_owned()));
+    auth.into_iter().chain(users).chain(roles).collect()
+}
+
+pub(super) fn all(
+    own: &str,
+    entries: &[(u32, String)],
+    plan: &Plan,
+    others: &Others,
+    named: impl Fn(NodeId) -> String,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for ((node_id, objection), users) in &plan.waiting {
+        findings.push(of_passwords(own, &named(*node_id), *objection, &list(users)));
+    }
+    for (node_id, other) in others {
+        let report = other.report.as_ref().filter(|report| other.answers && report.auth_revision.is_some());
+        let Some(report) = report else { continue };
+        let differing = entries.iter().filter(|(digest, _)| !report.entries.contains(digest));
+        let (items, other) = (list(differing.map(|(_, label)| label)), named(*node_id));
+        if !items.is_empty() {
+            let message = format!(
+                "node {own} declares {items}, which node {other} declares differently or not at all. Both declarations are in force"
+            );
+            let action = "give the members the same `users`, `roles` and `auth_enabled`, and reload them (`systemctl reload aspen`)";
+            findings.push(Finding::new(Severity::Warning, "users_differ", message, action));
+        }
+    }
+    if !plan.missing_roles.is_empty() {
+        let message =
+            format!("node {own} declares users with roles that do not exist: {}", list(&plan.missing_roles));
+        let action = "correct the names in `users`, or declare the roles in `roles`";
+        findings.push(Finding::new(Severity::Warning, "role_missing", message, action));
+    }
+    findings
+}
+
+fn of_passwords(own: &str, other: &str, objection: Objection, users: &str) -> Finding {
+    let (severity, code, reason, action) = match objection {
+        Objection::Holds => (
+            Severity::Warning,
+            "passwords_differ",
+            "declares the current one",
+            "give the members the same password files, and reload them (`systemctl reload aspen`)",
+        ),
+        Objection::Down => (
+            Severity::Warning,
+            "passwords_differ",
+            "does not answer, and may still declare the current one",
+            "start that member with the same password files, or set the new password now with `etcdctl user passwd`",
+        ),
+        Objection::Verifying => (
+            Severity::Note,
+            "password_pending",
+            "has not compared the current one with its own yet",
+            "wait a moment. If it lasts, resolve the other findings about that member",
+        ),
+    };
+    let message = format!(
+        "the password that node {own} declares for {users} is not in force, because node {other} {reason}"
+    );
+    Finding::new(severity, code, message, action)
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let mut names = names.into_iter().map(String::as_str);
+    let first = names.by_ref().take(NAMES_MAX_COUNT).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}

@@ -1,0 +1,107 @@
+//! What the other members have last reported about their declared users.
+//!
+//! It is kept in a file, so that a member that is down still protects its passwords after this node has restarted.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use aspen_model::{NodeId, NodeView, UsersReport};
+use aspen_store::runtime;
+use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "declared-users.json";
+
+/// Another member.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Other {
+    /// Whether it has answered the last poll.
+    pub(super) answers: bool,
+    /// Its last report, or `None` if it declares nothing. The report of a member that has never answered is empty.
+    pub(super) report: Option<UsersReport>,
+}
+
+pub(super) type Others = BTreeMap<NodeId, Other>;
+
+pub(super) struct Members {
+    path: PathBuf,
+    others: Others,
+}
+
+impl Members {
+    pub(super) async fn load(data_dir: PathBuf) -> Self {
+        let path = data_dir.join(FILE_NAME);
+        let from = path.clone();
+        let others =
+            runtime::blocking(move || serde_json::from_slice::<Others>(&fs::read(from).ok()?).ok()).await;
+        Self { path, others: others.ok().flatten().unwrap_or_default() }
+    }
+
+    pub(super) fn all(&self) -> &Others {
+        &self.others
+    }
+
+    /// Notes a poll of all members, and returns whether anything has changed.
+    pub(super) async fn note(&mut self, own: NodeId, views: Vec<NodeView>) -> bool {
+        let other = |view: NodeView| {
+            let answer = view.report.map(|report| report.vitals?.declaration?.users);
+            (view.node_id, updated(self.others.get(&view.node_id), answer))
+        };
+        let others: Others = views.into_iter().filter(|view| view.node_id != own).map(other).collect();
+        self.replace(others).await
+    }
+
+    /// A node that declares nothing does not poll, so its knowledge would become outdated.
+    pub(super) async fn forget(&mut self) {
+        self.replace(Others::new()).await;
+    }
+
+    async fn replace(&mut self, others: Others) -> bool {
+        if others == self.others {
+            return false;
+        }
+        self.others.clone_from(&others);
+        let path = self.path.clone();
+        if let Err(error) = runtime::blocking(move || save(&path, &others)).await.and_then(|saved| saved) {
+            tracing::debug!("cannot write {FILE_NAME}: {error}");
+        }
+        true
+    }
+}
+
+fn updated(before: Option<&Other>, answer: Option<Option<UsersReport>>) -> Other {
+    let (answers, last) = (answer.is_some(), before.map(|before| before.report.clone()));
+    let report = match answer {
+        None => last.unwrap_or_else(|| Some(UsersReport::default())),
+        // It has just started, and its earlier passwords count until it knows better.
+        Some(Some(UsersReport { auth_revision: None, .. })) => {
+            Some(UsersReport { auth_revision: None, ..last.flatten().unwrap_or_default() })
+        }
+        Some(report) => report,
+    };
+    Other { answers, report }
+}
+
+fn save(path: &Path, others: &Others) -> io::Result<()> {
+    let unfinished = path.with_extension("new");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(&serde_json::to_vec(others)?)?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_holds_its_passwords_while_it_is_down_or_starts() {
+        let report = UsersReport { auth_revision: Some(1), held: [7].into(), ..UsersReport::default() };
+        let down = updated(Some(&updated(None, Some(Some(report)))), None);
+        let starting = updated(Some(&down), Some(Some(UsersReport::default())));
+        assert!(starting.report.as_ref().unwrap().held.contains(&7));
+        let without_users = updated(Some(&starting), Some(None));
+        assert_eq!(updated(Some(&without_users), None).report, None);
+    }
+}

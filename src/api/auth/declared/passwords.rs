@@ -1,0 +1,97 @@
+//! What this node has computed about its declared passwords. Each is verified once against each stored hash.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_access::declared::{Declared, Password};
+use aspen_model::messages::authpb::User;
+use aspen_model::{ClusterVersion, NodeId};
+use bytes::Bytes;
+use rand::seq::SliceRandom;
+use tonic::Status;
+
+use super::salt::Salt;
+use crate::auth::password;
+
+/// Passwords that one round hashes, and that it verifies. They take about a second, one at a time beside the logins.
+const ROUND_HASHES_MAX_COUNT: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Passwords {
+    pub(super) by_user: BTreeMap<String, Known>,
+    round: u64,
+}
+
+pub(super) struct Known {
+    password: Password,
+    /// The cluster's hash, which is empty if it has none.
+    stored: Bytes,
+    /// The round in which either has last changed.
+    changed_in: u64,
+    /// Whether they match, once that is verified.
+    pub(super) matches: Option<bool>,
+    /// A hash of the password that is yet to be stored.
+    pub(super) new_hash: Option<String>,
+}
+
+impl Known {
+    pub(super) fn stored_salt(&self) -> Option<Salt> {
+        Salt::of(&self.stored)
+    }
+}
+
+impl Passwords {
+    /// Forgets the results that a new password or a new stored hash has outdated.
+    pub(super) fn observe(&mut self, declared: &Declared, users: &BTreeMap<String, User>) {
+        self.round += 1;
+        let mut before = std::mem::take(&mut self.by_user);
+        for (name, user) in &declared.users {
+            let Some(password) = user.password.clone() else { continue };
+            let stored = users.get(name).map(|user| user.password.clone()).unwrap_or_default();
+            let known = match before.remove(name).filter(|known| known.password == password) {
+                Some(known) if known.stored == stored => known,
+                outdated => {
+                    let is_own = outdated.and_then(|known| known.new_hash).is_some_and(|hash| stored == hash);
+                    let matches = (is_own || Salt::of(&stored).is_none()).then_some(is_own);
+                    Known { password, stored, changed_in: self.round, matches, new_hash: None }
+                }
+            };
+            self.by_user.insert(name.clone(), known);
+        }
+    }
+
+    /// The stamps of the stored hashes whose verification has this result.
+    pub(super) fn stamps(&self, matches: Option<bool>) -> BTreeSet<u32> {
+        let with_result = self.by_user.values().filter(|known| known.matches == matches);
+        with_result.filter_map(Known::stored_salt).map(Salt::stamp).collect()
+    }
+
+    /// Hashes the passwords of some of these users. They are chosen at random, so that the members share the work.
+    pub(super) async fn hash_some(
+        &mut self,
+        mut users: Vec<String>,
+        own: NodeId,
+        version: ClusterVersion,
+    ) -> Result<(), Status> {
+        users.shuffle(&mut rand::rng());
+        users.truncate(ROUND_HASHES_MAX_COUNT);
+        for name in users {
+            let known = self.by_user.get_mut(&name).expect("the plan names only users with a password");
+            let text = known.password.expose().to_owned();
+            known.new_hash = Some(password::hash_with_salt(text, Salt::generate(own).0, version).await?);
+        }
+        Ok(())
+    }
+
+    /// Verifies some passwords. The latest changes come first, so that they do not wait for the backlog after a start.
+    pub(super) async fn verify_some(&mut self, version: ClusterVersion) -> Result<(), Status> {
+        let mut due: Vec<_> = self.by_user.values_mut().filter(|known| known.matches.is_none()).collect();
+        due.sort_by_key(|known| Reverse(known.changed_in));
+        due.truncate(ROUND_HASHES_MAX_COUNT);
+        for known in due {
+            let text = known.password.expose().to_owned();
+            known.matches = Some(password::verify(text, known.stored.clone(), version).await?);
+        }
+        Ok(())
+    }
+}

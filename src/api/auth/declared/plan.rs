@@ -1,0 +1,166 @@
+//! Decides what this node changes. It is a pure function of the settings, the state and the members' reports.
+//!
+//! # Invariants
+//! - Users, roles and permissions are only added, so different declarations end in their union.
+//! - A password is replaced only if no other member is known to declare it, and the member that has set it is known not to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_access::declared::{Declared, DeclaredRole};
+use aspen_model::auth_change::Change;
+use aspen_model::messages::authpb::permission::Type;
+use aspen_model::messages::authpb::{Permission, Role, User, UserAddOptions};
+use aspen_model::messages::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserGrantRoleRequest,
+};
+use aspen_model::{KeyRange, NodeId, ROOT};
+
+use super::members::{Other, Others};
+use super::passwords::{Known, Passwords};
+use super::salt::Salt;
+
+#[cfg(test)]
+mod tests;
+
+/// The cluster's users and roles, as far as the settings name them.
+#[derive(Default)]
+pub(super) struct Stored {
+    pub(super) revision: u64,
+    pub(super) is_enabled: bool,
+    pub(super) users: BTreeMap<String, User>,
+    pub(super) roles: BTreeMap<String, Role>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The changes, in order.
+    pub(super) changes: Vec<Change>,
+    /// Whether authentication is turned on after them.
+    pub(super) enables_auth: bool,
+    /// The users whose passwords need a hash first.
+    pub(super) to_hash: Vec<String>,
+    /// The users whose passwords wait, by the member that they wait for.
+    pub(super) waiting: BTreeMap<(NodeId, Objection), Vec<String>>,
+    /// The roles of declared users that are neither declared nor stored.
+    pub(super) missing_roles: BTreeSet<String>,
+}
+
+/// Why a member keeps a stored password from being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Objection {
+    /// It declares that password.
+    Holds,
+    /// It does not answer, and may still declare that password.
+    Down,
+    /// It has not compared that password with its own yet.
+    Verifying,
+}
+
+/// `passwords` must have observed `declared` and `stored`.
+pub(super) fn plan(declared: &Declared, stored: &Stored, passwords: &Passwords, others: &Others) -> Plan {
+    let mut plan = Plan::default();
+    for (name, role) in &declared.roles {
+        plan.ensure_role(name, role, stored.roles.get(name));
+    }
+    for (name, user) in &declared.users {
+        let (existing, known) = (stored.users.get(name), passwords.by_user.get(name));
+        let hash = known.and_then(|known| plan.hash_to_store(name, known, stored.revision, others));
+        match (existing, hash) {
+            (Some(_), None) => {}
+            (Some(_), Some(hashed_password)) => {
+                plan.changes.push(Change::ChangePassword(AuthUserChangePasswordRequest {
+                    name: name.clone(),
+                    hashed_password,
+                    ..Default::default()
+                }));
+            }
+            (None, None) if known.is_some() => continue,
+            (None, hash) => plan.changes.push(Change::AddUser(AuthUserAddRequest {
+                name: name.clone(),
+                options: Some(UserAddOptions { no_password: hash.is_none() }),
+                hashed_password: hash.unwrap_or_default(),
+                ..Default::default()
+            })),
+        }
+        for role in user.roles.iter().filter(|role| existing.is_none_or(|user| !user.roles.contains(role))) {
+            if role == ROOT || declared.roles.contains_key(role) || stored.roles.contains_key(role) {
+                let grant = AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
+                plan.changes.push(Change::GrantRole(grant));
+            } else {
+                plan.missing_roles.insert(role.clone());
+            }
+        }
+    }
+    // Authentication makes the node ready, and programs that wait for that need their users.
+    plan.enables_auth = declared.enables_auth && !stored.is_enabled && plan.to_hash.is_empty();
+    plan
+}
+
+impl Plan {
+    pub(super) fn is_idle(&self) -> bool {
+        self.changes.is_empty() && self.to_hash.is_empty() && !self.enables_auth
+    }
+
+    fn ensure_role(&mut self, name: &str, role: &DeclaredRole, existing: Option<&Role>) {
+        if existing.is_none() {
+            self.changes.push(Change::AddRole(AuthRoleAddRequest { name: name.to_owned() }));
+        }
+        for prefix in role.read.union(&role.write) {
+            let range = KeyRange::prefix(prefix.clone());
+            let wanted = match (role.read.contains(prefix), role.write.contains(prefix)) {
+                (true, true) => Type::Readwrite,
+                (true, false) => Type::Read,
+                (false, _) => Type::Write,
+            };
+            let granted = existing.and_then(|role| role.key_permission.iter().find(|it| it.range() == range));
+            // A grant replaces the one for the same range, so it must include that one.
+            let access = match granted.map(Permission::perm_type) {
+                None => wanted,
+                Some(granted) if granted == wanted || granted == Type::Readwrite => continue,
+                Some(_) => Type::Readwrite,
+            };
+            let perm =
+                Some(Permission { perm_type: access.into(), key: range.key, range_end: range.range_end });
+            self.changes.push(Change::GrantPermission(AuthRoleGrantPermissionRequest {
+                name: name.to_owned(),
+                perm,
+            }));
+        }
+    }
+
+    /// Returns the hash that a user gets now, or notes what its password waits for.
+    fn hash_to_store(&mut self, name: &str, known: &Known, revision: u64, others: &Others) -> Option<String> {
+        if known.matches != Some(false) {
+            return None;
+        }
+        let salt = known.stored_salt();
+        let objections: Vec<_> = others
+            .iter()
+            .filter_map(|(id, other)| Some((*id, objection(*id, other, salt?, revision)?)))
+            .collect();
+        for objection in &objections {
+            self.waiting.entry(*objection).or_default().push(name.to_owned());
+        }
+        if !objections.is_empty() {
+            return None;
+        }
+        if known.new_hash.is_none() {
+            self.to_hash.push(name.to_owned());
+        }
+        known.new_hash.clone()
+    }
+}
+
+fn objection(node_id: NodeId, other: &Other, stored: Salt, revision: u64) -> Option<Objection> {
+    let (report, stamp) = (other.report.as_ref()?, stored.stamp());
+    let (holds, is_unverified) = (report.held.contains(&stamp), report.unverified.contains(&stamp));
+    let is_outdated = report.auth_revision < Some(revision);
+    if !other.answers {
+        (holds || is_unverified || is_outdated && stored.is_by(node_id)).then_some(Objection::Down)
+    } else if holds {
+        Some(Objection::Holds)
+    } else {
+        (is_unverified || is_outdated).then_some(Objection::Verifying)
+    }
+}

@@ -1,0 +1,43 @@
+//! The salt of a password's hash. It identifies the hash and the member that made it, and is independent of the password.
+//!
+//! The salt of a declared password is 12 random bytes, and then 4 bytes of the BLAKE3 hash of those and of the node ID.
+//! Members of different versions read it, so this and the stamp must stay stable.
+
+use aspen_model::NodeId;
+
+use crate::auth::password;
+
+const RANDOM_BYTES: usize = 12;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Salt(pub(super) [u8; password::SALT_BYTES]);
+
+impl Salt {
+    pub(super) fn generate(author: NodeId) -> Self {
+        Self(rand::random()).marked(author)
+    }
+
+    /// Returns `None` for a user without a password.
+    pub(super) fn of(hash: &[u8]) -> Option<Self> {
+        password::salt_of(hash).map(Self)
+    }
+
+    pub(super) fn is_by(self, node_id: NodeId) -> bool {
+        self == self.marked(node_id)
+    }
+
+    /// What reports call the hash.
+    pub(super) fn stamp(self) -> u32 {
+        digest(&self.0)
+    }
+
+    fn marked(mut self, NodeId(author): NodeId) -> Self {
+        let mark = digest(&[&self.0[..RANDOM_BYTES], &author.to_be_bytes()].concat());
+        self.0[RANDOM_BYTES..].copy_from_slice(&mark.to_be_bytes());
+        self
+    }
+}
+
+pub(super) fn digest(bytes: &[u8]) -> u32 {
+    u32::from_be_bytes(*blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}

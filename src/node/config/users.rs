@@ -1,0 +1,114 @@
+//! The settings `users`, `roles` and `auth_enabled`.
+//!
+//! Errors quote only names and paths, because a password may have been written into `users` by mistake. Loading the
+//! settings reads no password file, so that they can be validated on a machine without the secrets.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use aspen_access::declared::{Declared, DeclaredRole, DeclaredUser, Password};
+use aspen_model::{KeyRange, ROOT};
+use serde::Deserialize;
+
+use super::{Config, ConfigError, ControlBackend, Loaded, secret_file};
+
+/// Longest name that the store accepts for a user or a role.
+const NAME_MAX_BYTES: usize = 256;
+
+/// One table of `users`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UserSetting {
+    /// The file with its password, or the name of a systemd credential.
+    pub password_file: Option<PathBuf>,
+    /// The names of its roles.
+    pub roles: BTreeSet<String>,
+}
+
+/// One table of `roles`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RoleSetting {
+    /// The prefixes that it may read.
+    pub read: BTreeSet<String>,
+    /// The prefixes that it may write.
+    pub write: BTreeSet<String>,
+    /// The prefixes that it may read and write.
+    pub read_write: BTreeSet<String>,
+}
+
+impl Config {
+    /// Reads the password files. It blocks.
+    pub(crate) fn read_users(&self) -> Result<Declared, ConfigError> {
+        let mut declared = Declared { enables_auth: self.auth_enabled, ..Declared::default() };
+        for (name, RoleSetting { read, write, read_write }) in &self.roles {
+            declared
+                .roles
+                .insert(name.clone(), DeclaredRole { read: read | read_write, write: write | read_write });
+        }
+        for (name, user) in &self.users {
+            let password = self.password_path(user).map(|path| self.read_password(name, path)).transpose()?;
+            let mut roles = user.roles.clone();
+            roles.extend((name == ROOT).then(|| ROOT.to_owned()));
+            declared.users.insert(name.clone(), DeclaredUser { password, roles });
+        }
+        Ok(declared)
+    }
+
+    pub(super) fn password_path(&self, user: &UserSetting) -> Option<PathBuf> {
+        let path = user.password_file.as_ref()?;
+        Some(path.to_str().and_then(|name| self.credential(name)).unwrap_or_else(|| path.clone()))
+    }
+
+    fn read_password(&self, user: &str, path: PathBuf) -> Result<Password, ConfigError> {
+        let secret = secret_file::read(&path, self.credentials_dir.as_deref())
+            .map_err(|source| ConfigError::PasswordFile { user: user.to_owned(), source })?;
+        Password::new(secret.expose()).map_err(|source| ConfigError::Password {
+            user: user.to_owned(),
+            path,
+            source,
+        })
+    }
+}
+
+pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
+    let Config { users, roles, auth_enabled, control_backend, .. } = &loaded.config;
+    for (key, is_set) in
+        [("users", !users.is_empty()), ("roles", !roles.is_empty()), ("auth_enabled", *auth_enabled)]
+    {
+        if is_set && *control_backend == ControlBackend::Hiqlite {
+            let reason =
+                "the backend hiqlite has no users or roles. Remove the setting, and use http_token_file";
+            return Err(loaded.refused(key, reason.to_owned()));
+        }
+    }
+    if *auth_enabled && !users.contains_key(ROOT) {
+        let reason = "authentication needs the user root. Add the table [users.root]";
+        return Err(loaded.refused("auth_enabled", reason.to_owned()));
+    }
+    let in_users =
+        users.keys().chain(users.values().flat_map(|user| &user.roles)).map(|name| ("users", name));
+    for (key, name) in in_users.chain(roles.keys().map(|name| ("roles", name))) {
+        if name.is_empty() || name.len() > NAME_MAX_BYTES || name.contains(char::is_control) {
+            let reason =
+                format!("the name {name:?} must have 1 to {NAME_MAX_BYTES} bytes, and no control character");
+            return Err(loaded.refused(key, reason));
+        }
+    }
+    for (name, RoleSetting { read, write, read_write }) in roles {
+        let mut prefixes = read.iter().chain(write).chain(read_write);
+        let checked = prefixes.try_for_each(|prefix| KeyRange::prefix(prefix.clone()).validate());
+        checked.map_err(|error| {
+            loaded.refused("roles", format!("the role {name} has an invalid prefix: {error}"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Says what is wrong at a path within `users` or `roles`, without the value.
+pub(super) fn reason(path: &str, kind: &figment::error::Kind) -> String {
+    match kind {
+        figment::error::Kind::UnknownField(..) => format!("{path} is not a setting"),
+        _ => format!("{path} has the wrong type"),
+    }
+}
