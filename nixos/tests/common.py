@@ -2,7 +2,10 @@
 # machines by name, and use start_all and subtest, and of a machine succeed, fail, wait_until_succeeds,
 # wait_for_unit, systemctl, block, unblock, crash and start. On a machine they use systemctl, aspen,
 # journalctl, and what every system has.
+#
+# Commands run with pipefail, so `grep -q` would fail them by closing its pipe early.
 import json
+from typing import Any
 
 # Seconds in which a cluster has a leader again, with much to spare for slow machines.
 PATIENCE = 120
@@ -52,3 +55,48 @@ def wait_until_serving(*machines):
         machine.wait_for_unit("aspen.service")
     for machine in machines:
         wait(machine, "aspen --timeout 10 status")
+
+
+def unit_property(machine: Any, unit: str, name: str) -> str:
+    return machine.succeed(f"systemctl show --value --property={name} {unit}").strip()
+
+
+def switch_command(specialisation: str = "") -> str:
+    """Switches to a specialisation, or back to the system that was booted."""
+    path = f"/specialisation/{specialisation}" if specialisation else ""
+    return f"/run/booted-system{path}/bin/switch-to-configuration test"
+
+
+def switch_without_restart(machine: Any, specialisation: str = "") -> None:
+    pid = unit_property(machine, "aspen", "MainPID")
+    machine.succeed(switch_command(specialisation))
+    assert unit_property(machine, "aspen", "MainPID") == pid, f"the switch restarted the node of {machine.name}"
+
+
+LOAD = """
+number=0
+until [ -e /tmp/load-stop ]; do
+  number=$((number + 1))
+  aspen --timeout 120 put load/$1/$number $number || { touch /tmp/load-failed; break; }
+  date +%s.%N >> /tmp/load-written
+  sleep 0.1
+done
+touch /tmp/load-ended
+"""
+
+
+def start_load(machine: Any, name: str) -> None:
+    """Writes load/NAME/1, load/NAME/2 and so on through the machine's own node."""
+    machine.succeed("rm -f /tmp/load-*")
+    machine.succeed(f"sh -c '{LOAD}' load {name} </dev/null >/dev/null 2>/tmp/load-errors &")
+    wait(machine, "test -s /tmp/load-written")
+
+
+def stop_load(machine: Any) -> list[float]:
+    """Waits for one more write, and returns the time at which each was acknowledged. None may have failed."""
+    count = int(machine.succeed("wc -l < /tmp/load-written"))
+    wait(machine, f"test -e /tmp/load-ended || test $(wc -l < /tmp/load-written) -gt {count}")
+    machine.succeed("touch /tmp/load-stop")
+    wait(machine, "test -e /tmp/load-ended")
+    machine.succeed("cat /tmp/load-errors >&2; test ! -e /tmp/load-failed")
+    return [float(line) for line in machine.succeed("cat /tmp/load-written").split()]

@@ -58,6 +58,22 @@ let
 
   members = lib.genAttrs fleet (mkMember { });
 
+  named = {
+    imports = [
+      (mkNode {
+        initialCluster = fleet;
+        clusterSecretFile = "/etc/aspen-cluster-secret";
+      })
+    ];
+    environment.etc."aspen-cluster-secret".text = "for-tests-alone-as-everyone-can-read-it";
+  };
+
+  # Emulated machines boot minutes apart.
+  ready.services.aspen.ready = {
+    enable = true;
+    timeout = 900;
+  };
+
   # A machine whose node is started by the scenario.
   later =
     { lib, ... }:
@@ -89,15 +105,66 @@ lib.mapAttrs scenario {
   crash = members;
   upgrade = members;
 
-  names = lib.genAttrs fleet (_: {
+  names = lib.genAttrs fleet (_: named);
+
+  single = import ./single.nix { inherit module; };
+
+  # Each specialisation is one more system to evaluate, so a machine has only those that it switches to.
+  switch = lib.genAttrs fleet (name: {
     imports = [
-      (mkNode {
-        initialCluster = fleet;
-        clusterSecretFile = "/etc/aspen-cluster-secret";
-      })
+      named
+      ready
     ];
-    environment.etc."aspen-cluster-secret".text = "for-tests-alone-as-everyone-can-read-it";
+    specialisation = {
+      tuned.configuration.services.aspen.settings.storage_options.cache_bytes = 64 * 1024 * 1024;
+    }
+    // lib.optionalAttrs (name == "node3") {
+      broken.configuration.services.aspen = {
+        settings.iroh_addr = "127.0.0.1:4601";
+        ready.timeout = lib.mkForce 5;
+      };
+    };
   });
+
+  replace =
+    let
+      swapped = nodes: {
+        services.aspen.peers = lib.mkForce (
+          removeAttrs (peersOf nodes) [ "node3" ]
+          // {
+            replacement = {
+              nodeId = 9;
+              publicKey = keys.replacement.public;
+              addresses = [ "${nodes.replacement.networking.primaryIPAddress}:4601" ];
+            };
+          }
+        );
+      };
+    in
+    lib.genAttrs fleet (
+      name:
+      { nodes, ... }:
+      {
+        imports = [
+          members.${name}
+          ready
+        ];
+        specialisation = lib.optionalAttrs (name != "node3") { swapped.configuration = swapped nodes; };
+      }
+    )
+    // {
+      replacement =
+        { nodes, ... }:
+        {
+          imports = [
+            (mkKnown "replacement" { })
+            (swapped nodes)
+            ready
+            later
+          ];
+          systemd.services.aspen-ready.wantedBy = lib.mkForce [ "aspen.service" ];
+        };
+    };
 
   cluster =
     lib.genAttrs fleet (mkMember {

@@ -14,7 +14,8 @@ NIXFMT_VERSION=0.5.3
 # In tenths, as systemd-analyze takes it.
 EXPOSURE_MAX=15
 # Scenarios for NixOS alone: the hosts have neither Kubernetes nor the module.
-NIXOS_ONLY='^(k3s|kubernetes|single)$'
+# tests/e2e/healing covers the events of `replace`.
+NIXOS_ONLY='^(k3s|kubernetes|replace|single)$'
 # Directives by the version of systemd that introduced them. Older ones pass them over, with a warning.
 declare -A SINCE=([RestartSteps]=254 [RestartMaxDelaySec]=254 [ImportCredential]=254 [RefreshOnReload]=260)
 

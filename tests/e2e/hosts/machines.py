@@ -46,6 +46,20 @@ table ip router {
 }
 """
 
+# What an operator does by hand where NixOS has a switch.
+SWITCH = """\
+#!/bin/sh -e
+cat > /etc/aspen/aspen.toml <<'END'
+{settings}END
+mkdir -p /etc/systemd/system/aspen-ready.service.d
+printf '[Service]\\nEnvironment=READY_TIMEOUT={timeout}\\n' > /etc/systemd/system/aspen-ready.service.d/timeout.conf
+systemctl daemon-reload
+systemctl restart aspen
+systemctl start aspen-ready
+"""
+# As in aspen-ready.service.
+READY_TIMEOUT_S = 120
+
 
 @dataclass
 class Host:
@@ -64,9 +78,18 @@ class Host:
     needs: tuple[str, ...] = ()
 
     def all_files(self) -> dict[str, str]:
-        settings = self.settings | {"storage_options.disk_reserve_bytes": DISK_RESERVE_BYTES}
-        files = {"/etc/aspen/aspen.toml": toml(settings), "/etc/nftables.conf": FIREWALL % self.open_ports}
+        files = {"/etc/aspen/aspen.toml": self._settings_file({}), "/etc/nftables.conf": FIREWALL % self.open_ports}
         return files | self.files
+
+    def _settings_file(self, changes: dict[str, object]) -> str:
+        return toml(self.settings | changes | {"storage_options.disk_reserve_bytes": DISK_RESERVE_BYTES})
+
+    def specialise(self, name: str, changes: dict[str, object], timeout_s: int = READY_TIMEOUT_S) -> None:
+        """Lets the host switch to changed settings and back."""
+        self.files["/etc/tmpfiles.d/booted-system.conf"] = "L /run/booted-system - - - - /opt/system\n"
+        for path, settings, timeout in [("", {}, READY_TIMEOUT_S), (f"/specialisation/{name}", changes, timeout_s)]:
+            script = SWITCH.format(settings=self._settings_file(settings), timeout=timeout)
+            self.files[f"/opt/system{path}/bin/switch-to-configuration"] = script
 
     def all_units(self) -> tuple[str, ...]:
         return ("nftables.service", *(("aspen.service",) if self.starts else ()), *self.units)
@@ -121,6 +144,15 @@ def names() -> dict[str, Host]:
     for number, own in enumerate(FLEET, 1):
         table = "".join(f"{ip} {name}\n" for name, ip in (addresses | {own: "127.0.0.2"}).items())
         hosts[own] = Host(number, {"initial_cluster": FLEET}, files=secret | {"/etc/hosts": table})
+    return hosts
+
+
+def switch() -> dict[str, Host]:
+    hosts = names()
+    for host in hosts.values():
+        host.units = ("aspen-ready.service",)
+        host.specialise("tuned", {"storage_options.cache_bytes": 64 * 1024 * 1024})
+    hosts["node3"].specialise("broken", {"iroh_addr": f"127.0.0.1:{IROH_PORT}"}, timeout_s=5)
     return hosts
 
 
@@ -194,6 +226,7 @@ SCENARIOS: dict[str, Callable[[], dict[str, Host]]] = {
     "crash": members,
     "lifecycle": lifecycle,
     "upgrade": members,
+    "switch": switch,
     "relay": relay,
     "sites": sites,
     "backup": backup,

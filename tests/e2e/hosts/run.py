@@ -24,6 +24,7 @@ from network import Network, bridge, interface_files
 # The exit code for hosts that cannot be run.
 CANNOT = 77
 UNIT_DIRECTORY = "/etc/systemd/system"
+WANTED_BY = {"aspen-backup.timer": "timers.target", "aspen-ready.service": "aspen.service"}
 # Scenarios for virtual machines. The first checks the machines themselves.
 GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
@@ -58,10 +59,10 @@ def prepare(machine: Driver, host: Host) -> None:
     links = [(name, vlan) for name, vlan in zip(machine.links, host.vlans, strict=True)]
     files = host.all_files() | interface_files(links, host.number, host.routes)
     for path, text in files.items():
-        machine.write_file(path, text, 0o600 if "credstore" in path else 0o644)
+        machine.write_file(path, text, 0o600 if "credstore" in path else 0o755 if "/bin/" in path else 0o644)
     for unit in ("systemd-networkd.service", *host.all_units()):
-        target = "timers" if unit.endswith(".timer") else "multi-user"
-        machine.link_file(f"{UNIT_DIRECTORY}/{target}.target.wants/{unit}", f"/usr/lib/systemd/system/{unit}")
+        target = WANTED_BY.get(unit, "multi-user.target")
+        machine.link_file(f"{UNIT_DIRECTORY}/{target}.wants/{unit}", f"/usr/lib/systemd/system/{unit}")
 
 
 def run_script(scenario: str, machines: dict[str, Driver]) -> None:
