@@ -15,15 +15,14 @@ use aspen_node::config::etcd::advice;
 use aspen_node::config::flags::{Command, DataDirFlags, Flags};
 use aspen_node::config::{Config, Loaded, Sources, configured_data_dir};
 use aspen_node::data_dir::DataDirError;
+use aspen_node::os::signals::{Signals, Stop};
 use aspen_node::os::{malloc, systemd};
 use aspen_node::{
     Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
 /// Processors up to which all tasks run on one thread. The threads that sync the log and save the state use the second
 /// one, and tasks that wake each other across threads cost more than they gain there.
@@ -60,6 +59,7 @@ fn main() -> ExitCode {
         }
         None => {}
     }
+    Signals::defer_reload();
     let loaded = match load(&flags) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -161,6 +161,7 @@ fn run_offline(
 }
 
 fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
+    let signals = Signals::block()?;
     let config = &settings.config;
     let journal_stream = std::env::var("JOURNAL_STREAM").ok();
     let logs = logging::init(config.log_format, &config.log_filter, journal_stream.as_deref())?;
@@ -172,10 +173,14 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     let figures = metrics::install()?;
     let runtime = runtime(config.threads)?;
     // A package may replace the file while the node runs.
-    let (program, stop) = (std::env::current_exe(), CancellationToken::new());
+    let (program, stop) = (std::env::current_exe(), Stop::default());
     let result = runtime.block_on(async {
-        stop_on_signals(stop.clone())?;
-        let source = SettingsSource { load: Arc::new(move || load(&flags)), asked: reload_on_signal()? };
+        let source = SettingsSource {
+            load: Arc::new(move || load(&flags)),
+            asked: Arc::default(),
+            unapplied: watch::Sender::new(None),
+        };
+        signals.follow(stop.clone(), source.asked.clone())?;
         let around =
             ProcessContext { figures, logs, settings, source, failure: std::env::var(FAILURE_VARIABLE).ok() };
         aspen_node::run(around, stop.clone(), announce).await?;
@@ -185,12 +190,12 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     // Everything that matters has stopped; a task that hangs must not keep the process.
     runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
-        Some(NodeError::Restart(_)) if stop.is_cancelled() => return Ok(()),
+        Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
         Some(NodeError::Restart(reason)) => {
             tracing::info!("{reason}, so it starts again");
             None
         }
-        Some(NodeError::Examine(failure)) if !stop.is_cancelled() => Some(failure),
+        Some(NodeError::Examine(failure)) if !stop.asked.is_cancelled() => Some(failure),
         _ => return result,
     };
     let error = program.map_or_else(|error| error, |program| execute_again(&program, failure));
@@ -200,7 +205,6 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 
 /// Replaces this process, which keeps its ID. Returns only if that fails.
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
-    // Until the node is ready again, systemd sends no SIGHUP, which would end a program that has no handler yet.
     systemd::reloading();
     logging::flush();
     let mut arguments = std::env::args_os();
@@ -221,40 +225,6 @@ fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
         None => {}
     }
     builder.enable_all().thread_name("aspen").build()
-}
-
-/// The first signal stops the node in order, a second one at once.
-fn stop_on_signals(stop: CancellationToken) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::spawn(async move {
-        loop {
-            let name = tokio::select! {
-                _ = terminate.recv() => "SIGTERM",
-                _ = interrupt.recv() => "SIGINT",
-            };
-            if stop.is_cancelled() {
-                tracing::warn!("received {name} again: exiting immediately");
-                std::process::exit(1);
-            }
-            tracing::info!("received {name}: shutting down");
-            stop.cancel();
-        }
-    });
-    Ok(())
-}
-
-/// SIGHUP asks for the settings to be read again.
-fn reload_on_signal() -> anyhow::Result<Arc<Notify>> {
-    let mut hangup = signal(SignalKind::hangup())?;
-    let asked = Arc::new(Notify::new());
-    let told = asked.clone();
-    tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
-            told.notify_one();
-        }
-    });
-    Ok(asked)
 }
 
 fn announce(banner: &Banner) {

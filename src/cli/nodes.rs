@@ -40,6 +40,12 @@ pub(super) fn print_table(terminal: &mut Terminal<'_>, overview: &ClusterOvervie
         {
             terminal.line(&format!("node {}: {reason}", view.node_id))?;
         }
+        // Nothing else in the status shows that a reboot would erase the data.
+        let findings =
+            view.report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| &vitals.findings);
+        for finding in findings.filter(|finding| finding.code == "volatile_data_dir") {
+            terminal.line(&format!("warning: {}; {}", finding.message, finding.action))?;
+        }
     }
     Ok(())
 }

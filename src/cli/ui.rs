@@ -45,7 +45,7 @@ pub(super) async fn run(
 async fn find_member(client: &KvClient, globals: &Globals) -> Result<Address, CliError> {
     let mut answers = FuturesUnordered::new();
     for address in globals.addresses() {
-        let one = Globals { addr: vec![address.clone()], cluster_id: client.cluster_id(), ..globals.clone() };
+        let one = Globals { cluster_id: client.cluster_id(), ..globals.only(&address) };
         let member = client_of(&one, None)?;
         answers.push(async move { (address, member.health().await) });
     }

@@ -82,7 +82,8 @@ impl Address {
             .expect("a checked authority and a fixed path make a URI")
     }
 
-    fn is_loopback(&self) -> bool {
+    /// Whether its host is `localhost` or a loopback address.
+    pub fn is_loopback(&self) -> bool {
         let host = self.authority.host().trim_matches(['[', ']']);
         host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }

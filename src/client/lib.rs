@@ -110,6 +110,7 @@ pub struct KvClientBuilder {
     known_clusters: Option<KnownClusters>,
     token: Option<HttpToken>,
     tls: TlsFiles,
+    connector: Option<Connector>,
     timeout: Option<Duration>,
     patience: Option<Patience>,
 }
@@ -162,6 +163,12 @@ impl KvClientBuilder {
         self
     }
 
+    /// Opens connections with this connector, instead of one made from the files of [`KvClientBuilder::tls`].
+    pub fn connector(mut self, connector: Connector) -> Self {
+        self.connector = Some(connector);
+        self
+    }
+
     /// Bounds every call, retries included.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -187,7 +194,7 @@ impl KvClientBuilder {
     /// [`BuildError`].
     pub fn build(self) -> Result<KvClient, BuildError> {
         let cluster = HeldCluster::new(self.cluster_id, self.known_clusters, &self.addresses)?;
-        let connector = Connector::new(&self.tls, &self.addresses)?;
+        let connector = self.connector.map_or_else(|| Connector::new(&self.tls, &self.addresses), Ok)?;
         let targets = Targets::new(self.addresses).ok_or(BuildError::NoAddress)?;
         let patience = self.patience.unwrap_or(Patience::OF_PROGRAMS);
         let timeout = |default_ms| self.timeout.unwrap_or(Duration::from_millis(default_ms));

@@ -1,5 +1,7 @@
 //! Connections to nodes, with TLS where an address begins with `https://`.
 
+mod pinned;
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,13 +10,15 @@ use std::time::Duration;
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use rustls::client::WantsClientCert;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{AlertDescription, ClientConfig, RootCertStore};
+use rustls::{AlertDescription, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
+use self::pinned::PinnedCertificate;
 use crate::{Address, text};
 
 /// Largest PEM file: fifty times the bundle of all public CAs.
@@ -143,10 +147,27 @@ impl Connector {
         } else if addresses.iter().any(Address::has_tls) {
             authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
+        Self::with(Self::builder().with_root_certificates(authorities), files)
+    }
+
+    /// Trusts only the node that has the first certificate in the file `pinned`, whatever its names, dates and CA.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn pinned(files: &TlsFiles, pinned: &Path) -> Result<Self, TlsFileError> {
+        let verifier = Arc::new(PinnedCertificate::read(pinned)?);
+        Self::with(Self::builder().dangerous().with_custom_certificate_verifier(verifier), files)
+    }
+
+    fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let config =
-            config.with_safe_default_protocol_versions().expect("ring supports the default versions");
-        let config = config.with_root_certificates(authorities);
+        config.with_safe_default_protocol_versions().expect("ring supports the default versions")
+    }
+
+    fn with(
+        config: ConfigBuilder<ClientConfig, WantsClientCert>,
+        files: &TlsFiles,
+    ) -> Result<Self, TlsFileError> {
         let config = match &files.identity {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => config

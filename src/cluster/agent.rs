@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aspen_model::{Activity, NodeId};
+use aspen_model::{Activity, NodeId, RestartTurn};
 use aspen_raft::RaftHandle;
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::RaftCluster;
@@ -55,6 +55,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Whether the node was told to stop.
     fn is_stopping(&self) -> bool;
+
+    /// The progress of its restart, once it was asked for one.
+    fn restart_turn(&self) -> Option<RestartTurn>;
 
     /// The log filter in force.
     fn log_filter(&self) -> String;

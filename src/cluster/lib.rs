@@ -30,3 +30,4 @@ mod sessions;
 mod test_reports;
 #[cfg(test)]
 mod tests;
+pub mod turns;

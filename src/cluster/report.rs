@@ -19,6 +19,7 @@ pub(crate) fn of(parts: &Agent) -> NodeReport {
         vitals: Some(NodeVitals {
             leader_priority: parts.host.leader_priority(),
             is_stopping: parts.host.is_stopping(),
+            restart: parts.host.restart_turn(),
             serve_relay: parts.serve_relay.clone(),
             clock_ms: now_ms(),
             fsync_us: parts.disk.syncs().log_average_us(),

@@ -36,6 +36,7 @@ pub(crate) fn healthy(count: u64) -> Vec<NodeView> {
         vitals: Some(NodeVitals {
             leader_priority: LEADER_PRIORITY_DEFAULT,
             is_stopping: false,
+            restart: None,
             serve_relay: None,
             clock_ms: 0,
             fsync_us: Some(1_000),

@@ -112,6 +112,9 @@ pub struct NodeVitals {
     pub leader_priority: u32,
     /// Whether it was told to stop. It still serves while it finishes its requests.
     pub is_stopping: bool,
+    /// Its place among the members that take turns to restart, once it was asked to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<RestartTurn>,
     /// Its setting `serve_relay`.
     pub serve_relay: Option<String>,
     /// Its clock, in milliseconds since 1970.
@@ -127,6 +130,16 @@ pub struct NodeVitals {
     /// The problems that only this node can see. The leader's include what its reconciler does or waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+}
+
+/// The progress of a member that restarts in turn. The names must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestartTurn {
+    /// It serves, and waits for other members.
+    Waiting,
+    /// It stops, unless its next poll finds a member to wait for.
+    Claimed,
 }
 
 impl NodeReport {

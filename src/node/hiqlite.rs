@@ -34,8 +34,11 @@ use super::error::NodeError;
 use super::supervisor::{Part, PartResult, Supervision};
 use super::{Banner, ProcessContext, stop_timeout};
 use crate::config::{Bootstrap, Config, HiqliteConfig, HiqliteMode, HiqliteTls, NetworkProfile};
+use crate::os::signals::Stop;
 use crate::os::systemd;
 use crate::os::systemd::Systemd;
+use crate::readiness::Readiness;
+use crate::reload;
 use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
 
@@ -77,13 +80,14 @@ const ECHO_ID: u64 = u64::MAX;
 /// What the API shows of a member that is a client alone.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
-/// Runs a node on Hiqlite until `stop` is cancelled or a part of it fails for good.
+/// Runs a node on Hiqlite until `stop` is asked for or a part of it fails for good.
 pub(super) async fn run(
     around: ProcessContext,
-    stop: CancellationToken,
+    stop: Stop,
+    readiness: Readiness,
     announce: impl FnOnce(&Banner),
 ) -> Result<(), NodeError> {
-    let ProcessContext { figures, logs, settings, .. } = around;
+    let ProcessContext { figures, logs, settings, source, .. } = around;
     let config = settings.config;
     let data_dir = DataDir::open(&config.data_dir)?;
     let home = data_dir.path().join(HIQLITE_DIR);
@@ -151,8 +155,11 @@ pub(super) async fn run(
         host_names: config.host_names(),
         client_urls: Arc::default(),
     };
-    let api = aspen_api::Api::new(state);
+    let state = Arc::new(state);
+    tasks.keep("reload", &(source, state.access.clone()), |(source, access)| reload::tokens(source, access));
+    let api = aspen_api::Api::new(ApiState::clone(&state));
     tasks.http(ClientPort::new(listener, port_tls).0, metrics, api, drained.clone());
+    readiness.started(&state);
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());
     if let Some(systemd) = Systemd::find(None, cluster.clone(), logs) {
@@ -160,7 +167,7 @@ pub(super) async fn run(
     }
 
     tokio::select! {
-        () = stop.cancelled() => {}
+        () = stop.asked.cancelled() => stop.now.cancel(),
         () = parts_stop.cancelled() => {}
     }
     systemd::stopping();

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use aspen_cluster::agent::Host;
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
-use aspen_model::Activity;
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
+use aspen_model::{Activity, RestartTurn};
 use async_trait::async_trait;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Loaded;
@@ -33,6 +34,7 @@ pub(super) struct ProcessHost {
     pub listing: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the node is told to stop, before it transfers the leadership and finishes its requests.
     pub asked_to_stop: CancellationToken,
+    pub turn: watch::Receiver<Option<RestartTurn>>,
 }
 
 /// A file in the data directory.
@@ -50,6 +52,10 @@ impl Host for ProcessHost {
 
     fn is_stopping(&self) -> bool {
         self.asked_to_stop.is_cancelled()
+    }
+
+    fn restart_turn(&self) -> Option<RestartTurn> {
+        *self.turn.borrow()
     }
 
     fn log_filter(&self) -> String {

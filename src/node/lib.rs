@@ -24,6 +24,7 @@ pub mod offline;
 pub mod os;
 mod peer_api;
 mod ports;
+mod readiness;
 mod reload;
 mod restart;
 mod startup;
@@ -33,9 +34,10 @@ mod tasks;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_api::{Api, ClientPort};
+use aspen_api::{Api, ApiState, ClientPort};
 use aspen_cluster::comparison::Comparison;
-use aspen_model::limits;
+use aspen_cluster::turns;
+use aspen_model::{RestartTurn, limits};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::consensus::start::RaftStartError;
@@ -46,6 +48,7 @@ use aspen_store::metadata::Metadata;
 pub use aspen_transport::identity;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::check::check_start;
@@ -55,7 +58,9 @@ use self::host::ProcessHost;
 use self::logging::LogControl;
 use self::medium::Medium;
 pub use self::medium::MediumError;
+use self::os::signals::Stop;
 use self::os::systemd::Systemd;
+use self::readiness::Readiness;
 use self::reload::Reload;
 pub use self::reload::SettingsSource;
 use self::restart::Restart;
@@ -82,23 +87,24 @@ pub struct ProcessContext {
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is cancelled or a part of it fails for good. `announce` is told once its
+/// Runs a node until `stop` is asked for or a part of it fails for good. `announce` is told once its
 /// ports are open.
 ///
 /// # Errors
 /// [`NodeError`], which says what to do.
 pub fn run(
     around: ProcessContext,
-    stop: CancellationToken,
+    stop: Stop,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
+    let readiness = Readiness::start(stop.asked.clone(), around.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
     if around.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {
-        return Box::pin(hiqlite::run(around, stop, announce));
+        return Box::pin(hiqlite::run(around, stop, readiness, announce));
     }
     // Behind a trait, it is compiled with this crate and not with each program.
     let config = around.settings.config.clone();
-    Box::pin(run_on_raft(around, stop, announce).map(move |ended| match ended {
+    Box::pin(run_on_raft(around, stop, readiness, announce).map(move |ended| match ended {
         Err(NodeError::Stopped) => Ok(()),
         Err(error) if config.heals() && error.may_be_damage(&config.data_dir) => {
             Err(NodeError::Examine(error.to_string()))
@@ -109,7 +115,8 @@ pub fn run(
 
 async fn run_on_raft(
     around: ProcessContext,
-    stop: CancellationToken,
+    stop: Stop,
+    readiness: Readiness,
     announce: fn(&Banner),
 ) -> Result<(), NodeError> {
     // The parts go on while this node, which was told to stop, hands the leadership over.
@@ -122,10 +129,11 @@ async fn run_on_raft(
         (true, Err(error)) => return Err(NodeError::PartFailed(error.to_string())),
         (_, Ok(node)) => node,
     };
+    readiness.started(&node.api);
     announce(&node.banner());
     os::systemd::ready(&node.running.cluster.status());
     tokio::select! {
-        () = stop.cancelled() => {
+        () = node.await_stop(&stop) => {
             os::systemd::stopping();
             tokio::select! {
                 () = node.running.services.transfer.leave() => {}
@@ -143,6 +151,8 @@ async fn run_on_raft(
 struct Node {
     resources: Resources,
     running: StartedServices,
+    api: Arc<ApiState>,
+    turn: watch::Sender<Option<RestartTurn>>,
     /// None for a node in memory, which loses no data with its directory.
     presence: Option<Presence>,
     supervision: Supervision,
@@ -157,18 +167,19 @@ struct Node {
 impl Node {
     async fn start(
         around: ProcessContext,
-        asked_to_stop: &CancellationToken,
+        asked_to_stop: &Stop,
         stop: CancellationToken,
     ) -> Result<Self, NodeError> {
         let interrupted = Box::pin(async {
-            let reloaded = asked_to_stop.run_until_cancelled(around.source.asked_with_valid_settings()).await;
+            let reloaded =
+                asked_to_stop.asked.run_until_cancelled(around.source.asked_with_valid_settings()).await;
             reloaded.map_or(NodeError::Stopped, |()| NodeError::Restart(reload::RELOADED))
         });
         let (config, failure) = (around.settings.config.clone(), around.failure.clone());
         let (resources, listeners) =
-            Box::pin(Resources::prepare(config, failure, asked_to_stop, interrupted)).await?;
+            Box::pin(Resources::prepare(config, failure, &asked_to_stop.asked, interrupted)).await?;
         let endpoint = resources.endpoint.clone();
-        let node = Self::start_on(resources, listeners, around, asked_to_stop.clone(), stop).await;
+        let node = Self::start_on(resources, listeners, around, asked_to_stop.now.clone(), stop).await;
         if node.is_err() {
             endpoint.close().await;
         }
@@ -187,6 +198,7 @@ impl Node {
         let started = startup::raft::start(&resources).await?;
         let supervision = Supervision::start(stop.clone()).await?;
         let settings = Arc::new(Mutex::new(settings));
+        let turn = watch::Sender::new(None);
         let host = ProcessHost {
             logs: logs.clone(),
             settings: settings.clone(),
@@ -194,6 +206,7 @@ impl Node {
             data_dir: data_dir.path().to_owned(),
             listing: Arc::default(),
             asked_to_stop,
+            turn: turn.subscribe(),
         };
         let running = startup::services::start(&resources, &started, &supervision, host).await?;
         let StartedServices { services, cluster, .. } = &running;
@@ -211,6 +224,7 @@ impl Node {
         let reload = Reload {
             metadata: metadata.clone(),
             members: resources.members.clone(),
+            come_in: resources.come_in.clone(),
             restart: restart.clone(),
             source,
             access: resources.access.clone(),
@@ -242,8 +256,27 @@ impl Node {
             found_if_new(&started.raft, metadata, cluster).await?;
         }
         // Early clients wait in the listener's queue until here, so that none is refused by a node about to bootstrap.
-        tasks.http(port, listeners.metrics, Api::new(api), drained.clone());
-        Ok(Self { resources, running, presence, supervision, scrubber, restart, http_stop, drained })
+        tasks.http(port, listeners.metrics, Api::new(api.clone()), drained.clone());
+        let api = Arc::new(api);
+        Ok(Self {
+            resources,
+            running,
+            api,
+            turn,
+            presence,
+            supervision,
+            scrubber,
+            restart,
+            http_stop,
+            drained,
+        })
+    }
+
+    /// Returns when the node is to stop, which for a restart is in its turn.
+    async fn await_stop(&self, stop: &Stop) {
+        stop.asked.cancelled().await;
+        stop.now.run_until_cancelled(turns::wait(&*self.api.cluster, &*self.api.agents, &self.turn)).await;
+        stop.now.cancel();
     }
 
     fn banner(&self) -> Banner {

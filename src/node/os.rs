@@ -1,5 +1,6 @@
 //! What the node asks of the operating system, and tells it.
 
 pub mod malloc;
+pub mod signals;
 pub(crate) mod statvfs;
 pub mod systemd;

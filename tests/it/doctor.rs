@@ -234,6 +234,12 @@ fn a_data_directory_on_tmpfs_is_reported_unless_the_storage_is_memory() {
     });
     wait_until("tmpfs is reported", || doctor(&on_tmpfs, &[]).1.contains("is on tmpfs"));
     assert!(!doctor(&in_memory, &[]).1.contains("is on tmpfs"));
+    wait_until("it is logged", || on_tmpfs.log().contains("is on tmpfs"));
+    wait_until("the status shows it", || {
+        let words = ["--addr", &on_tmpfs.http().to_string(), "status"];
+        let status = crate::support::tunnel::aspen(dir.path()).args(words).output().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("is on tmpfs")
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

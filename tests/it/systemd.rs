@@ -1,5 +1,8 @@
 //! What a node tells systemd, and what it does on its signals. A socket of the test's stands for systemd's.
 
+mod readiness;
+mod restarts;
+
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::{Duration, Instant};

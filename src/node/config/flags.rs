@@ -31,6 +31,7 @@ ASPEN_RAFT__HEARTBEAT_INTERVAL_MS. docs/reference/configuration.md describes eve
 
 SIGHUP reloads the log filter, leader priority, name, healing, lists of members, cluster secret, client keys, token
 and TLS files, and logs which other changes need a restart. SIGTERM and SIGINT stop the node gracefully.
+Under systemd, SIGINT announces a restart, for which the voters take turns.
 
 Exit codes:
   0  the node stopped on request

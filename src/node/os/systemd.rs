@@ -7,7 +7,8 @@
 //! Asking the core is bounded by half the watchdog's time, so that one slow answer is no death sentence.
 
 use std::env;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::{ClusterStatus, NodeState};
@@ -24,6 +25,24 @@ const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
 
 /// How systemd says where it listens.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
+/// What `systemctl status` shows for this process.
+static LAST_STATUS: Mutex<Option<String>> = Mutex::new(None);
+
+/// Whether systemd has started the process with `Type=notify`.
+pub(crate) fn is_supervising() -> bool {
+    env::var_os(NOTIFY_SOCKET).is_some()
+}
+
+/// The unit's first `RuntimeDirectory`.
+pub(crate) fn runtime_directory() -> Option<PathBuf> {
+    env::split_paths(&env::var_os("RUNTIME_DIRECTORY").filter(|_| is_supervising())?).next()
+}
+
+/// The status that was sent last.
+pub(crate) fn last_status() -> Option<String> {
+    LAST_STATUS.lock().expect("no code panics while it holds this lock").clone()
+}
 
 /// Shows the progress of a long start, and extends the unit's start timeout.
 pub(crate) fn still_starting(progress: &str) {
@@ -80,8 +99,7 @@ impl Systemd {
         cluster: Arc<dyn ClusterController>,
         logs: LogControl,
     ) -> Option<Self> {
-        env::var_os(NOTIFY_SOCKET)?;
-        Some(Self { raft, cluster, logs, watchdog: sd_notify::watchdog_enabled() })
+        is_supervising().then(|| Self { raft, cluster, logs, watchdog: sd_notify::watchdog_enabled() })
     }
 
     /// Never ends.
@@ -146,6 +164,12 @@ fn sentence(status: &ClusterStatus) -> String {
 }
 
 fn notify(state: &[NotifyState<'_>]) {
+    for field in state {
+        if let NotifyState::Status(status) = field {
+            *LAST_STATUS.lock().expect("no code panics while it holds this lock") =
+                Some((*status).to_owned());
+        }
+    }
     if let Err(error) = sd_notify::notify(state) {
         tracing::debug!("cannot notify systemd: {error}");
     }

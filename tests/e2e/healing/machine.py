@@ -75,12 +75,13 @@ class Machine:
         self.process.send_signal(number)
 
     def takes_reload(self) -> bool:
-        """systemd defers a reload while the program starts, or executes itself again."""
+        """systemd defers a reload until the program can take it."""
         assert self.process, f"{self.name} is switched off"
         if self.process.poll() is not None:
             return False
-        caught = Path(f"/proc/{self.process.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
-        return bool(int(caught, 16) & 1 << (signal.SIGHUP - 1))
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        masks = (int(status.partition(field)[2].split()[0], 16) for field in ("SigBlk:", "SigCgt:"))
+        return any(mask & 1 << (signal.SIGHUP - 1) for mask in masks)
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         if self.process:

@@ -11,6 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::write_secret;
 use crate::support::node::Node;
+use crate::support::tunnel::aspen;
 use crate::support::{eventually, wait_until};
 
 const VALID: i32 = 2100;
@@ -155,4 +156,25 @@ async fn a_client_needs_a_valid_certificate_whose_name_is_its_user() {
     let root = tokio::sync::Mutex::new(root);
     eventually("the connection ends", async || root.lock().await.post("auth/user/list", "").await.is_none())
         .await;
+}
+
+#[test]
+fn the_command_line_finds_the_local_node_and_trusts_only_its_certificate() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let authority = Authority::new(dir, "ca");
+    authority.issue(dir, "server", VALID);
+    authority.issue(dir, "other", VALID);
+    let mut node = start(dir, &[]);
+    let (port, file) = (node.http().port(), dir.join("aspen.toml"));
+    let complaint = |certificate: &str, timeout: &str| {
+        let settings = format!("http_addr = '0.0.0.0:{port}'\ntls_cert = '{}/{certificate}'", dir.display());
+        std::fs::write(&file, settings).unwrap();
+        let output = aspen(dir).env("ASPEN_CONFIG", &file).args(["status", "--timeout", timeout]).output();
+        String::from_utf8(output.unwrap().stderr).unwrap()
+    };
+    assert_eq!(complaint("server", "20s"), "");
+    wait_until("it is refused", || complaint("other", "500ms").contains("certificate is not the one in"));
+    node.kill();
+    wait_until("it names the unit", || complaint("server", "500ms").contains("`systemctl status aspen`"));
 }

@@ -1,0 +1,108 @@
+//! Finds the client port of this machine's node in the node's settings.
+//!
+//! A file that cannot be read or understood counts as absent: it is the node's job to report it.
+
+use std::env;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use aspen_client::tls::read_certificates;
+use aspen_client::{Address, home, text};
+use serde::Deserialize;
+
+/// The settings of the systemd unit.
+const SETTINGS_FILE: &str = "/etc/aspen/aspen.toml";
+
+/// Largest file that a node accepts.
+const SETTINGS_MAX_BYTES: u64 = 1024 * 1024;
+
+/// The address of a node without `http_addr`.
+pub(super) const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 4600);
+
+/// The settings that matter to a client.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LocalNode {
+    http_addr: String,
+    tls_cert: Option<PathBuf>,
+    advertise_client_urls: Vec<String>,
+}
+
+impl LocalNode {
+    pub fn find() -> Self {
+        Self::read(&Self::settings_file())
+    }
+
+    /// Whether the local node is that of the systemd unit.
+    pub fn is_of_unit() -> bool {
+        Self::settings_file() == Path::new(SETTINGS_FILE)
+    }
+
+    fn settings_file() -> PathBuf {
+        let named = env::var_os("ASPEN_CONFIG").filter(|path| !path.is_empty());
+        home::expand(named.map_or_else(|| SETTINGS_FILE.into(), PathBuf::from))
+    }
+
+    fn read(path: &Path) -> Self {
+        // Opening a pipe would block.
+        let text = path.is_file().then(|| text::read(path, SETTINGS_MAX_BYTES).ok()).flatten();
+        text.and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
+    }
+
+    /// The file with the node's certificate, if this user can read it. A relative path would name another file here.
+    pub fn certificate(&self) -> Option<PathBuf> {
+        self.tls_cert
+            .clone()
+            .filter(|path| path.is_absolute() && path.is_file() && read_certificates(path).is_ok())
+    }
+
+    /// Where the node listens.
+    pub fn address(&self) -> Address {
+        let set = self.http_addr.to_ascii_lowercase().replace("localhost", "127.0.0.1").parse().ok();
+        let set = set.filter(|addr: &SocketAddr| addr.port() != 0);
+        let mut addr = set.unwrap_or(DEFAULT_ADDR);
+        if addr.ip().is_unspecified() {
+            // `[::]` also serves IPv4, and many containers have no `::1`.
+            addr.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let scheme = if self.tls_cert.is_some() { "https" } else { "http" };
+        format!("{scheme}://{addr}").parse().expect("a socket address with a port is valid")
+    }
+
+    /// The address for a client that checks the names in the certificate.
+    pub fn certified_address(&self) -> Address {
+        let mut advertised = self.advertise_client_urls.iter().filter_map(|url| url.parse().ok());
+        advertised
+            .find(Address::has_tls)
+            .filter(|_| self.tls_cert.is_some())
+            .unwrap_or_else(|| self.address())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_follows_the_settings_and_odd_ones_give_the_default() {
+        let (dir, default) = (tempfile::tempdir().unwrap(), "http://127.0.0.1:4600");
+        let file = dir.path().join("aspen.toml");
+        for unreadable in [dir.path(), &file] {
+            assert_eq!(LocalNode::read(unreadable).address().to_string(), default);
+        }
+        for (settings, address) in [
+            ("http_addr = '0.0.0.0:2379'\n[raft]\nunknown = 1", "http://127.0.0.1:2379"),
+            ("\u{feff}http_addr = 'Localhost:1'", "http://127.0.0.1:1"),
+            ("http_addr = '[fe80::1%2]:1'", "http://[fe80::1%2]:1"),
+            ("http_addr = '[::]:1'\ntls_cert = 'a'", "https://127.0.0.1:1"),
+            ("tls_cert = 'a'\nadvertise_client_urls = ['https://a.example:1']", "https://a.example:1"),
+            ("advertise_client_urls = ['https://proxy.example:1']", default),
+            ("http_addr = '127.0.0.1:0'", default),
+            ("http_addr = 7", default),
+            ("[[[", default),
+        ] {
+            std::fs::write(&file, settings).unwrap();
+            assert_eq!(LocalNode::read(&file).certified_address().to_string(), address, "{settings}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `aspen wait-ready`: polls a node until it is ready.
+//!
+//! A node under systemd answers on a Unix socket with one line: `ready`, or the reason. Any other is asked for `/readyz`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aspen_client::tls::Connector;
+use aspen_client::{Address, KvClient};
+use bytes::Bytes;
+use http_body_util::Empty;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+use tokio::time::{sleep, timeout};
+
+use super::args::Globals;
+use super::client_of;
+use super::error::{CliError, Exit};
+use super::local_node::LocalNode;
+use super::output::Terminal;
+
+/// The socket of the systemd unit.
+const UNIT_SOCKET: &str = "/run/aspen/ready.sock";
+
+/// Longest wait by default, which is also the time that a new node has to join.
+const WAIT_DEFAULT_S: u64 = 60;
+
+/// Pause between two polls.
+const POLL_INTERVAL_MS: u64 = 200;
+
+/// Time for one poll. It is longer than a node waits for a read.
+const POLL_TIMEOUT_MS: u64 = 10_000;
+
+/// Time to ask the client port for the reason. The node answers from memory.
+const REASON_TIMEOUT_MS: u64 = 500;
+
+/// Longest answer on the socket. A reason has a sentence for each member at most.
+const ANSWER_MAX_BYTES: u64 = 64 * 1024;
+
+pub(super) async fn run(
+    terminal: &mut Terminal<'_>,
+    globals: &Globals,
+    within: Option<Duration>,
+    socket: Option<PathBuf>,
+) -> Result<Exit, CliError> {
+    let within = within.or(globals.timeout).unwrap_or(Duration::from_secs(WAIT_DEFAULT_S));
+    let (connector, mut ports) = (globals.connector()?, Vec::new());
+    for address in globals.addresses() {
+        let one =
+            Globals { timeout: Some(Duration::from_millis(REASON_TIMEOUT_MS)), ..globals.only(&address) };
+        ports.push((address, client_of(&one, None)?));
+    }
+    let is_of_unit = globals.addr.is_empty() && LocalNode::is_of_unit();
+    let poll = async || {
+        let of_unit = Some(Path::new(UNIT_SOCKET)).filter(|path| is_of_unit && path.exists());
+        if let Some(socket) = socket.as_deref().or(of_unit) {
+            return ask_socket(socket).await;
+        }
+        for (address, client) in &ports {
+            ask_port(&connector, address, client).await?;
+        }
+        Ok(())
+    };
+    let silent = || "it does not answer".to_owned();
+    let mut reason = silent();
+    let wait = async {
+        let limit = Duration::from_millis(POLL_TIMEOUT_MS);
+        while let Err(found) = timeout(limit, poll()).await.unwrap_or_else(|_| Err(silent())) {
+            reason = found;
+            sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+        }
+    };
+    if timeout(within, Box::pin(wait)).await.is_err() {
+        return Err(CliError::NotReady { within, reason });
+    }
+    terminal.line(if globals.json { r#"{"ready":true}"# } else { "the node is ready" })?;
+    Ok(Exit::Done)
+}
+
+async fn ask_socket(path: &Path) -> Result<(), String> {
+    let failed = |error: io::Error| format!("it does not answer on {}: {error}", path.display());
+    let (stream, mut answer) = (UnixStream::connect(path).await.map_err(failed)?, String::new());
+    stream.take(ANSWER_MAX_BYTES).read_to_string(&mut answer).await.map_err(failed)?;
+    match answer.trim_end() {
+        "ready" => Ok(()),
+        "" => Err(failed(io::ErrorKind::UnexpectedEof.into())),
+        reason => Err(reason.to_owned()),
+    }
+}
+
+async fn ask_port(connector: &Connector, address: &Address, client: &KvClient) -> Result<(), String> {
+    let http = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector.0.clone());
+    // With `verbose`, the node also tries a linearizable read.
+    let url = format!("{address}/readyz?verbose");
+    let answer = http.get(url.parse().expect("an address and a fixed path make a URI")).await;
+    if answer.as_ref().is_ok_and(|answer| answer.status().is_success()) {
+        return Ok(());
+    }
+    let detail = client.health().await.map_or_else(|error| error.to_string(), |health| health.detail);
+    Err(match answer {
+        Ok(answer) => format!("{url} answers {}; {detail}", answer.status()),
+        Err(_) => detail,
+    })
+}

@@ -1,0 +1,63 @@
+//! Recognises a node by the file that has its certificate. The node must still prove that it has the private key.
+
+use std::path::{Path, PathBuf};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+
+use super::{TlsFileError, read_certificates};
+
+#[derive(Debug)]
+pub(super) struct PinnedCertificate {
+    path: PathBuf,
+    certificate: CertificateDer<'static>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl PinnedCertificate {
+    pub fn read(path: &Path) -> Result<Self, TlsFileError> {
+        let algorithms = ring::default_provider().signature_verification_algorithms;
+        Ok(Self { path: path.to_owned(), certificate: read_certificates(path)?.swap_remove(0), algorithms })
+    }
+}
+
+impl ServerCertVerifier for PinnedCertificate {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        // A watch or a lock can outlast a renewal.
+        if *shown == self.certificate || Self::read(&self.path).is_ok_and(|now| *shown == now.certificate) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        Err(Error::General(format!("the node's certificate is not the one in {}", self.path.display())))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

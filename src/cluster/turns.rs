@@ -1,0 +1,102 @@
+//! Makes voters that restart at the same time stop one after the other (ADR 0059).
+//!
+//! A voter polls the members' reports, in which each shows its [`RestartTurn`], and `decision` says whom it waits for.
+//!
+//! # Invariants
+//! - A voter shows its claim before the poll that lets it stop. So of two that reach each other, at least one sees the
+//!   other's claim, and waits.
+//! - The wait ends within `WAIT_MAX_MS`.
+
+mod decision;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aspen_model::clock::now_ms;
+use aspen_model::{NodeState, RestartTurn, Role};
+use aspen_raft::backend::{ClusterController, NodeAgents};
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::decision::{Condition, Decision, Voter, decide};
+
+/// Longest wait: half of the unit's `TimeoutStopSec`, and enough for six others that take seven seconds each.
+const WAIT_MAX_MS: u64 = 45_000;
+
+/// Pause between two polls.
+const POLL_INTERVAL_MS: u64 = 100;
+
+/// Time that a leader gives its followers to receive their signals. If it goes last, the leadership moves only once.
+const LEADER_DELAY_MS: u64 = 500;
+
+/// Returns when this node should stop. Its reports must show the value of `turn`.
+pub fn wait<'a>(
+    cluster: &'a dyn ClusterController,
+    agents: &'a dyn NodeAgents,
+    turn: &'a watch::Sender<Option<RestartTurn>>,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        match timeout(Duration::from_millis(WAIT_MAX_MS), poll(cluster, agents, turn)).await {
+            Ok(reason) => tracing::info!("the node restarts now, because {reason}"),
+            Err(_) => tracing::warn!(
+                "the node restarts out of turn after waiting for {} s, so writes may pause",
+                WAIT_MAX_MS / 1_000
+            ),
+        }
+    })
+}
+
+async fn poll(
+    cluster: &dyn ClusterController,
+    agents: &dyn NodeAgents,
+    turn: &watch::Sender<Option<RestartTurn>>,
+) -> &'static str {
+    turn.send_replace(Some(RestartTurn::Waiting));
+    let mut status = cluster.status();
+    if status.role == Role::Leader && status.members.len() > 2 {
+        sleep(Duration::from_millis(LEADER_DELAY_MS)).await;
+    }
+    let (began, mut fit_at, mut logged) = (Instant::now(), BTreeMap::new(), None);
+    let mut answered = BTreeSet::new();
+    loop {
+        // The index is that of the previous poll, so a voter that keeps pace has caught up at any rate of writes.
+        let (committed, views) = (status.committed_index, agents.overview().await);
+        status = cluster.status();
+        let voters = status.members.iter().filter(|member| member.role != Role::Learner).map(|member| {
+            let node_id = member.node_id;
+            let view = views.iter().find(|view| view.node_id == node_id);
+            let condition = match (node_id == status.node_id, status.state) {
+                (true, NodeState::Serving) => Condition::Waiting,
+                (true, _) => Condition::Behind,
+                (false, _) => Condition::of(view.and_then(|view| view.report.as_ref()), committed),
+            };
+            if condition != Condition::Absent {
+                answered.insert(node_id);
+            }
+            let has_answered = answered.contains(&node_id);
+            if condition.is_fit() {
+                fit_at.insert(node_id, Instant::now());
+            }
+            let unfit_for = match view.and_then(|view| view.unreachable_since_ms) {
+                Some(since_ms) => Duration::from_millis(now_ms().saturating_sub(since_ms)),
+                None => fit_at.get(&node_id).unwrap_or(&began).elapsed(),
+            };
+            Voter { node_id, is_leader: member.role == Role::Leader, condition, unfit_for, has_answered }
+        });
+        match decide(status.node_id, &voters.collect::<Vec<_>>()) {
+            Decision::Stop(reason) => {
+                if turn.send_replace(Some(RestartTurn::Claimed)) == Some(RestartTurn::Claimed) {
+                    return reason;
+                }
+            }
+            Decision::WaitFor(node_id, condition) => {
+                turn.send_replace(Some(RestartTurn::Waiting));
+                if logged.replace((node_id, condition)) != Some((node_id, condition)) {
+                    tracing::info!("the restart waits for node {node_id}, which {}", condition.describe());
+                }
+                sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Decides whether a member that is to restart stops now, or whom it waits for.
+
+use std::time::Duration;
+
+use aspen_model::{NodeId, NodeReport, NodeState, RestartTurn};
+
+/// Time for a voter to restart and catch up. After it, the voter is awaited only if the quorum needs it and it has
+/// answered during this wait.
+const RETURN_TIMEOUT_MS: u64 = 20_000;
+
+/// Time for a majority to elect a leader. A node has none for a moment whenever the leader takes its turn.
+const ELECTION_TIMEOUT_MS: u64 = 5_000;
+
+/// What a poll has found of a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    Serving,
+    /// It serves, and is to restart.
+    Waiting,
+    Stopping,
+    Absent,
+    /// It answers, but lacks a leader or committed entries.
+    Behind,
+}
+
+impl Condition {
+    pub fn of(report: Option<&NodeReport>, committed: Option<u64>) -> Self {
+        let Some(report) = report else { return Self::Absent };
+        match report.vitals.as_ref().map(|vitals| (vitals.is_stopping, vitals.restart)) {
+            Some((true, _) | (_, Some(RestartTurn::Claimed))) => Self::Stopping,
+            _ if report.state != NodeState::Serving || report.last_log_index < committed => Self::Behind,
+            Some((_, Some(RestartTurn::Waiting))) => Self::Waiting,
+            _ => Self::Serving,
+        }
+    }
+
+    pub fn is_fit(self) -> bool {
+        matches!(self, Self::Serving | Self::Waiting)
+    }
+
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Serving => "is serving",
+            Self::Waiting => "restarts first",
+            Self::Stopping => "is stopping",
+            Self::Absent => "does not answer",
+            Self::Behind => "has not caught up with a leader",
+        }
+    }
+}
+
+pub(super) struct Voter {
+    pub node_id: NodeId,
+    pub is_leader: bool,
+    pub condition: Condition,
+    pub unfit_for: Duration,
+    /// Whether it has answered any poll of this wait.
+    pub has_answered: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// With the reason, for the log.
+    Stop(&'static str),
+    WaitFor(NodeId, Condition),
+}
+
+pub(super) fn decide(own: NodeId, voters: &[Voter]) -> Decision {
+    let Some(own) = voters.iter().find(|voter| voter.node_id == own) else {
+        return Decision::Stop("it does not vote");
+    };
+    let is_majority = |count: usize| count > voters.len() / 2;
+    let others = || voters.iter().filter(|voter| voter.node_id != own.node_id);
+    let is_in_time = |voter: &&Voter| voter.unfit_for < Duration::from_millis(RETURN_TIMEOUT_MS);
+    let needs_late_ones = !is_majority(others().filter(is_in_time).count());
+    let expected = others().filter(|voter| is_in_time(voter) || (needs_late_ones && voter.has_answered));
+    if !is_majority(expected.clone().count()) {
+        return Decision::Stop("waiting would not keep a quorum");
+    }
+    if !own.condition.is_fit() {
+        let may_elect =
+            is_majority(voters.iter().filter(|voter| voter.condition != Condition::Absent).count());
+        if may_elect && own.unfit_for < Duration::from_millis(ELECTION_TIMEOUT_MS) {
+            return Decision::WaitFor(own.node_id, own.condition);
+        }
+        return Decision::Stop("it is not serving");
+    }
+    let rank = |voter: &Voter| (voter.condition.is_fit(), voter.is_leader, voter.node_id);
+    match expected.filter(|voter| voter.condition != Condition::Serving).min_by_key(|voter| rank(voter)) {
+        Some(first) if rank(first) < rank(own) => Decision::WaitFor(first.node_id, first.condition),
+        _ => Decision::Stop("it is its turn"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Condition::{Absent, Behind, Serving, Stopping, Waiting};
+    use super::*;
+    use crate::test_reports::{healthy, report, vitals};
+
+    /// Whom `own` waits for. The voters have IDs from 1, node 1 leads, and the unfit ones have been so for `unfit_s`.
+    fn awaited(own: u64, conditions: &[Condition], unfit_s: u64) -> Option<u64> {
+        let voters = conditions.iter().zip(1..).map(|(&condition, id)| Voter {
+            node_id: NodeId(id),
+            is_leader: id == 1,
+            has_answered: condition != Absent,
+            condition,
+            unfit_for: Duration::from_secs(if condition.is_fit() { 0 } else { unfit_s }),
+        });
+        match decide(NodeId(own), &voters.collect::<Vec<_>>()) {
+            Decision::Stop(_) => None,
+            Decision::WaitFor(node_id, _) => Some(node_id.0),
+        }
+    }
+
+    #[test]
+    fn followers_go_first_and_each_waits_until_the_previous_one_is_back() {
+        assert_eq!([1, 2, 3].map(|own| awaited(own, &[Waiting; 3], 0)), [Some(2), None, Some(2)]);
+        for away in [Stopping, Absent, Behind] {
+            assert_eq!(awaited(2, &[Waiting, Waiting, away], 19), Some(3));
+        }
+        assert_eq!([1, 3].map(|own| awaited(own, &[Waiting, Serving, Waiting], 0)), [Some(3), None]);
+        assert_eq!(awaited(1, &[Waiting, Serving, Serving], 0), None);
+    }
+
+    #[test]
+    fn nobody_waits_in_vain() {
+        assert_eq!(awaited(4, &[Waiting; 3], 0), None, "a learner");
+        assert_eq!(awaited(1, &[Waiting], 0), None);
+        assert_eq!(awaited(1, &[Waiting; 2], 0), None);
+        assert_eq!(awaited(1, &[Waiting, Waiting, Absent], 20), None);
+        assert_eq!(awaited(2, &[Absent, Behind, Absent], 0), None);
+        assert_eq!(awaited(2, &[Absent, Behind, Behind], 5), None);
+    }
+
+    #[test]
+    fn turns_outlast_an_election_and_the_loss_of_one_of_five() {
+        assert_eq!(awaited(2, &[Stopping, Behind, Behind], 1), Some(2));
+        let five = [Waiting, Absent, Waiting, Waiting, Waiting];
+        assert_eq!([3, 4].map(|own| awaited(own, &five, 20)), [None, Some(3)]);
+    }
+
+    #[test]
+    fn a_slow_voter_is_awaited_only_if_the_quorum_needs_it() {
+        assert_eq!(awaited(2, &[Waiting, Waiting, Behind], 30), Some(3));
+        assert_eq!(awaited(2, &[Waiting, Waiting, Behind, Waiting, Waiting], 30), None);
+    }
+
+    #[test]
+    fn a_report_shows_the_condition_also_without_vitals() {
+        let view = &mut healthy(1)[0];
+        for (turn, condition) in [(RestartTurn::Waiting, Waiting), (RestartTurn::Claimed, Stopping)] {
+            vitals(view).restart = Some(turn);
+            assert_eq!(Condition::of(view.report.as_ref(), Some(100)), condition);
+        }
+        report(view).vitals = None;
+        assert_eq!(
+            [100, 101].map(|index| Condition::of(view.report.as_ref(), Some(index))),
+            [Serving, Behind]
+        );
+    }
+}

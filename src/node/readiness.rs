@@ -1,0 +1,114 @@
+//! Answers `aspen wait-ready` on a Unix socket in the unit's runtime directory.
+//!
+//! Unlike the client port, the socket needs no credentials, is open while the node looks for its cluster, and cannot
+//! belong to another node. Each connection gets one line: `ready`, or the reason why the node is not.
+//!
+//! # Invariants
+//! Every local user may connect. So the node reads nothing from the socket, runs one check at a time, and sends no data
+//! of the store.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use aspen_api::ApiState;
+use aspen_model::{NodeState, RangeRequest};
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixListener;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::os::systemd;
+
+/// The name of the socket. It must stay stable.
+const SOCKET_FILE: &str = "ready.sock";
+
+/// Time for the read, which takes two round trips.
+const READ_TIMEOUT_MS: u64 = 3_000;
+
+/// Pause after each connection, which limits the load that local users can cause.
+const PAUSE_MS: u64 = 20;
+
+/// Checks whether this node is ready. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Readiness {
+    /// Weak, so that the store closes when the node stops.
+    api: Arc<OnceLock<Weak<ApiState>>>,
+    asked_to_stop: CancellationToken,
+    unapplied: watch::Receiver<Option<&'static str>>,
+}
+
+impl Readiness {
+    /// Answers until the runtime ends, if the process has a runtime directory.
+    pub fn start(asked_to_stop: CancellationToken, unapplied: watch::Receiver<Option<&'static str>>) -> Self {
+        let readiness = Self { api: Arc::default(), asked_to_stop, unapplied };
+        if let Some(path) = systemd::runtime_directory().map(|dir| dir.join(SOCKET_FILE)) {
+            match listen(&path) {
+                Ok(listener) => drop(tokio::spawn(readiness.clone().serve(listener))),
+                Err(error) => tracing::warn!(
+                    "cannot listen on {} for `aspen wait-ready`: {error}. Check the unit's RuntimeDirectory",
+                    path.display()
+                ),
+            }
+        }
+        readiness
+    }
+
+    /// Notes that the client port is served.
+    pub fn started(&self, api: &Arc<ApiState>) {
+        self.api.set(Arc::downgrade(api)).ok();
+    }
+
+    async fn serve(self, listener: UnixListener) {
+        loop {
+            if let Ok((mut stream, _)) = listener.accept().await {
+                let line = self.check().await.err().unwrap_or_else(|| "ready".to_owned()) + "\n";
+                // The line fits into the socket's buffer, so this never waits for the client.
+                stream.write_all(line.as_bytes()).await.ok();
+            }
+            sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+    }
+
+    async fn check(&self) -> Result<(), String> {
+        if self.asked_to_stop.is_cancelled() {
+            return Err("it is about to stop".to_owned());
+        }
+        if let Some(reason) = *self.unapplied.borrow() {
+            return Err(reason.to_owned());
+        }
+        let Some(api) = self.api.get().and_then(Weak::upgrade) else {
+            return Err(systemd::last_status().unwrap_or_else(|| "it is starting".to_owned()));
+        };
+        let status = api.cluster.status();
+        if status.state != NodeState::Serving || api.cluster.awaits_vote() {
+            return Err(status.detail);
+        }
+        if api.access.awaits_users() || api.access.awaits_auth() {
+            return Err("its declared users, roles or auth_enabled are not in force yet".to_owned());
+        }
+        let read = api.kv.read(RangeRequest { count_only: true, ..RangeRequest::get("health") });
+        timeout(Duration::from_millis(READ_TIMEOUT_MS), read)
+            .await
+            .map_err(|_| format!("a linearizable read timed out after {READ_TIMEOUT_MS} ms"))?
+            .map_err(|error| format!("a linearizable read failed: {error}"))?;
+        // The leader answers the reads of a node that lags.
+        let applied = api.cluster.status().applied_index.unwrap_or(0);
+        match status.committed_index.unwrap_or(0).saturating_sub(applied) {
+            0 => Ok(()),
+            behind => Err(format!("it is catching up, and is {behind} entries behind")),
+        }
+    }
+}
+
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    // A node that has executed itself again finds its previous socket.
+    fs::remove_file(path).ok();
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o666))?;
+    Ok(listener)
+}

@@ -1,0 +1,115 @@
+//! `aspen wait-ready`, and reloads of nodes that are not ready.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::support::node::Node;
+use crate::support::tunnel::aspen;
+use crate::support::wait_until;
+
+fn in_unit(node: Node, dir: &Path) -> Node {
+    let dir = dir.to_str().unwrap();
+    node.with_env("NOTIFY_SOCKET", &format!("{dir}/notify")).with_env("RUNTIME_DIRECTORY", dir)
+}
+
+fn secret(dir: &Path, text: &str) -> String {
+    let path = dir.join("secret");
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+    path.display().to_string()
+}
+
+/// Repeats a command until it has this exit code and prints this text.
+fn await_output(dir: &Path, command: &str, code: i32, text: &str) {
+    wait_until(text, || {
+        let output = aspen(dir).current_dir(dir).args(command.split(' ')).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        println!("{printed}");
+        output.status.code() == Some(code) && printed.contains(text)
+    });
+}
+
+const BY_SOCKET: &str = "wait-ready --within 500ms --socket ready.sock";
+
+#[test]
+fn a_node_is_ready_only_while_it_serves() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let flags = ["--bootstrap", "manual", "--http-token-file", &secret(dir, "the-original-token")];
+    let mut node = in_unit(Node::new(1, dir, &flags), dir);
+    node.start();
+    let reach = format!("--addr {} --token-file secret", node.http());
+    let by_port = format!("{reach} wait-ready --within 500ms");
+    for command in [BY_SOCKET, &by_port] {
+        await_output(dir, command, 3, "belongs to no cluster yet");
+    }
+    aspen(dir).current_dir(dir).args(reach.split(' ')).arg("init").output().unwrap();
+    for command in [BY_SOCKET, &by_port] {
+        await_output(dir, command, 0, "the node is ready");
+    }
+    for (token, code, text) in [("", 3, "reload was refused"), ("the-rotated-token", 0, "the node is ready")]
+    {
+        secret(dir, token);
+        node.signal("HUP");
+        await_output(dir, BY_SOCKET, code, text);
+    }
+    node.kill();
+    await_output(dir, BY_SOCKET, 3, "it does not answer on ready.sock");
+}
+
+#[test]
+fn a_lone_first_machine_names_whom_it_waits_for_and_survives_any_reload() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (own, other) = (crate::support::node::free_udp_port(), silent.local_addr().unwrap());
+    let flags = [
+        "--initial-cluster",
+        &format!("{own},{other}"),
+        "--cluster-secret-file",
+        &secret(dir, &"s".repeat(32)),
+    ];
+    let mut node = in_unit(Node::new(1, dir, &flags).without_id().at_iroh_addr(own), dir);
+    node.spawn();
+    await_output(dir, BY_SOCKET, 3, &other.to_string());
+    wait_until("it has executed itself again ten times", || {
+        node.signal("HUP");
+        node.assert_running();
+        node.log().matches("so it starts again").count() >= 10
+    });
+    node.signal("INT");
+    assert!(node.wait_for_end().success());
+}
+
+#[test]
+fn a_waiting_node_joins_with_the_ticket_that_a_reload_brings() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let mut member = Node::new(1, dir, &[]);
+    member.start_serving();
+    let node = Node::new(2, dir, &["--bootstrap", "static", "--peer", &member.endpoint(), "--learner"]);
+    let mut node = in_unit(node, dir).with_env("CREDENTIALS_DIRECTORY", dir.to_str().unwrap());
+    node.start();
+    let made = member.post("/tickets", &serde_json::json!({})).ok();
+    fs::rename(secret(dir, made["ticket"].as_str().unwrap()), dir.join("join-ticket")).unwrap();
+    node.signal("HUP");
+    await_output(dir, BY_SOCKET, 0, "the node is ready");
+}
+
+#[cfg(feature = "hiqlite")]
+#[test]
+fn a_node_on_hiqlite_becomes_ready_and_reloads_its_token() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let node = crate::support::hiqlite::Embedded::new(1, dir).node;
+    let mut node = in_unit(node, dir).with_env("ASPEN_HTTP_TOKEN_FILE", &secret(dir, "the-original-token"));
+    node.start();
+    await_output(dir, BY_SOCKET, 3, "does not belong to a cluster yet");
+    secret(dir, "the-rotated-token");
+    node.signal("HUP");
+    wait_until("it has reloaded", || node.log().contains("reloaded the token"));
+    let init = ["--addr", &node.http().to_string(), "--token-file", "secret", "init"];
+    aspen(dir).current_dir(dir).args(init).output().unwrap();
+    await_output(dir, BY_SOCKET, 0, "the node is ready");
+}
