@@ -91,7 +91,7 @@ impl Readiness {
         if api.access.awaits_users() || api.access.awaits_auth() {
             return Err("its declared users, roles or auth_enabled are not in force yet".to_owned());
         }
-        let read = api.kv.read(RangeRequest { count_only: true, ..RangeRequest::get("health") });
+        let read = api.kv.read(RangeRequest::get("health"));
         timeout(Duration::from_millis(READ_TIMEOUT_MS), read)
             .await
             .map_err(|_| format!("a linearizable read timed out after {READ_TIMEOUT_MS} ms"))?

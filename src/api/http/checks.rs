@@ -67,7 +67,7 @@ impl Check {
         let Ok(_slot) = shared.check_reads.try_acquire() else {
             return if has_failed.load(Ordering::Relaxed) { Err("the last read failed") } else { Ok(()) };
         };
-        let request = RangeRequest { serializable, count_only: true, ..RangeRequest::get("health") };
+        let request = RangeRequest { serializable, keys_only: true, ..RangeRequest::get("health") };
         let read = shared.api.kv.read(request).await;
         // A node that catches up after its start is alive, and another restart would not help it.
         if matches!(read, Err(KvError::Recovering)) {
