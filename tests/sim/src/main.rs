@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -101,9 +102,6 @@ fn run_scenario(
     seeds: u64,
     jobs: usize,
 ) -> anyhow::Result<bool> {
-    for seed in (arguments.from..).take(SEEDS_RUN_TWICE.min(usize::try_from(seeds)?)) {
-        ensure_deterministic(scenario, seed)?;
-    }
     let began = Instant::now();
     let until = match arguments.hours {
         Some(hours) => Some(began + Duration::try_from_secs_f64(hours * 3_600.0)?),
@@ -114,24 +112,34 @@ fn run_scenario(
     bar.set_style(style);
     bar.set_prefix(scenario.name);
     let plan = Plan { from: arguments.from, seeds, until, jobs, stops_at_failure: false };
+    let differing = OnceLock::new();
     let summary = many::run(scenario, plan, None, |report| {
+        if report.seed - arguments.from < SEEDS_RUN_TWICE
+            && let Err(error) = ensure_deterministic(scenario, report)
+        {
+            differing.get_or_init(|| error);
+        }
         bar.inc(1);
         if report.violation.is_some() {
             bar.suspend(|| tell_failure(arguments, report));
         }
     });
     bar.finish_and_clear();
+    if let Some(error) = differing.into_inner() {
+        return Err(error);
+    }
     println!("{}: {}\n{}", scenario.name, scenario.purpose, summary.table(began.elapsed()));
     Ok(summary.failures.is_empty())
 }
 
 /// Seeds of each scenario that are run a second time. One is too few: what differs may need a fault that a
 /// seed has and another has not.
-const SEEDS_RUN_TWICE: usize = 10;
+const SEEDS_RUN_TWICE: u64 = 10;
 
 /// The same seed twice: whatever differs would make every failure impossible to repeat.
-fn ensure_deterministic(scenario: &'static Scenario, seed: u64) -> anyhow::Result<()> {
-    let (first, second) = (runner::run(scenario, seed, None), runner::run(scenario, seed, None));
+fn ensure_deterministic(scenario: &'static Scenario, first: &Report) -> anyhow::Result<()> {
+    let seed = first.seed;
+    let second = runner::run(scenario, seed, None);
     if first.hash != second.hash {
         bail!(
             "seed {seed} of {} is not deterministic: its trace has the hash {:016x} and then {:016x}, {} and {} events",
@@ -142,7 +150,6 @@ fn ensure_deterministic(scenario: &'static Scenario, seed: u64) -> anyhow::Resul
             second.events
         );
     }
-    println!("{}: seed {seed} twice gives the trace {:016x}", scenario.name, first.hash);
     Ok(())
 }
 
@@ -158,8 +165,9 @@ fn tell_failure(arguments: &Arguments, report: &Report) {
 }
 
 fn replay(arguments: &Arguments, scenario: &'static Scenario, seed: u64) -> anyhow::Result<bool> {
-    ensure_deterministic(scenario, seed)?;
     let report = runner::run(scenario, seed, None);
+    ensure_deterministic(scenario, &report)?;
+    println!("{}: seed {seed} twice gives the trace {:016x}", scenario.name, report.hash);
     println!("milestones:");
     report.milestones.iter().for_each(|line| println!("{line}"));
     println!("the last events:");
