@@ -95,7 +95,7 @@ if [[ $# == 0 ]]; then
   TESTED_BUILD=()
 fi
 is_named=${1:-}
-[[ ${1:-} != --all ]] || selected=() is_named=
+[[ ${1:-} != --all ]] || selected=() is_named= TESTED_BUILD+=(--config .config/whole-run.toml)
 known=()
 
 is_selected() {
@@ -375,7 +375,7 @@ suite_worker() {
       nix) step nix scripts/check/nix.sh ;;
       # One after the other, because both choose from one range of ports.
       smoke) for name in aspen-{cluster,hiqlite}-smoke; do step "$name" in_tested_build "scripts/$name.sh"; done ;;
-      # One after the other, because hosts share their control groups on a machine without systemd.
+      # One after the other, because hosts may share their control groups on a machine without systemd.
       hosts)
         scenarios="$(tests/e2e/hosts/run.sh --list)"
         # shellcheck disable=SC2086 # Each word is a scenario.
