@@ -1,7 +1,10 @@
 """The scenario of tests/e2e/upgrade/run.sh. Its argument is the aspen-node of the earlier release."""
 
 import os
+import secrets
 import sys
+from pathlib import Path
+from typing import Any
 
 import grpc
 from load import LEASE_TTL_S, Load
@@ -9,23 +12,56 @@ from load import LEASE_TTL_S, Load
 from etcd_grpc import NUMBER, Client, prefix
 from host import PATIENCE_S, Host, wait_for
 from scenario import phase, run
-from stores import Aspen
+from stores import DISK_RESERVE_BYTES, Aspen, Store
 
 # A cluster of version 1 deletes at most 20,000 keys with one request.
 BULK_COUNT = 25_000
 BULK = b"bulk/"
 LEASED = b"leased/"
-# The default of ten minutes leaves operators time for a rollback. This is so short that a version would be seen
-# that rises while the members differ.
-SETTINGS = "raft.version_raised_after_ms = 1000"
+NEW = "aspen-node"
 WRITES_EACH = 20
 
 
-def cluster_versions(store: Aspen) -> set[int]:
-    def version_at(member: int) -> int:
-        return wait_for(f"the status of member {member}", lambda: store.request(member, "/cluster"))["cluster_version"]
+class NamedAspen(Aspen):
+    """Its members find each other by `initial_cluster`."""
 
-    return set(map(version_at, store.members))
+    def __init__(self, host: Host, program: str):
+        Store.__init__(self, host, 3)
+        self.program_of = dict.fromkeys(self.members, program)
+        Path("secret").touch(0o600)
+        Path("secret").write_text(secrets.token_hex(32))
+        Path("aspen.toml").write_text(
+            f"initial_cluster = {list(map(self.address, self.members))}\ncluster_secret_file = 'secret'\n"
+            f"storage_options.disk_reserve_bytes = {DISK_RESERVE_BYTES}\n"
+        )
+        self.start(self.members)
+
+    @staticmethod
+    def address(member: int) -> str:
+        """`aspen` refuses an address at which it has seen another cluster."""
+        return f"127.0.0.1:{4700 + 10 * member}"
+
+    def command(self, member: int) -> str:
+        address, program = self.address(member), self.program_of[member]
+        return f"{program} --config aspen.toml --data-dir aspen{member} --http-addr {address} --iroh-addr {address}"
+
+
+def status(store: Aspen, member: int) -> Any:
+    return wait_for(f"the status of member {member}", lambda: store.request(member, "/cluster"))
+
+
+def cluster_versions(store: Aspen) -> set[int]:
+    return {status(store, member)["cluster_version"] for member in store.members}
+
+
+def timer(store: Aspen, member: int) -> Any:
+    path = f"/nodes/{status(store, member)['node_id']}"
+    return wait_for("a report", lambda: store.request(member, path))["vitals"]["declaration"]["rollback"]["timer"]
+
+
+def assert_finalize_is_refused(store: Aspen, reason: str) -> None:
+    said = store.host.run(f"sh -c '! aspen --addr {store.address(1)} upgrade finalize 2>&1'")
+    assert reason in said, said
 
 
 def make_leader(store: Aspen, member: int) -> None:
@@ -48,12 +84,69 @@ def assert_control_calls_cross_versions(store: Aspen) -> None:
         wait_for(f"a ticket through member {member}", lambda member=member: store.request(member, "/tickets", {}))
 
 
-def upgrade(store: Aspen, member: int) -> None:
+def stop(store: Aspen, member: int) -> None:
     program = store.programs[member]
     program.terminate()
     assert program.wait(PATIENCE_S) == 0, f"member {member} stopped with exit code {program.returncode}"
-    store.program_of[member] = "aspen-node"
+
+
+def start(store: Aspen, load: Load, member: int, program: str) -> None:
+    store.program_of[member] = program
     store.start([member])
+    load.await_writes(WRITES_EACH)
+
+
+def upgrade_all(store: Aspen, load: Load) -> None:
+    for member in store.members:
+        stop(store, member)
+        start(store, load, member, NEW)
+
+
+def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_version: int) -> None:
+    with phase("the rollback window is open, and each member writes a snapshot"):
+        wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
+        assert status(store, 1)["upgrade"]["rollback_until_ms"]
+        first_starts = dict(timer(store, 1)["old_starts"])
+        for node_id in first_starts:
+            wait_for("a snapshot", lambda node_id=node_id: store.request(1, f"/nodes/{node_id}/snapshot", {}))
+    with phase("the earlier release verifies each directory and runs on it, also after a crash"):
+        for member in store.members:
+            if member == 2:
+                store.programs[member].crash()
+            else:
+                stop(store, member)
+            store.host.run(f"{old_program} verify --data-dir aspen{member}")
+            start(store, load, member, old_program)
+        load.check()
+    with phase("all members are upgraded again, and the window begins again"):
+        upgrade_all(store, load)
+        wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
+        assert all(start > first_starts[node_id] for node_id, start in timer(store, 1)["old_starts"])
+        assert cluster_versions(store) == {old_version}
+
+
+def finalize(store: Aspen, load: Load) -> None:
+    with phase("a member's pin holds the version, also while that member is down"):
+        stop(store, 3)
+        start(store, load, 3, f"{NEW} --cluster-version-max {status(store, 1)['cluster_version']}")
+        assert_finalize_is_refused(store, "pins the version")
+        stop(store, 3)
+        assert_finalize_is_refused(store, "pins the version")
+        start(store, load, 3, NEW)
+    version = status(store, 1)["upgrade"]["version"]
+    with phase(f"a follower finalizes the upgrade, and the rise to version {version} is audited once"):
+        follower = store.leader() % len(store.members) + 1
+        store.host.run(f"aspen --addr {store.address(follower)} upgrade finalize")
+        wait_for(f"version {version}", lambda: cluster_versions(store) == {version})
+        audit = store.host.run(f"aspen --addr {store.address(follower)} audit")
+        assert audit.count("the upgrade was finalized") == 1, audit
+
+
+def check_writes(load: Load) -> None:
+    with phase("no write is lost, and the watchers and members agree"):
+        load.await_writes(WRITES_EACH)
+        load.check()
+    print(f"{len(load.acknowledged)} writes were acknowledged, and {len(load.transient_errors)} calls failed")
 
 
 def assert_large_delete_is_refused(clients: list[Client]) -> None:
@@ -91,11 +184,12 @@ def assert_large_delete_is_atomic(clients: list[Client]) -> None:
 def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_version: int) -> None:
     refused = f", and a delete of {BULK_COUNT} keys is refused" if old_version == 1 else ""
     for member in store.members:
-        age = "new" if store.program_of[member] == "aspen-node" else "old"
+        age = "new" if store.program_of[member] == NEW else "old"
         with phase(f"member {member} ({age}) leads{refused}"):
             make_leader(store, member)
             load.await_writes(WRITES_EACH)
             assert_control_calls_cross_versions(store)
+            assert_finalize_is_refused(store, "is not upgraded yet")
             if refused:
                 assert_large_delete_is_refused(clients)
         if member != 2:
@@ -112,10 +206,10 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_versi
 
 def play(old_program: str) -> None:
     with phase(f"three members of the earlier release store {BULK_COUNT} keys"):
-        store = Aspen(Host(os.getpid()), settings=SETTINGS, program=old_program)
+        store = Aspen(Host(os.getpid()), program=old_program)
         clients = [Client(store.address(member)) for member in store.members]
         clients[0].fill(BULK + NUMBER, b"value", BULK_COUNT)
-    with Load(store) as load:
+    with store, Load(store) as load:
         with phase("writers and watchers use all members"):
             load.await_writes(WRITES_EACH)
             old_version = max(cluster_versions(store))
@@ -123,20 +217,28 @@ def play(old_program: str) -> None:
             # The first and the last member are upgraded as the leader, the second as a follower.
             with phase(f"member {member} is upgraded"):
                 make_leader(store, member if member != 2 else 3)
-                upgrade(store, member)
-                load.await_writes(WRITES_EACH)
+                stop(store, member)
+                start(store, load, member, NEW)
             if member != store.members[-1]:
                 use_mixed_cluster(store, load, clients, old_version)
-        status = wait_for("the status of member 1", lambda: store.request(1, "/cluster"))
-        version = max(2, status["members"][0]["supports_version"])
-        with phase(f"the cluster's version becomes {version}"):
-            wait_for(f"version {version}", lambda: cluster_versions(store) == {version})
+        roll_back_and_forward(store, load, old_program, old_version)
+        finalize(store, load)
         with phase(f"one request deletes {BULK_COUNT} keys at one revision"):
             assert_large_delete_is_atomic(clients)
-        with phase("no write is lost, and the watchers and members agree"):
-            load.await_writes(WRITES_EACH)
-            load.check()
-    print(f"{len(load.acknowledged)} writes were acknowledged, and {len(load.transient_errors)} calls failed")
+        check_writes(load)
+    # Release 0.1.1 has no `initial_cluster`.
+    if old_version > 1:
+        play_with_names(old_program, old_version)
+
+
+def play_with_names(old_program: str, old_version: int) -> None:
+    with NamedAspen(Host(os.getpid()), old_program) as store, Load(store) as load:
+        with phase("three members that know each other by host are upgraded"):
+            wait_for(f"version {old_version}", lambda: cluster_versions(store) == {old_version})
+            upgrade_all(store, load)
+        roll_back_and_forward(store, load, old_program, old_version)
+        finalize(store, load)
+        check_writes(load)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Upgrades three members under load, one after the other, from a real build of an earlier release to this one. It checks
-# that no acknowledged write is lost, that watches see each write once, that the members agree, and that the cluster's
-# version rises only when all of them are upgraded.
+# Takes three members under load from a real build of an earlier release to this one, back, and forward again, first with
+# declared keys and then with host names. It checks that no acknowledged write is lost, that watches see each write once,
+# that the members agree, and that the cluster's version rises only when the upgrade is finalized.
 #
 #   tests/e2e/upgrade/run.sh              from e7f28e7, which it builds from git's history in the target directory
 #   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag
