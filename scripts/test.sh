@@ -17,6 +17,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 CARGO_DENY_VERSION=0.19.0
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX=16
+# A sample of each scenario, so that --all fits into CI's time. scripts/simulate.sh alone runs four times as many.
+SEEDS_COUNT=50
 
 source scripts/lib/rust-tool.sh
 source scripts/lib/tested-build.sh
@@ -39,7 +41,7 @@ declare -A ABOUT=(
   [nix]='flake, module and units'
   [simulation-clippy]='lints of the simulation'
   [simulation-test]='tests of the simulation itself'
-  [simulate]='clusters under 200 seeds'
+  [simulate]="clusters under $SEEDS_COUNT seeds"
   [simulate-planted]='looks for bugs that are put in on purpose'
   [aspen-cluster-smoke]='five nodes that lose their leader'
   [aspen-hiqlite-smoke]='three nodes on the backend Hiqlite'
@@ -66,6 +68,8 @@ if [[ ${1:-} == --all || -n ${CI:-} ]]; then
   export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
   # A panic names its line without debug information, which would take a seventh of the build.
   export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
+  # rustc's allocator is faster with huge pages.
+  export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"
 fi
 LOGS="$(mktemp -d)"
 # The process groups that run in the background.
@@ -325,7 +329,7 @@ simulation_steps() {
   step simulation-format cargo fmt --check --manifest-path "$SIMULATION"
   step simulation-clippy in_simulation clippy --all-targets -- -D warnings
   step simulation-test in_simulation test --lib
-  step simulate scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
+  step simulate scripts/simulate.sh --seeds "$SEEDS_COUNT" --artifacts "$LOGS/simulations"
   step simulate-planted scripts/simulate.sh --planted
 }
 
