@@ -328,7 +328,8 @@ lint_steps() {
 simulation_steps() {
   step simulation-format cargo fmt --check --manifest-path "$SIMULATION"
   step simulation-clippy in_simulation clippy --all-targets -- -D warnings
-  step simulation-test in_simulation test --lib
+  # These tests run no cluster, and optimizing the crate for them would take minutes.
+  step simulation-test in_simulation test --lib --config profile.dev.package.aspen-sim.opt-level=0
   step simulate scripts/simulate.sh --seeds "$SEEDS_COUNT" --artifacts "$LOGS/simulations"
   step simulate-planted scripts/simulate.sh --planted
 }
