@@ -17,8 +17,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 CARGO_DENY_VERSION=0.19.0
 # nextest runs two tests for each core, up to this many. More would queue for the disk.
 TEST_THREADS_MAX=16
-# A sample of each scenario, so that --all fits into CI's time. scripts/simulate.sh alone runs four times as many.
-SEEDS_COUNT=50
 
 source scripts/lib/rust-tool.sh
 source scripts/lib/tested-build.sh
@@ -41,7 +39,7 @@ declare -A ABOUT=(
   [nix]='flake, module and units'
   [simulation-clippy]='lints of the simulation'
   [simulation-test]='tests of the simulation itself'
-  [simulate]="clusters under $SEEDS_COUNT seeds"
+  [simulate]='clusters under 200 seeds'
   [simulate-planted]='looks for bugs that are put in on purpose'
   [aspen-cluster-smoke]='five nodes that lose their leader'
   [aspen-hiqlite-smoke]='three nodes on the backend Hiqlite'
@@ -330,7 +328,7 @@ simulation_steps() {
   step simulation-clippy in_simulation clippy --all-targets -- -D warnings
   # These tests run no cluster, and optimizing the crate for them would take minutes.
   step simulation-test in_simulation test --lib --config profile.dev.package.aspen-sim.opt-level=0
-  step simulate scripts/simulate.sh --seeds "$SEEDS_COUNT" --artifacts "$LOGS/simulations"
+  step simulate scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
   step simulate-planted scripts/simulate.sh --planted
 }
 
