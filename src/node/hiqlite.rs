@@ -80,7 +80,7 @@ const ECHO_ID: u64 = u64::MAX;
 /// What the API shows of a member that is a client alone.
 const CLIENT_TICKET: &str = "this process is a client of a Hiqlite cluster and cannot be added as a member";
 
-/// Runs a node on Hiqlite until `stop` is asked for or a part of it fails for good.
+/// Runs a node on Hiqlite until `stop` is asked for or a part fails permanently.
 pub(super) async fn run(
     around: ProcessContext,
     stop: Stop,

@@ -87,7 +87,7 @@ pub struct ProcessContext {
     pub failure: Option<String>,
 }
 
-/// Runs a node until `stop` is asked for or a part of it fails for good. `announce` is told once its
+/// Runs a node until `stop` is asked for or a part fails permanently. `announce` is told once its
 /// ports are open.
 ///
 /// # Errors

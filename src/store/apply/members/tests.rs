@@ -112,7 +112,7 @@ fn a_member_is_not_let_in_twice_and_an_id_never_given_again() {
     become_members(&mut tables, 1, &[(1, 1)], &[]);
     issue(&mut tables, 1, 0, 5).unwrap();
     assert_eq!(redeem(&mut tables, 1, 1, joiner(2, 1)), Ok(2));
-    // With another directory, before it was a member: it begins anew, at a use of its own.
+    // With another directory, before it was a member: it starts again, and uses the ticket once more.
     assert_eq!(redeem(&mut tables, 1, 1, joiner(2, 2)), Ok(3));
     become_members(&mut tables, 2, &[(1, 1)], &[(3, 2)]);
     let again = redeem(&mut tables, 1, 2, joiner(2, 3)).unwrap_err();
