@@ -115,9 +115,7 @@ impl<'a> Plan<'a> {
             }
         }
         let mut step = None;
-        for old in
-            view.members.values().filter(|old| !old.answers() && !view.departures.contains_key(&old.id))
-        {
+        for old in view.members.values().filter(|old| !old.answers() && !view.is_departing(old)) {
             let mut newer = view.members.values().rev().filter(|new| new.id > old.id && new.answers());
             let Some(new) = newer.find(|new| is_same_machine(view, old, new)) else { continue };
             let takes_vote = view.votes(old) && !view.votes(new);

@@ -148,6 +148,13 @@ fn a_name_replaces_only_a_silent_member_and_only_if_it_tells_machines_apart() {
 }
 
 #[test]
+fn a_replacement_that_an_earlier_leader_only_recorded_is_repeated() {
+    let rejoined = || cluster(5, 6).silent(3).named(&[3, 6], "rome");
+    rejoined().departing(3, None).takes("replace 3 (rome) with 6 (rome)");
+    rejoined().departing(3, Some(9)).takes("replace 3 (rome) with 6 (rome)");
+}
+
+#[test]
 fn lists_remove_a_declared_member_only_if_all_agree_and_it_is_not_needed() {
     declared(5, 5).silent(5).takes("");
     declared(5, 5).silent(5).listing(&[1, 2, 3], &[1, 2, 3, 4]).takes("");

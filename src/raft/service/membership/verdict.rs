@@ -137,12 +137,7 @@ pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdi
         let action = "wait a few seconds. If this lasts, two copies of the machine run: stop one";
         return wait(("its old process has answered within the last seconds".to_owned(), action.to_owned()));
     }
-    if view.is_joint
-        || view
-            .departures
-            .get(&old.id)
-            .is_some_and(|new| new.map_or(!view.votes(old), |new| view.members.contains_key(&new)))
-    {
+    if view.is_joint || view.is_departing(old) {
         return wait(("another membership change comes first".to_owned(), "wait for it".to_owned()));
     }
     if old.answers() && !view.voting().all(Seen::answers) || view.tolerance(&[], &[old.id]).is_none() {

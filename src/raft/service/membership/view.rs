@@ -120,6 +120,14 @@ impl View {
         self.voters.contains(&member.id)
     }
 
+    /// Whether a member's recorded departure has begun. A leader that fails earlier leaves a record without effect.
+    pub fn is_departing(&self, member: &Seen) -> bool {
+        self.departures.get(&member.id).is_some_and(|successor| match successor {
+            Some(new) => self.members.contains_key(new),
+            None => !self.votes(member),
+        })
+    }
+
     pub fn voting(&self) -> impl Iterator<Item = &Seen> {
         self.members.values().filter(|member| self.votes(member))
     }
