@@ -9,6 +9,7 @@
 //! - The format's version stands here for the whole directory; a newer one is refused.
 
 mod assignment;
+mod error;
 pub mod rollback;
 pub mod roster;
 pub mod vouchers;
@@ -22,14 +23,15 @@ use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, Table, TableDe
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::error::MetadataError;
 use self::rollback::Process;
 use self::roster::Roster;
 use self::vouchers::Voucher;
-use super::disk::{self, Disk, RealDisk};
-use crate::corruption::{Corruption, Kind, Place, what_to_do};
+use super::disk::{Disk, RealDisk};
+use crate::corruption::Kind;
 use crate::db::{self, OpenDatabaseError, guarded};
 use crate::disk::METADATA_FILE;
-use crate::format::record::{self, SealError};
+use crate::format::record;
 
 /// Page cache of a database that fits into a few pages.
 pub const METADATA_CACHE_BYTES: usize = 1024 * 1024;
@@ -94,104 +96,6 @@ pub struct Recovery {
     pub from: Option<ClusterId>,
     /// The new one.
     pub to: ClusterId,
-}
-
-/// Why metadata was refused.
-#[derive(Debug, thiserror::Error)]
-pub enum MetadataError {
-    /// The file as such.
-    #[error(transparent)]
-    Database(#[from] OpenDatabaseError),
-    /// A value that cannot be trusted.
-    #[error(
-        "{}: {source}{}", path.display(),
-        if source.problem.is_damage() { format!(". {}", what_to_do(disk::parent(path))) } else { String::new() }
-    )]
-    Record {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: SealError,
-    },
-    /// A value that every data directory has is not there.
-    #[error(
-        "{} has no {key}: it is corrupt, or not an Aspen file. {}",
-        path.display(), what_to_do(disk::parent(path))
-    )]
-    Missing {
-        /// The file.
-        path: PathBuf,
-        /// The value's key.
-        key: &'static str,
-    },
-    /// Written by a newer Aspen.
-    #[error(
-        "the data directory of {} has format {found}, but this build reads only formats up to {FORMAT}. Start the node with the Aspen version that wrote it, or a newer one", path.display()
-    )]
-    NewerFormat {
-        /// The file.
-        path: PathBuf,
-        /// The directory's format.
-        found: u32,
-    },
-    /// The directory is another node's.
-    #[error(
-        "the data directory belongs to node {stored}, but node_id is {given}. A node's ID never changes: set node_id to {stored}, or give node {given} an empty data directory"
-    )]
-    OtherNode {
-        /// Whose it is.
-        stored: NodeId,
-        /// Who asked.
-        given: NodeId,
-    },
-    /// The directory's node has no id yet.
-    #[error(
-        "the data directory belongs to a node that has not finished joining its cluster: start it with its join ticket (--join) or its initial_cluster, or use an empty data directory"
-    )]
-    Unnamed,
-    /// The directory is another key's.
-    #[error(
-        "the data directory belongs to the key {stored}, but the node was started with the key {given}. A node's key never changes: restore the old secret key, or use the new key with an empty data directory and a new node ID"
-    )]
-    OtherKey {
-        /// Whose it is.
-        stored: PublicKey,
-        /// Who asked.
-        given: PublicKey,
-    },
-    /// The directory is part of another cluster.
-    #[error(
-        "this node belongs to cluster {stored} and cannot join cluster {given}. To move it, give it an empty data directory and a new node ID"
-    )]
-    OtherCluster {
-        /// Where it belongs.
-        stored: ClusterId,
-        /// Where it was asked to.
-        given: ClusterId,
-    },
-    /// More peers than are kept.
-    #[error("cannot store {count} peers: the limit is {PEERS_MAX_COUNT}")]
-    TooManyPeers {
-        /// How many there were.
-        count: usize,
-    },
-}
-
-impl MetadataError {
-    /// The damage of the metadata in `file` that this error tells of.
-    pub(super) fn damage_in(self, file: &Path) -> Corruption {
-        match self {
-            Self::Record { source, .. } => {
-                let place = Place::row("metadata", source.what.as_bytes());
-                Corruption::of_record(file, place, &source.problem)
-            }
-            Self::Missing { key, .. } => {
-                Corruption::new(file, Place::row("metadata", key.as_bytes()), "it is missing")
-            }
-            Self::Database(error) => Corruption::of_opening(file, Place::File, error),
-            other => Corruption::new(file, Place::File, other),
-        }
-    }
 }
 
 /// The metadata of one data directory. Clones share it.
