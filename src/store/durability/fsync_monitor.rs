@@ -129,6 +129,8 @@ impl Syncs {
             let average_us =
                 self.log_average_us().map_or(took_us, |before| before - before / 8 + took_us / 8);
             self.log_average_us.store(average_us.max(1), Ordering::Relaxed);
+        } else {
+            metrics::histogram!("etcd_disk_backend_commit_duration_seconds").record(took);
         }
         synced
     }

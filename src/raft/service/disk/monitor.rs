@@ -90,7 +90,7 @@ impl Watch {
         let disk = &services.replica.disk;
         disk.space().look();
         let status = disk.status(now);
-        publish(&status);
+        publish(&status, services.replica.reader().last_file_bytes());
         if let Some(before) = self.note(status.state, now) {
             say(services.replica.node_id(), disk.medium(), before, &status);
             self.reported = None;
@@ -174,7 +174,7 @@ impl Watch {
     }
 }
 
-fn publish(status: &DiskStatus) {
+fn publish(status: &DiskStatus, state_bytes: u64) {
     let flag = |is: bool| f64::from(u8::from(is));
     metrics::gauge!("aspen_disk_free_bytes").set(status.free_bytes.unwrap_or(0) as f64);
     metrics::gauge!("aspen_disk_reserve_bytes").set(status.reserve_bytes.unwrap_or(0) as f64);
@@ -182,6 +182,11 @@ fn publish(status: &DiskStatus) {
     metrics::gauge!("aspen_disk_is_refusing").set(flag(refusing));
     metrics::gauge!("aspen_disk_is_stalled").set(flag(status.state == DiskState::Stalled));
     metrics::gauge!("aspen_storage_fsync_under_way_seconds").set(status.sync_ms as f64 / 1_000.0);
+    if let Some((free, reserve)) = status.free_bytes.zip(status.reserve_bytes) {
+        // A full disk keeps refusing writes until clearly more than the reserve is free.
+        let usable = if refusing { 0 } else { free.saturating_sub(reserve) };
+        metrics::gauge!("etcd_server_quota_backend_bytes").set(state_bytes.saturating_add(usable) as f64);
+    }
 }
 
 fn say(own: NodeId, medium: &str, before: DiskState, status: &DiskStatus) {
