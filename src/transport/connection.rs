@@ -8,6 +8,7 @@ pub(crate) mod errors;
 pub(crate) mod hello;
 pub mod left_on_relay;
 pub(crate) mod links;
+mod peer_metrics;
 pub(crate) mod rate_limit;
 pub(crate) mod stall;
 pub mod standby;

@@ -23,6 +23,7 @@ use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
 use super::hello::{Hellos, OpenedStorage};
 use super::links::{ConnectionClass, DIAL_AGAIN, Links, PeerConnection, REMOVED, close, lock};
+use super::peer_metrics;
 use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
@@ -138,6 +139,9 @@ impl Dialer {
             // A dial that this node's own stop cuts short says nothing about the other node.
             let is_closing = dialer.endpoint.iroh.closed().now_or_never().is_some();
             if lane.is_vital() && !is_closing {
+                if dialed.is_err() && dialer.book().members().contains(&target) {
+                    peer_metrics::send_failures(target).increment(1);
+                }
                 match &dialed {
                     Err(error) if dialer.follows_a_removal(target, error) => {
                         dialer.links.failures.note_expected(target, error);
@@ -350,6 +354,7 @@ impl Dialer {
         let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
         if let Some(peer) = self.endpoint.book.admitted(&key) {
             self.links.note_let_in(peer);
+            peer_metrics::sample(peer, connection);
         }
         if let Some((addr, _)) = observe(connection) {
             self.endpoint.book.reached_at(key, addr);

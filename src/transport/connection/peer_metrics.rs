@@ -1,0 +1,85 @@
+//! The traffic with each peer, under etcd's metric names. It is read from QUIC's statistics, so it costs a message nothing.
+//!
+//! # Invariants
+//! - Labels hold only the IDs of admitted nodes.
+//! - Sampling never keeps a connection open, and ends with it.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use aspen_model::NodeId;
+use iroh::endpoint::{Connection, ConnectionStats};
+use metrics::{Counter, counter, histogram};
+
+use super::links::PeerConnection;
+use crate::wire::messages::ALPN_RAFT;
+
+/// Pause between two samples of a connection, well below the usual scrape intervals.
+const SAMPLE_INTERVAL_MS: u64 = 2_000;
+
+/// Counts the failed dials of a member. A late answer is no failure: etcd's alert calls a member down after one a minute.
+pub(super) fn send_failures(peer: NodeId) -> Counter {
+    counter!("etcd_network_peer_sent_failures_total", "To" => label(peer))
+}
+
+/// Samples a connection in a task, until it is closed.
+pub(super) fn sample(peer: NodeId, connection: &Connection) {
+    send_failures(peer).increment(0);
+    let mut sent = ByteCount::new(counter!("etcd_network_peer_sent_bytes_total", "To" => label(peer)));
+    let mut received =
+        ByteCount::new(counter!("etcd_network_peer_received_bytes_total", "From" => label(peer)));
+    let round_trips = histogram!("etcd_network_peer_round_trip_time_seconds", "To" => label(peer));
+    let mut count = move |stats: ConnectionStats| {
+        sent.advance_to(stats.udp_tx.bytes);
+        received.advance_to(stats.udp_rx.bytes)
+    };
+    let handle = connection.weak_handle();
+    let closed = handle.closed();
+    tokio::spawn(async move {
+        let mut closed = pin!(closed);
+        let closed = loop {
+            if let Ok(closed) =
+                tokio::time::timeout(Duration::from_millis(SAMPLE_INTERVAL_MS), &mut closed).await
+            {
+                break closed;
+            }
+            let Some(connection) = handle.upgrade() else { return };
+            let received_bytes = count(connection.stats());
+            // QUIC keeps its last estimate for an unresponsive peer.
+            if received_bytes > 0
+                && connection.alpn() == ALPN_RAFT
+                && let Some(rtt) = PeerConnection::of(&connection, None).rtt
+            {
+                round_trips.record(rtt);
+            }
+        };
+        if let Some(closed) = closed {
+            count(closed.stats);
+        }
+    });
+}
+
+/// etcd writes member IDs in hexadecimal.
+fn label(peer: NodeId) -> String {
+    format!("{:x}", peer.0)
+}
+
+/// One connection's share of a counter.
+struct ByteCount {
+    counter: Counter,
+    counted_bytes: u64,
+}
+
+impl ByteCount {
+    fn new(counter: Counter) -> Self {
+        Self { counter, counted_bytes: 0 }
+    }
+
+    /// Counts and returns the bytes since the last call.
+    fn advance_to(&mut self, total_bytes: u64) -> u64 {
+        let new_bytes = total_bytes.saturating_sub(self.counted_bytes);
+        self.counted_bytes += new_bytes;
+        self.counter.increment(new_bytes);
+        new_bytes
+    }
+}
