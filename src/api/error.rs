@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use bytesize::ByteSize;
 use serde_json::{Map, Value};
 
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::refusal::Refusal;
 
@@ -387,15 +387,7 @@ impl From<ApiError> for Refusal {
         if let ApiError::Kv(error) | ApiError::Cluster(ClusterError::Kv(error)) = error {
             return Self::Kv(error);
         }
-        let code = match error.status() {
-            StatusCode::UNAUTHORIZED => Code::Unauthenticated,
-            StatusCode::FORBIDDEN => Code::PermissionDenied,
-            StatusCode::NOT_FOUND => Code::Unimplemented,
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::PAYLOAD_TOO_LARGE => Code::ResourceExhausted,
-            StatusCode::GATEWAY_TIMEOUT => Code::Unavailable,
-            StatusCode::INTERNAL_SERVER_ERROR => Code::Internal,
-            _ => Code::InvalidArgument,
-        };
+        let code = crate::refusal::grpc_code(error.status());
         let body = error.body();
         Status::new(code, format!("{}: {}", body.message, body.action)).into()
     }

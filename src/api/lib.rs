@@ -256,7 +256,10 @@ impl Api {
         let response = match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
-                middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await
+                let call = route.metrics.begin();
+                call.end_with(
+                    middleware::enter(&self.shared, Some(path), route.kind(), &sender, request, serve).await,
+                )
             }
             Some((path, _)) => {
                 let refused =

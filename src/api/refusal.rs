@@ -1,12 +1,14 @@
 //! Errors as clients of etcd know them. They compare the texts, so those must stay as they are.
 
+use std::sync::{Arc, OnceLock};
+
 use aspen_model::{AuthError, ClusterError, KvError};
 use aspen_store::mvcc::error::StateError;
-use axum::Json;
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::response::Response;
+use axum::{Extension, Json};
 use serde_json::json;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
@@ -208,6 +210,33 @@ pub(crate) fn http_code(code: Code) -> axum::http::StatusCode {
     }
 }
 
+/// The code for an error of the HTTP layer.
+pub(crate) fn grpc_code(status: StatusCode) -> Code {
+    match status {
+        StatusCode::UNAUTHORIZED => Code::Unauthenticated,
+        StatusCode::FORBIDDEN => Code::PermissionDenied,
+        StatusCode::NOT_FOUND => Code::Unimplemented,
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::PAYLOAD_TOO_LARGE => Code::ResourceExhausted,
+        StatusCode::GATEWAY_TIMEOUT => Code::Unavailable,
+        StatusCode::INTERNAL_SERVER_ERROR => Code::Internal,
+        _ => Code::InvalidArgument,
+    }
+}
+
+/// The code of an error in a JSON response, as an extension for the metrics. A stream sets it when it fails.
+#[derive(Clone, Default)]
+pub(crate) struct GatewayCode(Arc<OnceLock<Code>>);
+
+impl GatewayCode {
+    pub(crate) fn set(&self, code: Code) {
+        self.0.get_or_init(|| code);
+    }
+
+    pub(crate) fn get(&self) -> Option<Code> {
+        self.0.get().copied()
+    }
+}
+
 /// A response that has a status and no message.
 pub(crate) fn refused(refusal: Refusal) -> Response {
     Status::from(refusal).into_http::<Body>()
@@ -227,5 +256,6 @@ pub(crate) fn error_form(status: &Status) -> serde_json::Value {
 
 pub(crate) fn refused_as_json(refusal: Refusal) -> Response {
     let status: &Status = &refusal.into();
-    (http_code(status.code()), Json(error_form(status))).into_response()
+    let code = GatewayCode(Arc::new(status.code().into()));
+    (http_code(status.code()), Extension(code), Json(error_form(status))).into_response()
 }

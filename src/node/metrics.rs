@@ -34,6 +34,9 @@ pub const SECONDS_BUCKETS: &[f64] = &[
 pub const ENTRIES_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0];
 
+/// The default buckets of Prometheus, which etcd uses for gRPC.
+const GRPC_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
 /// What the names of the transport's metrics begin with. Must stay stable.
 const TRANSPORT: &str = "aspen_transport_";
 
@@ -62,7 +65,14 @@ pub fn install() -> Result<Metrics, MetricsError> {
 }
 
 fn builder() -> Result<PrometheusBuilder, BuildError> {
+    let named = |name: &str| Matcher::Full(name.to_owned());
+    let doubling =
+        |first: f64, count: i32| (0..count).map(|step| first * 2_f64.powi(step)).collect::<Vec<_>>();
+    // Histograms with etcd's names have etcd's buckets. A full name takes precedence over a suffix.
     PrometheusBuilder::new()
+        .set_buckets_for_metric(named("grpc_server_handling_seconds"), GRPC_BUCKETS)?
+        .set_buckets_for_metric(named("etcd_network_peer_round_trip_time_seconds"), &doubling(0.000_1, 16))?
+        .set_buckets_for_metric(named("etcd_disk_backend_commit_duration_seconds"), &doubling(0.001, 14))?
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), SECONDS_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_entries".to_owned()), ENTRIES_BUCKETS)
 }
@@ -181,7 +191,8 @@ mod tests {
     #[test]
     fn names_end_in_a_unit_that_fits_their_kind() {
         for &Metric { name, kind, help, .. } in catalog::registered() {
-            assert!(name.starts_with("aspen_") && !help.ends_with('.'), "{name}: {help}");
+            let has_prefix = ["aspen_", "etcd_", "grpc_"].iter().any(|prefix| name.starts_with(prefix));
+            assert!(has_prefix && !help.ends_with('.'), "{name}: {help}");
             match kind {
                 Kind::Counter => assert!(name.ends_with("_total"), "{name}"),
                 Kind::Gauge => assert!(!name.ends_with("_total"), "{name}"),

@@ -22,6 +22,7 @@ pub(super) async fn call(
     sender: &Credentials,
     message: Bytes,
 ) -> Result<Answered, Refusal> {
+    method.received_bytes.increment(message.len() as u64);
     match method.shape.count_within(&message, IN_TASK_MAX_FIELDS) {
         Some(elements) => call_counted(etcd, method, sender, message, elements).await,
         None => call_large(etcd.clone(), method.clone(), sender.clone(), message).boxed().await,
@@ -65,6 +66,7 @@ async fn call_counted(
 
 /// Checks a message of a stream, which its task decodes. Clients send ten fields at most.
 pub(super) fn of_stream(method: &Method, message: Bytes) -> Result<Bytes, Refusal> {
+    method.received_bytes.increment(message.len() as u64);
     if method.shape.count_within(&message, IN_TASK_MAX_FIELDS).is_none() {
         let reason = format!("a stream message has more than {IN_TASK_MAX_FIELDS} fields and filters");
         return Err(KvError::BadRequest { reason }.into());

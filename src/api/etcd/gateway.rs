@@ -20,7 +20,7 @@ use super::outgoing::Outgoing;
 use super::{Credentials, Etcd, admission, json, long_reply};
 use crate::middleware::body::{RawBody, parse_json};
 use crate::middleware::reply_budget;
-use crate::refusal::{Refusal, error_form, http_code, refused_as_json};
+use crate::refusal::{GatewayCode, Refusal, error_form, http_code, refused_as_json};
 
 /// Time that a stream waits for its first message before it sends its status. A stream that fails for want of a leader
 /// does so within it, and one that is only silent must not run into the time limit of a request.
@@ -94,10 +94,13 @@ async fn answer(
 /// A line for each message. An error before the first one also decides the status.
 async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Response {
     let first = tokio::time::timeout(Duration::from_millis(FIRST_MESSAGE_WAIT_MS), responses.next()).await;
+    let code = GatewayCode::default();
+    let head = (JSON, Extension(code.clone()));
     let responses = match first {
         Ok(Some(Err(refusal))) => {
             let status = Status::from(refusal);
-            return (http_code(status.code()), JSON, format!("{}\n", stream_error_form(&status)))
+            code.set(status.code());
+            return (http_code(status.code()), head, format!("{}\n", stream_error_form(&status)))
                 .into_response();
         }
         Ok(Some(first)) => stream::iter([first]).chain(responses).boxed(),
@@ -108,11 +111,15 @@ async fn as_lines(mut responses: Messages<Outgoing>, method: Arc<Method>) -> Res
         let line = match message {
             Ok(Outgoing::Long(long)) => return long.into_json_line(),
             Ok(Outgoing::Whole(message)) => json!({ "result": json::encode(&method.response, &message) }),
-            Err(refusal) => stream_error_form(&refusal.into()),
+            Err(refusal) => {
+                let status = Status::from(refusal);
+                code.set(status.code());
+                stream_error_form(&status)
+            }
         };
         stream::iter([Ok(format!("{line}\n").into())]).boxed()
     });
-    (JSON, Body::from_stream(lines)).into_response()
+    (head, Body::from_stream(lines)).into_response()
 }
 
 /// An error in a stream: the fields of etcd 3.5's, and the field `code` of later versions.

@@ -50,6 +50,7 @@ pub(super) struct Method {
     /// The full name of the response's message.
     pub(super) response: String,
     pub(super) handler: Handler,
+    pub(super) received_bytes: metrics::Counter,
 }
 
 pub(super) enum Handler {

@@ -20,6 +20,7 @@ use super::method::{Answered, Handler, Method};
 use super::outgoing::Outgoing;
 use super::{Caller, Credentials, Etcd, gateway, grpc};
 use crate::elements::Shape;
+use crate::metrics::grpc::MethodMetrics;
 use crate::middleware::Kind;
 use crate::refusal::Refusal;
 
@@ -32,6 +33,7 @@ impl<M: Message + Name + Default + Send + 'static> Carried for M {}
 pub(crate) struct Route {
     method: Arc<Method>,
     encoding: Encoding,
+    pub(crate) metrics: Arc<MethodMetrics>,
 }
 
 #[derive(Clone, Copy)]
@@ -192,11 +194,12 @@ impl Methods {
     }
 
     fn add(mut self, name: &str, paths: &[&str], method: Method) -> Self {
-        let method = Arc::new(guarded(name, method));
+        let (method, metrics) = (Arc::new(guarded(name, method)), MethodMetrics::register(name));
+        let route = |encoding| Route { method: method.clone(), encoding, metrics: metrics.clone() };
         for path in paths.iter().flat_map(|path| [format!("/v3/{path}"), format!("/v3beta/{path}")]) {
-            self.0.insert(path, Route { method: method.clone(), encoding: Encoding::Json });
+            self.0.insert(path, route(Encoding::Json));
         }
-        self.0.insert(format!("/{name}"), Route { method, encoding: Encoding::Grpc });
+        self.0.insert(format!("/{name}"), route(Encoding::Grpc));
         self
     }
 }
@@ -208,6 +211,7 @@ fn method<Q: Name, A: Name>(kind: Kind, handler: Handler) -> Method {
         shape: Shape::of(&Q::full_name()),
         response: A::full_name(),
         handler,
+        received_bytes: metrics::counter!("etcd_network_client_grpc_received_bytes_total"),
     }
 }
 

@@ -67,6 +67,7 @@ pub const GROUPS: &[(&str, &[Metric])] = &[
     ("Disk", DISK),
     ("Corruption", CORRUPTION),
     ("Peer network", PEERS),
+    ("For etcd's dashboard and alerts", ETCD),
 ];
 
 const REQUESTS: &[Metric] = &[
@@ -208,6 +209,32 @@ const PEERS: &[Metric] = &[
     counter(
         "aspen_relay_rejected_total",
         "Connections that the relay rejected because their key is not admitted",
+    ),
+];
+
+const ETCD: &[Metric] = &[
+    counter("grpc_server_started_total", "Calls of etcd's API that began, as gRPC or as JSON")
+        .by(&["grpc_method", "grpc_service", "grpc_type"]),
+    counter("grpc_server_handled_total", "Calls of etcd's API that ended; `Canceled` if the client left first")
+        .by(&["grpc_code", "grpc_method", "grpc_service", "grpc_type"]),
+    histogram(
+        "grpc_server_handling_seconds",
+        "Time until a unary response begins or a stream ends; `Lock` and `Campaign` wait for other clients and are not timed",
+    )
+    .by(&["grpc_method", "grpc_service", "grpc_type"]),
+    counter("etcd_network_client_grpc_received_bytes_total", "Bytes of request messages of etcd's API, as protobuf"),
+    counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of response bodies of etcd's API"),
+    counter("etcd_network_peer_received_bytes_total", "Bytes of QUIC packets from a peer").by(&["From"]),
+    counter("etcd_network_peer_sent_bytes_total", "Bytes of QUIC packets to a peer").by(&["To"]),
+    counter("etcd_network_peer_sent_failures_total", "Failed attempts to connect to a member").by(&["To"]),
+    histogram("etcd_network_peer_round_trip_time_seconds", "Samples of QUIC's smoothed round-trip time to a peer").by(&["To"]),
+    histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "Duration of each fsync that commits a checkpoint, without the background writes before it",
+    ),
+    gauge(
+        "etcd_server_quota_backend_bytes",
+        "Size of state.redb at which writes would be refused: its size now, plus the free disk space above the reserve",
     ),
 ];
 

@@ -19,6 +19,11 @@ fn table(title: &str, metrics: &[Metric]) -> String {
     text + "\n"
 }
 
+/// Whether a text begins with the name under which a metric is repeated for etcd.
+fn is_copy(text: &str) -> bool {
+    etcd_names::NAMES.iter().any(|(alias, _)| text.starts_with(alias))
+}
+
 #[test]
 fn metrics_page_is_current() {
     let groups = catalog::GROUPS.iter().map(|(title, metrics)| table(title, metrics));
@@ -39,12 +44,17 @@ fn every_metric_that_the_code_records_is_described() {
     let mut recorded = BTreeSet::new();
     let macros = ["counter!(", "gauge!(", "histogram!("];
     for file in FILES.iter().filter(|file| macros.iter().any(|call| file.text.contains(call))) {
-        let literals = file.text.split("\"aspen_").skip(1).filter_map(|rest| rest.split_once('"'));
-        // A meter builds its names from its kind.
-        let names = literals.flat_map(|(name, _)| ["put", "get"].map(|kind| name.replace("{kind}", kind)));
-        let names = names.filter(|name| name.chars().all(is_word) && !name.ends_with('_'));
-        recorded.extend(names.map(|name| format!("aspen_{name}")));
+        for prefix in ["aspen_", "etcd_disk_", "etcd_network_", "etcd_server_", "grpc_server_"] {
+            let opening = format!("\"{prefix}");
+            let literals = file.text.split(opening.as_str()).skip(1).filter_map(|rest| rest.split_once('"'));
+            // A meter builds its names from its kind.
+            let names =
+                literals.flat_map(|(name, _)| ["put", "get"].map(|kind| name.replace("{kind}", kind)));
+            let names = names.filter(|name| name.chars().all(is_word) && !name.ends_with('_'));
+            recorded.extend(names.map(|name| format!("{prefix}{name}")));
+        }
     }
+    recorded.retain(|name| !is_copy(name));
     let described = catalog::registered().map(|metric| metric.name.to_owned()).collect();
     assert_complete("metrics", &described, &recorded);
 }
@@ -58,7 +68,7 @@ fn a_node_exports_the_types_and_labels_that_are_described() {
     node.value("a");
     let page = node.get("/metrics").body;
     let described: Vec<Metric> = catalog::registered().copied().chain(catalog::PROCESS).collect();
-    let families: Vec<_> = page.split("# TYPE ").skip(1).filter(|text| !text.starts_with("etcd_")).collect();
+    let families: Vec<_> = page.split("# TYPE ").skip(1).filter(|text| !is_copy(text)).collect();
     assert!(families.len() > 30, "{page}");
     for family in families {
         let mut lines = family.lines();

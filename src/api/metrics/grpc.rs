@@ -1,0 +1,259 @@
+//! Counts and times the calls of etcd's methods under etcd's metric names. As in etcd, the JSON gateway's calls count too.
+//!
+//! # Invariants
+//! - A call that is counted as started is counted as handled exactly once, however it ends. Dashboards show the
+//!   difference as open streams.
+//! - Labels come from the table of methods and from [`CODES`], never from a request.
+//! - Each series is looked up in the registry only once.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::HeaderMap;
+use axum::response::Response;
+use hyper::body::{Frame, SizeHint};
+use metrics::{Counter, Histogram, Label, counter, histogram};
+use tonic::{Code, Status};
+
+use crate::refusal::{GatewayCode, grpc_code};
+
+/// The status codes by their numbers, as Go spells them.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Services whose series exist before their first call, because etcd's panels would be empty without them. All methods with
+/// all codes would be 900 series.
+const PANEL_SERVICES: [&str; 3] = ["etcdserverpb.KV", "etcdserverpb.Watch", "etcdserverpb.Lease"];
+
+/// What a method's duration is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timing {
+    /// The time until the response begins, which a slow reader does not prolong.
+    UntilResponse,
+    UntilEnd,
+    /// The method waits for other clients, which etcd's alert would report as a slow server.
+    Untimed,
+}
+
+/// The series of one method.
+pub(crate) struct MethodMetrics {
+    labels: [Label; 3],
+    timing: Timing,
+    started: OnceLock<Counter>,
+    handled: [OnceLock<Counter>; CODES.len()],
+    seconds: OnceLock<Histogram>,
+    sent_bytes: Counter,
+}
+
+impl MethodMetrics {
+    /// The series of a method with a name such as `etcdserverpb.KV/Range`.
+    pub(crate) fn register(name: &str) -> Arc<Self> {
+        let (service, method) = name.split_once('/').expect("a method's name begins with its service");
+        let (kind, timing) = match method {
+            "Watch" | "LeaseKeepAlive" => ("bidi_stream", Timing::UntilEnd),
+            "RangeStream" | "Observe" | "Snapshot" => ("server_stream", Timing::UntilEnd),
+            "Lock" | "Campaign" => ("unary", Timing::Untimed),
+            _ => ("unary", Timing::UntilResponse),
+        };
+        let labels = [("grpc_method", method), ("grpc_service", service), ("grpc_type", kind)];
+        let metrics = Self {
+            labels: labels.map(|(label, value)| Label::new(label, value.to_owned())),
+            timing,
+            started: OnceLock::new(),
+            handled: Default::default(),
+            seconds: OnceLock::new(),
+            sent_bytes: counter!("etcd_network_client_grpc_sent_bytes_total"),
+        };
+        if PANEL_SERVICES.contains(&service) {
+            for series in [metrics.started(), metrics.handled(Code::Ok), metrics.handled(Code::Unavailable)] {
+                series.increment(0);
+            }
+        }
+        Arc::new(metrics)
+    }
+
+    /// Counts a call as started.
+    pub(crate) fn begin(self: &Arc<Self>) -> CountedCall {
+        self.started().increment(1);
+        let began = (self.timing != Timing::Untimed).then(Instant::now);
+        CountedCall { method: self.clone(), began, code: None, gateway_code: None }
+    }
+
+    fn started(&self) -> &Counter {
+        self.started.get_or_init(|| counter!("grpc_server_started_total", self.labels.iter()))
+    }
+
+    fn handled(&self, code: Code) -> &Counter {
+        self.handled[code as usize].get_or_init(|| {
+            let mut labels = vec![Label::new("grpc_code", CODES[code as usize])];
+            labels.extend_from_slice(&self.labels);
+            counter!("grpc_server_handled_total", labels)
+        })
+    }
+
+    fn seconds(&self) -> &Histogram {
+        self.seconds.get_or_init(|| histogram!("grpc_server_handling_seconds", self.labels.iter()))
+    }
+}
+
+/// A call in progress, which is counted as handled when it is dropped. If it has no code by then, its client has left.
+pub(crate) struct CountedCall {
+    method: Arc<MethodMetrics>,
+    /// Present while the duration remains to be recorded.
+    began: Option<Instant>,
+    code: Option<Code>,
+    gateway_code: Option<GatewayCode>,
+}
+
+impl CountedCall {
+    /// Lets the call last until its response is sent or abandoned.
+    pub(crate) fn end_with(mut self, mut response: Response) -> Response {
+        if self.method.timing == Timing::UntilResponse {
+            self.record_duration();
+        }
+        let status = response.status();
+        self.code = code_in(response.headers()).or_else(|| (!status.is_success()).then(|| grpc_code(status)));
+        self.gateway_code = response.extensions_mut().remove();
+        response.map(|body| Body::new(CountedBody { body, call: self }))
+    }
+
+    fn record_duration(&mut self) {
+        if let Some(began) = self.began.take() {
+            self.method.seconds().record(began.elapsed());
+        }
+    }
+}
+
+impl Drop for CountedCall {
+    fn drop(&mut self) {
+        self.record_duration();
+        let code = self.gateway_code.as_ref().and_then(GatewayCode::get).or(self.code);
+        self.method.handled(code.unwrap_or(Code::Cancelled)).increment(1);
+    }
+}
+
+fn code_in(headers: &HeaderMap) -> Option<Code> {
+    // There are one or two, so a search is faster than hashing the name.
+    let (_, code) = headers.iter().find(|(name, _)| **name == Status::GRPC_STATUS)?;
+    Some(Code::from_bytes(code.as_bytes()))
+}
+
+struct CountedBody {
+    body: Body,
+    call: CountedCall,
+}
+
+impl HttpBody for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, call } = self.get_mut();
+        let frame = ready!(Pin::new(&mut *body).poll_frame(context));
+        let code = match &frame {
+            Some(Ok(frame)) => match frame.data_ref() {
+                Some(data) => {
+                    call.method.sent_bytes.increment(data.len() as u64);
+                    // A body of known length is not polled again.
+                    body.is_end_stream().then_some(Code::Ok)
+                }
+                None => frame.trailers_ref().and_then(code_in),
+            },
+            Some(Err(_)) => Some(Code::Aborted),
+            None => Some(Code::Ok),
+        };
+        call.code = call.code.or(code);
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use axum::http::StatusCode;
+    use axum::response::IntoResponse;
+    use futures::{FutureExt, stream};
+    use http_body_util::{BodyExt, StreamBody};
+
+    use super::*;
+    use crate::refusal::{refused, refused_as_json};
+
+    /// The metrics after one call, whose client takes what is ready and leaves.
+    fn page_after(name: &str, response: Option<Response>) -> String {
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&recorder, || {
+            let call = MethodMetrics::register(name).begin();
+            if let Some(response) = response {
+                call.end_with(response).into_body().collect().now_or_never();
+            }
+        });
+        recorder.handle().render()
+    }
+
+    fn ending_in(status: Status) -> Response {
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers).unwrap();
+        let frames = [Frame::data(Bytes::from("abc")), Frame::trailers(trailers)];
+        Response::new(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)))))
+    }
+
+    #[test]
+    fn a_call_is_handled_once_with_the_code_that_ends_it() {
+        let endless = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        for (response, code) in [
+            (None, "Canceled"),
+            (Some(Response::new(endless)), "Canceled"),
+            (Some(ending_in(Status::ok(""))), "OK"),
+            (Some(ending_in(Status::unavailable(""))), "Unavailable"),
+            (Some(refused(Status::not_found("").into())), "NotFound"),
+            (Some("{}".into_response()), "OK"),
+            (Some(refused_as_json(Status::out_of_range("").into())), "OutOfRange"),
+            (Some(StatusCode::UNAUTHORIZED.into_response()), "Unauthenticated"),
+        ] {
+            let page = page_after("s/M", response);
+            let labels = r#"grpc_method="M",grpc_service="s",grpc_type="unary"} 1"#;
+            let handled: Vec<_> =
+                page.lines().filter(|line| line.starts_with("grpc_server_handled")).collect();
+            assert_eq!(handled, [format!("grpc_server_handled_total{{grpc_code=\"{code}\",{labels}")]);
+            assert!(page.contains(&format!("grpc_server_handling_seconds_count{{{labels}")), "{page}");
+        }
+    }
+
+    #[test]
+    fn the_wait_for_a_lock_is_not_timed() {
+        let page = page_after("v3lockpb.Lock/Lock", Some(ending_in(Status::ok(""))));
+        assert!(page.contains("sent_bytes_total 3\n") && !page.contains("handling_seconds"), "{page}");
+    }
+}
