@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use aspen_client::Address;
 use aspen_client::cluster_header::ClusterHeader;
+use aspen_client::printable;
 use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
 use aspen_model::ClusterId;
@@ -123,7 +124,7 @@ impl Session for HttpSession {
         if status.is_success() {
             Ok(())
         } else {
-            Err(OperationError(format!("{status}: {}", String::from_utf8_lossy(&body).trim())))
+            Err(OperationError(format!("{status}: {}", printable::excerpt(&body))))
         }
     }
 }

@@ -53,7 +53,14 @@ fn home_path() -> impl TypedValueParser<Value = PathBuf> {
 pub struct Globals {
     /// Comma-separated client addresses of members; if one fails, the next is tried [default: that of the node
     /// in ASPEN_CONFIG or /etc/aspen/aspen.toml, or http://127.0.0.1:4600]
-    #[arg(long, global = true, env = "ASPEN_ADDR", value_name = "http://HOST:PORT", value_delimiter = ',')]
+    #[arg(
+        long,
+        global = true,
+        env = "ASPEN_ADDR",
+        hide_env_values = true,
+        value_name = "http://HOST:PORT",
+        value_delimiter = ','
+    )]
     pub addr: Vec<Address>,
 
     /// Accept responses only from this cluster, and remember it [default: the cluster last seen at --addr]

@@ -9,6 +9,7 @@ use aspen_model::{
 };
 
 use super::args::{MemberCommand, MemberRef};
+use super::colour;
 use super::error::{CliError, Exit};
 use super::hints::Reach;
 use super::output::Terminal;
@@ -79,8 +80,8 @@ fn print_summary(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     // A node remembers its last leader until another one is elected.
     let leader = status.leader.filter(|_| status.state != NodeState::NoLeader);
     let leader = leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    let state = terminal.colours.state(status.state.as_str());
-    terminal.line(&format!("node {node_id}: {state} ({})", status.detail))?;
+    let state = colour::state(status.state.as_str());
+    terminal.highlighted(&format!("node {node_id}: "), state, &format!(" ({})", status.detail))?;
     let version = status.cluster_version.map_or_else(String::new, |version| format!("version {version}, "));
     terminal.line(&format!("cluster {cluster}, {version}leader {leader}, term {term}"))?;
     for line in upgrade::status_lines(status) {

@@ -37,18 +37,6 @@ impl Colours {
         paint(if self.stderr { style } else { Style::new() }, text)
     }
 
-    /// A role, or the state of a node or its disk, for the standard output.
-    pub(super) fn state(self, state: &str) -> String {
-        let style = match state {
-            "follower" | "-" => Style::new(),
-            "leader" => LEADER,
-            "serving" | "well" => GOOD,
-            "candidate" | "learner" | "waiting_for_init" | "recovering" | "stopping" | "slow" => WARNING,
-            _ => BAD,
-        };
-        self.out(style, state)
-    }
-
     /// Colours the roles and states in a row that is laid out already, so that its columns stay aligned.
     pub(super) fn row(self, header: &[&str], cells: &[String], mut line: &str) -> String {
         let mut painted = String::new();
@@ -56,13 +44,25 @@ impl Colours {
             let Some((padding, rest)) = line.split_once(cell.as_str()) else { break };
             painted += padding;
             match *column {
-                "ROLE" | "STATE" | "DISK" => painted += &self.state(cell),
+                "ROLE" | "STATE" | "DISK" => painted += &self.out(state(cell).0, cell),
                 _ => painted += cell,
             }
             line = rest;
         }
         painted + line
     }
+}
+
+/// A role, or the state of a node or its disk, with its colour.
+pub(super) fn state(state: &str) -> (Style, &str) {
+    let style = match state {
+        "follower" | "-" => Style::new(),
+        "leader" => LEADER,
+        "serving" | "well" => GOOD,
+        "candidate" | "learner" | "waiting_for_init" | "recovering" | "stopping" | "slow" => WARNING,
+        _ => BAD,
+    };
+    (style, state)
 }
 
 fn paint(style: Style, text: &str) -> String {

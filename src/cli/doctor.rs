@@ -1,6 +1,7 @@
 //! `aspen doctor`: prints a node's diagnosis of its cluster.
 
 use aspen_client::KvClient;
+use aspen_client::printable;
 use aspen_model::{Diagnosis, Finding, Loss, MemberCheck, Role, Severity};
 
 use super::colour::{BAD, GOOD};
@@ -30,21 +31,25 @@ pub(super) async fn run(
 
 fn print(terminal: &mut Terminal<'_>, diagnosis: &Diagnosis, reach: &Reach) -> Result<(), CliError> {
     let Diagnosis { summary, findings, losses, members, .. } = diagnosis;
-    terminal.line(&terminal.colours.out(if diagnosis.is_fault_tolerant { GOOD } else { BAD }, summary))?;
+    let style = if diagnosis.is_fault_tolerant { GOOD } else { BAD };
+    terminal.highlighted("", (style, &printable::message(summary)), "")?;
     for Finding { severity, message, action, .. } in findings {
         let severity = match severity {
             Severity::Critical => "critical",
             Severity::Warning => "warning",
             Severity::Note => "note",
         };
-        terminal.line(&format!("\n{severity}: {message}\n  {}", reach.complete(action)))?;
+        terminal.line("")?;
+        terminal.line(&printable::message(&format!("{severity}: {message}")))?;
+        terminal.line(&printable::message(&format!("  {}", reach.complete(action))))?;
     }
     let mut table = |header: &[&str], rows: Vec<Vec<String>>| {
         if rows.is_empty() {
             return Ok(());
         }
         terminal.line("")?;
-        terminal.table(header, rows)
+        terminal
+            .table(header, rows.iter().map(|row| row.iter().map(|cell| printable::message(cell)).collect()))
     };
     table(&["LOSS OF", "SURVIVED"], losses.iter().map(loss_row).collect())?;
     let header = ["ID", "ROLE", "HEALTHY", "PRIORITY", "CLOCK", "FSYNC", "VERSION", "SERVES RELAY", "NAME"];

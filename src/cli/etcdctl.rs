@@ -14,6 +14,7 @@ mod translate;
 
 use std::ffi::OsString;
 
+use aspen_client::printable;
 use clap::error::ErrorKind;
 
 use self::call::Call;
@@ -40,6 +41,8 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         Equivalent::Aspen(words) if !connection.needs_etcdctl() => connection.aspen(&words),
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
+    // With its password hidden, the command would do something else when it is pasted.
+    let command = command.filter(|command| printable::without_passwords(command) == *command);
     if command.as_ref().is_some_and(|command| command.starts_with("ETCDCTL_USER=")) {
         lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
     }

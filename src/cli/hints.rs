@@ -6,6 +6,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::{fmt, iter};
 
+use aspen_client::printable::needs_escape;
 use clap::Parser;
 use clap::error::ErrorKind;
 
@@ -145,7 +146,7 @@ fn is_for_same_cluster(command: &str) -> bool {
 /// A word as a shell takes it. Control characters and invalid UTF-8 are escaped, so that a terminal can show them.
 pub(super) fn quoted(word: impl AsRef<OsStr>) -> String {
     let word = word.as_ref();
-    let printable = word.to_str().filter(|text| !text.contains(char::is_control));
+    let printable = word.to_str().filter(|text| !text.contains(needs_escape));
     match printable.and_then(|text| shlex::try_quote(text).ok()) {
         Some(text) => text.into_owned(),
         None => format!("$'{}'", word.as_bytes().escape_ascii()),

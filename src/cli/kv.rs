@@ -168,7 +168,7 @@ pub(super) async fn range(
                 // No argument can contain a zero byte.
                 let first = first.filter(|kv| !kv.key.contains(&0));
                 let page = first.map(|kv| next_page(&args, &kv.key, revision).switch("--json", json));
-                terminal.note(&match page {
+                terminal.note_with_keys(&match page {
                     Some(page) => {
                         format!("there are more keys; list the next ones with `{}`", reach.aspen(&page))
                     }
@@ -208,8 +208,7 @@ impl Listing {
             for kv in kvs {
                 let before = if self.printed == 0 { "[\n" } else { ",\n" };
                 write!(terminal.stdout, "{before}")?;
-                let kv = encoded_kv(kv)?;
-                serde_json::to_writer(&mut *terminal.stdout, &kv).map_err(std::io::Error::from)?;
+                terminal.json_element(&encoded_kv(kv)?)?;
                 self.printed += 1;
             }
         } else if self.keys_only {
@@ -229,7 +228,7 @@ impl Listing {
     fn end(self, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
         match (self.json, self.printed) {
             (true, 0) => terminal.line("[]"),
-            (true, _) => terminal.line("\n]"),
+            (true, _) => Ok(writeln!(terminal.stdout, "\n]")?),
             (false, _) => Ok(()),
         }
     }

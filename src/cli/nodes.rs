@@ -1,6 +1,7 @@
 //! Single nodes: how each is, and operations on one.
 
 use aspen_client::KvClient;
+use aspen_client::printable;
 use aspen_model::{
     ClusterOverview, ClusterStatus, DiskState, DiskStatus, Election, Member, NodeId, NodeReport, NodeState,
     NodeView, PathType, PeerPath, Role,
@@ -9,6 +10,7 @@ use bytesize::ByteSize;
 use serde::Serialize;
 
 use super::args::NodeCommand;
+use super::colour;
 use super::error::{CliError, Exit};
 use super::names;
 use super::output::{Terminal, time_of};
@@ -174,8 +176,8 @@ fn say(
 fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) -> Result<(), CliError> {
     let NodeReport { version, uptime_s, role, term, lag_entries, log_filter, .. } = report;
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
-    let state = terminal.colours.state(report.state.as_str());
-    terminal.line(&format!("node {id}: {state} ({})", report.detail))?;
+    let state = colour::state(report.state.as_str());
+    terminal.highlighted(&format!("node {id}: "), state, &format!(" ({})", report.detail))?;
     terminal.line(&format!("{role} in term {term}, version {version}, up for {uptime_s} s"))?;
     terminal.line(&format!(
         "last log index {}, committed {}, applied {} ({lag_entries} behind), snapshot {}",
@@ -195,7 +197,10 @@ fn print_report(terminal: &mut Terminal<'_>, id: NodeId, report: &NodeReport) ->
         terminal.line(&format!("name {}", declaration.name))?;
     }
     for path in &report.peers {
-        let error = path.last_error.as_ref().map_or(String::new(), |error| format!(" ({error})"));
+        let error = path
+            .last_error
+            .as_ref()
+            .map_or(String::new(), |error| format!(" ({})", printable::message(error)));
         terminal.line(&format!("to node {}: {}{error}", path.node_id, path_cell(path)))?;
     }
     Ok(())

@@ -1,7 +1,13 @@
 //! The streams that a command reads from and prints to, and how bytes look there.
+//!
+//! # Invariants
+//! - Results are escaped here if they go to a terminal. A pipe gets them unchanged.
+//! - The standard error is always escaped, because it often ends in a log. Errors and notes have no passwords.
 
 use std::io::{self, Read, Write};
 
+use anstyle::Style;
+use aspen_client::printable;
 use aspen_model::KeyValue;
 use aspen_model::json::{Encoding, ErrorForm, FormError, KeyValueForm};
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -31,30 +37,54 @@ pub struct Terminal<'a> {
 
 impl Terminal<'_> {
     pub(super) fn line(&mut self, text: &str) -> Result<(), CliError> {
-        Ok(writeln!(self.stdout, "{text}")?)
+        self.highlighted(text, (Style::new(), ""), "")
+    }
+
+    /// A line of which one part has a colour.
+    pub(super) fn highlighted(
+        &mut self,
+        before: &str,
+        (style, text): (Style, &str),
+        after: &str,
+    ) -> Result<(), CliError> {
+        let [before, text, after] = [before, text, after].map(|part| self.shown(part));
+        Ok(writeln!(self.stdout, "{before}{}{after}", self.colours.out(style, &text))?)
+    }
+
+    fn shown(&self, text: &str) -> String {
+        if self.is_interactive { printable::line(text) } else { text.to_owned() }
     }
 
     /// Something that a person should know, beside the results.
     pub(super) fn note(&mut self, text: &str) {
-        writeln!(self.stderr, "aspen: {text}").ok();
+        self.note_with_keys(&printable::without_passwords(text));
+    }
+
+    /// A note with a command to paste, whose keys must stay as they are even if they look like credentials.
+    pub(super) fn note_with_keys(&mut self, text: &str) {
+        writeln!(self.stderr, "aspen: {}", printable::line(text)).ok();
     }
 
     /// The bytes and nothing else, but for a line end where a person's prompt would follow. A terminal gets them escaped
     /// if it could take them for commands.
     pub(super) fn bare(&mut self, bytes: &[u8]) -> Result<(), CliError> {
-        let is_command = |character: char| character.is_control() && !character.is_ascii_whitespace();
-        if self.is_interactive && String::from_utf8_lossy(bytes).contains(is_command) {
-            return self.line(&readable(bytes));
+        if !self.is_interactive {
+            return Ok(self.stdout.write_all(bytes)?);
         }
-        self.stdout.write_all(bytes)?;
-        if self.is_interactive && !bytes.ends_with(b"\n") {
-            self.stdout.write_all(b"\n")?;
-        }
-        Ok(())
+        let text = str::from_utf8(bytes).map_or_else(|_| readable(bytes), printable::lines);
+        Ok(writeln!(self.stdout, "{}", text.strip_suffix('\n').unwrap_or(&text))?)
     }
 
     pub(super) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        self.line(&serde_json::to_string(value).expect("what is printed is JSON"))
+        self.json_element(value)?;
+        self.line("")
+    }
+
+    /// JSON without a line end.
+    pub(super) fn json_element(&mut self, value: &impl Serialize) -> Result<(), CliError> {
+        let text = serde_json::to_string(value).expect("what is printed is JSON");
+        let text = if self.is_interactive { printable::json(&text) } else { text };
+        Ok(self.stdout.write_all(text.as_bytes())?)
     }
 
     pub(super) fn table(
@@ -62,14 +92,15 @@ impl Terminal<'_> {
         header: &[&str],
         rows: impl IntoIterator<Item = Vec<String>>,
     ) -> Result<(), CliError> {
-        let rows: Vec<_> = rows.into_iter().collect();
+        let rows: Vec<Vec<_>> =
+            rows.into_iter().map(|row| row.iter().map(|cell| self.shown(cell)).collect()).collect();
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(header.to_vec()).add_rows(&rows);
         let mut lines = table.lines();
-        self.line(&self.colours.out(STRONG, lines.next().unwrap_or_default().trim_end()))?;
+        self.highlighted("", (STRONG, lines.next().unwrap_or_default().trim_end()), "")?;
         for (number, line) in lines.enumerate() {
             let cells = rows.get(number).map(Vec::as_slice).unwrap_or_default();
-            self.line(&self.colours.row(header, cells, line.trim_end()))?;
+            writeln!(self.stdout, "{}", self.colours.row(header, cells, line.trim_end()))?;
         }
         Ok(())
     }
@@ -85,10 +116,11 @@ impl Terminal<'_> {
         body.action = reach.complete(&body.action);
         if json {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
-            writeln!(self.stderr, "{text}").ok();
+            writeln!(self.stderr, "{}", printable::json_message(&text)).ok();
         } else {
-            let message = self.colours.err(BAD, &format!("aspen: {}", reach.complete(&error.to_string())));
-            writeln!(self.stderr, "{message}\n  {}", body.action).ok();
+            let message = printable::message(&reach.complete(&error.to_string()));
+            let message = self.colours.err(BAD, &format!("aspen: {message}"));
+            writeln!(self.stderr, "{message}\n  {}", printable::message(&body.action)).ok();
         }
     }
 }

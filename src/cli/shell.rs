@@ -29,7 +29,7 @@ use self::completion::Completion;
 use self::history::HistoryFile;
 use super::args::{Cli, Command, Globals};
 use super::client_of;
-use super::colour::{Colours, FAINT, STRONG};
+use super::colour::{self, Colours, FAINT, STRONG};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
 use crate::hints::Reach;
@@ -85,8 +85,8 @@ impl Shell {
     async fn greet(&self, known: Option<KnownClusters>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
         let timeout = self.globals.timeout.or(Some(GREETING_TIMEOUT));
         let client = client_of(&Globals { timeout, ..self.globals.clone() }, known)?;
-        let name = terminal.colours.out(STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
-        terminal.line(&format!("{name}: `help` lists the commands, Tab completes, Ctrl-D exits"))?;
+        let name = (STRONG, concat!("Aspen ", env!("CARGO_PKG_VERSION")));
+        terminal.highlighted("", name, ": `help` lists the commands, Tab completes, Ctrl-D exits")?;
         terminal.flush()?;
         match client.health().await {
             Ok(health) => {
@@ -95,8 +95,12 @@ impl Shell {
                         self.globals.addresses().iter().map(ToString::to_string).collect();
                     terminal.line(&format!("cluster {cluster_id} at {}", addresses.join(", ")))?;
                 }
-                let state = terminal.colours.state(health.state.as_str());
-                terminal.line(&format!("node {}: {state} ({})", health.node_id, health.detail))?;
+                let state = colour::state(health.state.as_str());
+                terminal.highlighted(
+                    &format!("node {}: ", health.node_id),
+                    state,
+                    &format!(" ({})", health.detail),
+                )?;
             }
             Err(error) => self.complain(terminal, &error.into()),
         }

@@ -1,13 +1,15 @@
 //! Parses the command line of this process, and reports what is wrong with it.
 //!
-//! A join ticket in the wrong place is not printed again: it is a secret.
+//! A join ticket or a password in the wrong place is not printed again: it is a secret.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::{env, process};
 
+use aspen_client::printable;
 use aspen_transport::ticket::join::JoinTicket;
 use clap::Parser;
+use clap::error::ContextValue;
 
 use super::args::Cli;
 use super::etcdctl;
@@ -34,18 +36,37 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
     let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
         return print(error, arguments);
     };
-    let text = error.to_string();
+    let text = shown(error);
     let problem = text.split("\n\n").next().unwrap_or_default().trim_end();
-    writeln!(io::stderr(), "{}", JoinTicket::hide_in(&format!("{problem}\n\n{hint}"))).ok();
+    writeln!(io::stderr(), "{}", JoinTicket::hide_in(&format!("{problem}\n\n{}", printable::lines(&hint))))
+        .ok();
 }
 
 /// Prints the help or the error, the latter without colours if the arguments ask for JSON.
 fn print(error: &clap::Error, arguments: &[OsString]) {
-    let text = error.to_string();
-    let shown = JoinTicket::hide_in(&text);
-    if error.use_stderr() && (shown != text || arguments.iter().any(|word| word == "--json")) {
+    let shown = JoinTicket::hide_in(&shown(error));
+    // With colours, clap would also pass on the escape sequences in the values that it quotes.
+    let is_changed =
+        shown != error.to_string() || quoted(error).any(|value| value.contains(printable::needs_escape));
+    if error.use_stderr() && (is_changed || arguments.iter().any(|word| word == "--json")) {
         write!(io::stderr(), "{shown}").ok();
     } else {
         error.print().ok();
     }
+}
+
+/// The text of an error, escaped and without passwords.
+fn shown(error: &clap::Error) -> String {
+    let text = quoted(error).fold(error.to_string(), |text, value| {
+        text.replace(value, &printable::address_without_password(value))
+    });
+    printable::lines(&printable::without_passwords(&text))
+}
+
+/// The flags and values that an error repeats.
+fn quoted(error: &clap::Error) -> impl Iterator<Item = &str> {
+    error.context().filter_map(|(_, value)| match value {
+        ContextValue::String(value) => Some(value.as_str()),
+        _ => None,
+    })
 }

@@ -60,14 +60,13 @@ fn print(terminal: &mut Terminal<'_>, json: bool, changes: &Changes) -> Result<(
         return terminal
             .json(&Encoded::new(|encoding: Encoding| ChangesForm::new(*revision, events, encoding))?);
     }
-    let (put, delete) = (terminal.colours.out(GOOD, "put"), terminal.colours.out(BAD, "delete"));
     for event in events {
         let kv = event.kv.clone().unwrap_or_default();
-        let line = match event.r#type() {
-            EventType::Put => format!("{revision}  {put}     {}  {}", readable(&kv.key), cell(&kv.value)),
-            EventType::Delete => format!("{revision}  {delete}  {}", readable(&kv.key)),
+        let (kind, rest) = match event.r#type() {
+            EventType::Put => ((GOOD, "put"), format!("     {}  {}", readable(&kv.key), cell(&kv.value))),
+            EventType::Delete => ((BAD, "delete"), format!("  {}", readable(&kv.key))),
         };
-        terminal.line(&line)?;
+        terminal.highlighted(&format!("{revision}  "), kind, &rest)?;
     }
     Ok(())
 }

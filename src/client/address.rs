@@ -8,6 +8,8 @@ use std::sync::Mutex;
 use hyper::Uri;
 use hyper::http::uri::Authority;
 
+use crate::printable::address_without_password;
+
 /// The address of a member's HTTP API: `https://host:port`, `http://host:port`, or `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
@@ -27,7 +29,7 @@ impl FromStr for Address {
     type Err = ParseAddressError;
 
     fn from_str(given: &str) -> Result<Self, Self::Err> {
-        let error = |problem| ParseAddressError { given: given.to_owned(), problem };
+        let error = |problem| ParseAddressError { given: address_without_password(given), problem };
         let trimmed = given.trim();
         let encrypted = trimmed.strip_prefix("https://");
         let rest = encrypted.or_else(|| trimmed.strip_prefix("http://")).unwrap_or(trimmed);
@@ -170,7 +172,7 @@ mod tests {
             ("", "must be like"),
             ("127.0.0.1", "needs a port"),
             ("https://127.0.0.1", "needs a port"),
-            ("http://a:b@127.0.0.1:4600", "no credentials"),
+            ("http://a:b@127.0.0.1:4600", "a:***@127.0.0.1:4600': it must contain no credentials"),
             ("http://127.0.0.1:4600/path", "must be like"),
             ("127.0.0.1:99999", "needs a port"),
         ] {

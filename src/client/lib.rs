@@ -26,6 +26,8 @@ pub mod home;
 mod known_clusters;
 mod lease;
 mod nodes;
+#[doc(hidden)]
+pub mod printable;
 mod request;
 mod retry;
 mod session_pool;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_client::printable;
 use aspen_cluster::agent::Host;
 use aspen_cluster::messages::ANSWER_MAX_BYTES;
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
@@ -78,7 +79,8 @@ impl Host for ProcessHost {
     }
 
     fn settings(&self) -> String {
-        self.settings.lock().expect("no code panics while it holds this lock").render()
+        let settings = self.settings.lock().expect("no code panics while it holds this lock").render();
+        printable::without_passwords(&settings)
     }
 
     fn metrics(&self) -> String {

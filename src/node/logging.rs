@@ -3,6 +3,7 @@
 //! It must never write to stdout, which belongs to `--print-config` and its like, and never make an
 //! idle node talk: libraries are at `warn` by default.
 
+mod escaped;
 mod journal;
 pub mod recent;
 mod renamed;
@@ -23,6 +24,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{Layer, Registry, reload};
 
+use self::escaped::{EscapedFields, EscapedJson};
 use self::journal::Journal;
 use self::recent::RecentProblems;
 use self::writer::Writer;
@@ -223,8 +225,10 @@ fn output(format: LogFormat, journal_stream: Option<&str>) -> io::Result<(Output
     }
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let output = match format {
-        LogFormat::Json => lines.json().boxed(),
-        LogFormat::Text | LogFormat::Auto => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => lines.json().map_event_format(EscapedJson).boxed(),
+        LogFormat::Text | LogFormat::Auto => {
+            lines.fmt_fields(EscapedFields).with_ansi(io::stderr().is_terminal()).boxed()
+        }
     };
     Ok((output, None))
 }

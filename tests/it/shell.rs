@@ -270,3 +270,23 @@ fn ui_opens_the_member_that_answers() {
     let unreachable = machine.aspen(&["--addr", &nobody, "--timeout", "0.2", "ui"]).output().unwrap();
     assert!(unreachable.status.code() == Some(3) && unreachable.stdout.is_empty(), "{unreachable:?}");
 }
+
+#[test]
+fn users_text_is_escaped_on_terminals_and_in_logs_and_exact_in_pipes() {
+    let (machine, text) = (Machine::start(), "open\rclosed\u{9b}\u{202e}");
+    let filter = "info,[a\nforged\u{9b} http://ann:hunter2@host]=debug";
+    machine.says(&["put", text, text]);
+    machine.says(&["node", "log-filter", "1", filter]);
+    assert_eq!(machine.says(&["get", text]), text);
+    for (words, escaped) in [
+        (&["get", text][..], r"open\rclosed\xc2\x9b\xe2\x80\xae"),
+        (&["--json", "range", "--prefix", "open"], r"open\rclosed\u009b\u202e"),
+        (&["node", "show", "1"], r"a\nforged\xc2\x9b"),
+    ] {
+        let shown = Screen::of(machine.aspen(words)).0.exp_eof().unwrap();
+        assert!(shown.contains(escaped), "{shown:?}");
+    }
+    wait_until("the filter is logged", || machine.node.log().contains("ann:***@host"));
+    let log = machine.node.log();
+    assert!(["\nforged", "\u{9b}", "hunter2"].iter().all(|text| !log.contains(text)), "{log}");
+}

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use aspen_bench::http::request_of;
 use aspen_bench::{Operation, OperationError, Session, Target};
+use aspen_client::printable;
 use aspen_model::Peer;
 use aspen_transport::identity::Identity;
 use aspen_transport::ticket::node::NodeTicket;
@@ -63,7 +64,7 @@ impl Session for IrohSession {
         if status.is_success() {
             return Ok(());
         }
-        Err(failed(node, format!("{status}: {}", String::from_utf8_lossy(&body).trim())))
+        Err(failed(node, format!("{status}: {}", printable::excerpt(&body))))
     }
 }
 

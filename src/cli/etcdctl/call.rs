@@ -136,7 +136,9 @@ impl Call {
                 return None;
             }
         }
-        if name == "user add" {
+        if matches!(name, "user add" | "user passwd") {
+            // A second operand can only be meant as the password.
+            call.operands.truncate(1);
             call.operands.iter_mut().for_each(|user| *user = without_password(user));
         }
         Some(call)

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aspen_client::printable;
 use aspen_client::tls::Connector;
 use aspen_model::{Event, KeyRange, KeyValue};
 use aspen_transport::secret_file::{self, Secret};
@@ -155,7 +156,10 @@ impl Old {
     }
 
     pub(super) fn failed(&self, reason: impl std::fmt::Display) -> CliError {
-        CliError::OldStore { url: self.url.clone(), reason: reason.to_string() }
+        CliError::OldStore {
+            url: self.url.clone(),
+            reason: printable::excerpt(reason.to_string().as_bytes()),
+        }
     }
 
     /// Gets a token, if a user was given and the source has authentication enabled.
@@ -165,7 +169,12 @@ impl Old {
         let token = match self.post("auth/authenticate", &login, None).await? {
             Ok(body) => Some(self.parse::<Login>(body).await?.ok_or_else(|| self.too_large())?.token),
             Err(refusal) if refusal.message.contains("authentication is not enabled") => None,
-            Err(refusal) => return Err(self.failed(format!("cannot log in as {name}: {}", refusal.message))),
+            Err(refusal) => {
+                // etcdctl takes NAME:PASSWORD.
+                let name =
+                    name.split_once(':').map_or_else(|| name.clone(), |(name, _)| format!("{name}:***"));
+                return Err(self.failed(format!("cannot log in as {name}: {}", refusal.message)));
+            }
         };
         self.token.replace(token);
         Ok(())

@@ -10,6 +10,8 @@ use std::os::unix::ffi::OsStringExt;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 
+use aspen_client::printable::needs_escape;
+
 use crate::error::CliError;
 
 /// Text that may end in the middle of a word.
@@ -117,7 +119,7 @@ pub(super) fn escape(bytes: &[u8]) -> String {
                 ' ' | '\'' | '"' | '\\' | '#' | '<' | '>' | '|' | ';' | '&' | '$' | '`' => {
                     word.extend(['\\', character]);
                 }
-                _ if character.is_control() => {
+                _ if needs_escape(character) => {
                     word.extend(character.to_string().as_bytes().escape_ascii().map(char::from));
                 }
                 _ => word.push(character),

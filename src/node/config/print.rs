@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use aspen_client::printable;
 use aspen_transport::ticket::join::JoinTicket;
 use figment::value::Value;
 
@@ -54,7 +55,7 @@ pub(super) fn toml(value: &Value) -> String {
 /// The same, cut to what fits into a message.
 pub(super) fn short(value: &Value) -> String {
     const MAX_CHARS: usize = 80;
-    let text = JoinTicket::hide_in(&toml(value));
+    let text = JoinTicket::hide_in(&printable::address_without_password(&toml(value)));
     match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}… ({} bytes)", &text[..end], text.len()),
         None => text,

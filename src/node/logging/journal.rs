@@ -8,6 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::{fmt, io};
 
+use aspen_client::printable;
 use tracing::field::{Field, Value, Visit};
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layered};
@@ -71,11 +72,11 @@ struct Line {
 
 impl Visit for Line {
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.values[field.index()] = Some(value.to_owned());
+        self.values[field.index()] = Some(printable::message(value));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.values[field.index()] = Some(format!("{value:?}"));
+        self.record_str(field, &format!("{value:?}"));
     }
 }
 

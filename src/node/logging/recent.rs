@@ -7,9 +7,10 @@
 //! `RECENT_PROBLEM_MAX_BYTES` of its sentence.
 
 use std::collections::VecDeque;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use aspen_client::printable;
 use aspen_model::clock::now_ms;
 use aspen_model::limits::{RECENT_PROBLEM_MAX_BYTES, RECENT_PROBLEMS_MAX_COUNT};
 use serde::Serialize;
@@ -71,18 +72,9 @@ struct Sentence(String);
 impl Visit for Sentence {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         if field.name() == "message" {
-            // An error says that the sentence is full.
-            write!(self, "{value:?}").ok();
+            let text = printable::message(&format!("{value:?}"));
+            text[..text.floor_char_boundary(RECENT_PROBLEM_MAX_BYTES)].clone_into(&mut self.0);
         }
-    }
-}
-
-impl Write for Sentence {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        let room = RECENT_PROBLEM_MAX_BYTES - self.0.len();
-        let end = text.floor_char_boundary(room);
-        self.0.push_str(&text[..end]);
-        if end == text.len() { Ok(()) } else { Err(fmt::Error) }
     }
 }
 

@@ -220,6 +220,8 @@ fn hints_repeat_no_secret() {
         "--user ann:hunter2 get a",
         "--user=ann --password=hunter2 get a",
         "user add ann:hunter2",
+        "user add ann hunter2",
+        "user passwd ann:hunter2",
         "user add ann --new-user-password hunter2",
         "set ann aspenjoinhunter2",
     ] {

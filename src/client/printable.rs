@@ -1,0 +1,100 @@
+//! Makes text from users and servers safe to show. Terminals and logs call it where they write, so that the code that
+//! builds a message need not.
+//!
+//! # Invariants
+//! - Escaped text cannot move the cursor, send a command to a terminal, or reorder the text around it.
+//! - Escaping twice changes nothing more. A backslash is not escaped, so the result is for people and not for parsers.
+
+mod passwords;
+
+pub use self::passwords::{address_without_password, without_passwords};
+
+/// Characters of a server's response that an error quotes. It is enough for any error of etcd or Aspen.
+const EXCERPT_MAX_CHARS: usize = 1_000;
+
+/// Whether it is a control character, a Unicode line break, or an override of the writing direction.
+pub fn needs_escape(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Text on one line, with escapes such as `\n` and `\x1b`.
+pub fn line(text: &str) -> String {
+    escape(text, &[], byte_escapes)
+}
+
+/// Like [`line()`], but line feeds and tabs stay.
+pub fn lines(text: &str) -> String {
+    escape(&text.replace("\r\n", "\n"), &['\n', '\t'], byte_escapes)
+}
+
+/// JSON with the same meaning. Serializers escape only the characters below U+0020.
+pub fn json(text: &str) -> String {
+    escape(text, &['\n'], |character| format!("\\u{:04x}", u32::from(character)))
+}
+
+/// An error or a log message: one line, without passwords.
+pub fn message(text: &str) -> String {
+    line(&without_passwords(text))
+}
+
+/// An error or a log record in JSON, without passwords in its strings.
+pub fn json_message(text: &str) -> String {
+    let mut is_escaped = false;
+    let parts = text.split(|character| {
+        let is_quote = character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        is_quote
+    });
+    json(&parts.map(without_passwords).collect::<Vec<_>>().join("\""))
+}
+
+/// The start of a server's response, which may be a whole error page.
+pub fn excerpt(response: &[u8]) -> String {
+    let text = without_passwords(String::from_utf8_lossy(response).trim());
+    match text.char_indices().nth(EXCERPT_MAX_CHARS) {
+        Some((end, _)) => format!("{}… ({} bytes)", &text[..end], response.len()),
+        None => text,
+    }
+}
+
+fn escape(text: &str, kept: &[char], escaped: fn(char) -> String) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if needs_escape(character) && !kept.contains(&character) {
+            shown += &escaped(character);
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+fn byte_escapes(character: char) -> String {
+    character.to_string().as_bytes().escape_ascii().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_terminal_would_obey_is_escaped() {
+        let text = "é\\\r\x1b\x7f\u{9b}\u{202e}\t\r\n";
+        assert_eq!(line(text), r"é\\r\x1b\x7f\xc2\x9b\xe2\x80\xae\t\r\n");
+        assert_eq!(line(&line(text)), line(text));
+        assert_eq!(lines("a\r\n\tb\rc\n"), "a\n\tb\\rc\n");
+    }
+
+    #[test]
+    fn json_keeps_its_structure() {
+        let record = r#"{"a":"http://h:1\\","b":"x@y:1","c":"\"http://u:p\"w@h\""}"#;
+        assert_eq!(json_message(record), record.replace(r#"p\"w"#, "***"));
+        assert_eq!(json("\"\u{9b}\u{2028}\"\n"), "\"\\u009b\\u2028\"\n");
+    }
+
+    #[test]
+    fn a_long_page_is_cut() {
+        assert_eq!(excerpt(b" short\n"), "short");
+        assert_eq!(excerpt("é".repeat(5_000).as_bytes()), "é".repeat(EXCERPT_MAX_CHARS) + "… (10000 bytes)");
+    }
+}
