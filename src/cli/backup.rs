@@ -6,6 +6,7 @@
 
 mod destination;
 mod encryption;
+mod exposed;
 mod location;
 mod partial;
 mod retention;
@@ -28,6 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::destination::{Destination, Output};
 use self::encryption::{Encryption, Recipients};
+pub(super) use self::exposed::warn_of_exposed_secrets;
 use self::retention::Name;
 pub(super) use self::source::{Source, read_error};
 use super::args::BackupArgs;

@@ -134,6 +134,9 @@ async fn dispatch(
     let Cli { globals, command } = cli;
     let (json, outage) = (globals.json, Outage::new(globals.timeout));
     let (addresses, reach) = (globals.addresses(), Reach::of(&globals));
+    if !json && let Command::Backup(args) = &command {
+        backup::warn_of_exposed_secrets(terminal, &args.file, &args.source);
+    }
     match command {
         Command::Status => cluster::status(client, terminal, json, &reach).await,
         Command::Doctor => doctor::run(client, terminal, json, &reach).await,

@@ -28,6 +28,9 @@ pub(super) async fn run(
     let Some(path) = args.file.clone() else {
         return abort(client, terminal, json).await;
     };
+    if !json {
+        super::backup::warn_of_exposed_secrets(terminal, &path, &args.source);
+    }
     let source = Source::new(&path, &args.source)?;
     let whole = check_file(terminal, &source)?;
     let id = begin(client, terminal, &whole, args.replace).await?;

@@ -146,6 +146,24 @@ pub fn warning(path: &Path, credentials_dir: Option<&Path>) -> Option<String> {
     Some(format!("the secret file {} {doubt}", path.display()))
 }
 
+/// Checks the permissions of a file that holds a secret.
+///
+/// # Errors
+/// [`SecretFileError::Exposed`] if others can read it.
+pub fn check_mode(
+    path: &Path,
+    metadata: &fs::Metadata,
+    credentials_dir: Option<&Path>,
+) -> Result<(), SecretFileError> {
+    let mode = metadata.mode() & 0o7777;
+    let is_credential = credentials_dir.is_some_and(|dir| path.starts_with(dir));
+    let forbidden = if is_credential { 0o007 } else { 0o077 };
+    if mode & forbidden != 0 {
+        return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
+    }
+    Ok(())
+}
+
 fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, SecretFileError> {
     let failed = |source| SecretFileError::Read { path: path.to_owned(), source };
     // Asked before the file is opened: opening a pipe would wait for its other end.
@@ -153,12 +171,7 @@ fn read_text(path: &Path, credentials_dir: Option<&Path>) -> Result<String, Secr
         return Err(SecretFileError::NotAFile { path: path.to_owned() });
     }
     let file = File::open(path).map_err(failed)?;
-    let mode = file.metadata().map_err(failed)?.mode() & 0o7777;
-    let is_credential = credentials_dir.is_some_and(|dir| path.starts_with(dir));
-    let forbidden = if is_credential { 0o007 } else { 0o077 };
-    if mode & forbidden != 0 {
-        return Err(SecretFileError::Exposed { path: path.to_owned(), mode });
-    }
+    check_mode(path, &file.metadata().map_err(failed)?, credentials_dir)?;
     let mut bytes = Vec::new();
     let length = file.take(SECRET_FILE_MAX_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
     if length as u64 > SECRET_FILE_MAX_BYTES {

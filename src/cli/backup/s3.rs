@@ -8,4 +8,5 @@ mod upload;
 
 pub(super) use self::download::Download;
 pub(super) use self::object::Object;
+pub(super) use self::settings::{credentials_file, of_process};
 pub(super) use self::upload::Upload;

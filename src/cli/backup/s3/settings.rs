@@ -28,7 +28,7 @@ const TOKEN: &str = "AWS_SESSION_TOKEN";
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The variables of this process. An empty one counts as unset.
-pub(super) fn of_process(name: &str) -> Option<String> {
+pub(in crate::backup) fn of_process(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
@@ -64,18 +64,26 @@ pub(super) fn bucket(name: &str, args: &S3Args, variable: Variables<'_>) -> Resu
 }
 
 pub(super) fn credentials(args: &S3Args, variable: Variables<'_>) -> Result<Credentials, StorageError> {
-    let profile = variable("AWS_PROFILE");
-    if let Some(path) = &args.s3_credentials_file {
-        return read_credentials(path, profile.as_deref());
+    let invalid = |reason| StorageError::Credentials { origin: "the environment".to_owned(), reason };
+    match credentials_file(args, variable) {
+        Some(path) => read_credentials(&path, variable("AWS_PROFILE").as_deref()),
+        None if has_credentials(variable) => assemble(variable).map_err(invalid),
+        None => Err(StorageError::NoCredentials),
     }
-    if variable(KEY).is_some() || variable(SECRET).is_some() {
-        let invalid = |reason| StorageError::Credentials { origin: "the environment".to_owned(), reason };
-        return assemble(variable).map_err(invalid);
+}
+
+/// The file that the credentials come from, if they come from one.
+pub(in crate::backup) fn credentials_file(args: &S3Args, variable: Variables<'_>) -> Option<PathBuf> {
+    if args.s3_credentials_file.is_some() || has_credentials(variable) {
+        return args.s3_credentials_file.clone();
     }
     let in_home =
         || Some(Path::new(&variable("HOME")?).join(".aws/credentials")).filter(|path| path.exists());
-    let path = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(in_home);
-    read_credentials(&path.ok_or(StorageError::NoCredentials)?, profile.as_deref())
+    variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(in_home)
+}
+
+fn has_credentials(variable: Variables<'_>) -> bool {
+    variable(KEY).is_some() || variable(SECRET).is_some()
 }
 
 fn read_credentials(path: &Path, profile: Option<&str>) -> Result<Credentials, StorageError> {
