@@ -60,7 +60,7 @@ pub(super) async fn run(
             };
             // The tunnel goes on without a reader of its output.
             printed.and_then(|()| terminal.flush()).ok();
-            sd_notify::notify(&[sd_notify::NotifyState::Ready]).ok();
+            aspen_access::notify_socket::send(&[sd_notify::NotifyState::Ready]).ok();
         }
         TunnelEvent::Lost(node_id, reason) => {
             terminal.note(&format!("node {node_id}: {reason}; trying another member"));

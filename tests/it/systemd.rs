@@ -3,7 +3,8 @@
 mod readiness;
 mod restarts;
 
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,12 @@ impl NotifySocket {
         let path = dir.join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         Self { socket, path: path.to_str().unwrap().to_owned() }
+    }
+
+    fn listen_abstract() -> Self {
+        let name = uuid::Uuid::new_v4().to_string();
+        let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        Self { socket, path: format!("@{name}") }
     }
 
     /// The next message, unless none comes in time.
@@ -59,7 +66,7 @@ fn node(dir: &Path, manager: &NotifySocket, flags: &[&str]) -> Node {
 #[test]
 fn systemd_is_told_ready_when_the_node_serves_then_what_it_does_then_that_it_stops() {
     let dir = tempfile::tempdir().unwrap();
-    let manager = NotifySocket::listen(dir.path());
+    let manager = NotifySocket::listen_abstract();
     let mut node = node(dir.path(), &manager, &[]);
     node.spawn();
     let told = manager.wait_for("ready", |line| line == "READY=1");

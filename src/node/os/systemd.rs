@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_access::notify_socket::{self, NOTIFY_SOCKET};
+use aspen_client::printable;
 use aspen_model::{ClusterStatus, NodeState};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
@@ -22,9 +24,6 @@ use crate::logging::LogControl;
 
 /// Pause between two status reports to systemd.
 const SYSTEMD_STATUS_INTERVAL_MS: u64 = 1_000;
-
-/// How systemd says where it listens.
-const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// What `systemctl status` shows for this process.
 static LAST_STATUS: Mutex<Option<String>> = Mutex::new(None);
@@ -60,7 +59,7 @@ pub fn ready(status: &ClusterStatus) {
 /// machine would block until the last one is installed.
 pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
-        let sentence = status.sentence().replace('\n', " ");
+        let sentence = status.sentence();
         notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
         tokio::time::sleep(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
     }
@@ -159,18 +158,17 @@ fn sentence(status: &ClusterStatus) -> String {
     if behind > 0 {
         text.push_str(&format!(", {behind} entries behind"));
     }
-    // A line break would end the field.
-    text.replace('\n', " ")
+    text
 }
 
 fn notify(state: &[NotifyState<'_>]) {
     for field in state {
         if let NotifyState::Status(status) = field {
             *LAST_STATUS.lock().expect("no code panics while it holds this lock") =
-                Some((*status).to_owned());
+                Some(printable::message(status));
         }
     }
-    if let Err(error) = sd_notify::notify(state) {
+    if let Err(error) = notify_socket::send(state) {
         tracing::debug!("cannot notify systemd: {error}");
     }
 }

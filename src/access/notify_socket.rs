@@ -1,0 +1,25 @@
+//! Sends the messages of sd_notify(3). The crate `sd-notify` would take an abstract socket's name for a path.
+
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::{env, io};
+
+use aspen_client::printable;
+
+/// The variable in which the service manager names its socket. A leading `@` stands for the abstract namespace.
+pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
+/// Sends fields such as `READY=1`, each on one line. Without a service manager it does nothing.
+///
+/// # Errors
+/// If the socket cannot be reached.
+pub fn send(fields: &[impl ToString]) -> io::Result<()> {
+    let Some(socket) = env::var_os(NOTIFY_SOCKET) else { return Ok(()) };
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&socket)?,
+    };
+    let message: String = fields.iter().map(|field| printable::message(&field.to_string()) + "\n").collect();
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
+}
