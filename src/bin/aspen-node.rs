@@ -2,14 +2,14 @@
 
 #![deny(missing_docs)]
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
 use aspen_access::open_files;
-use aspen_client::home;
+use aspen_client::{home, printable};
 use aspen_model::limits;
 use aspen_node::config::etcd::advice;
 use aspen_node::config::flags::{Command, DataDirFlags, Flags};
@@ -207,6 +207,10 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
 fn execute_again(program: &Path, failure: Option<&String>) -> std::io::Error {
     systemd::reloading();
     logging::flush();
+    // Once its file is replaced, the kernel reports another path for the running program.
+    if !std::env::current_exe().is_ok_and(|running| running == program) {
+        Signals::unblock();
+    }
     let mut arguments = std::env::args_os();
     let mut command = process::Command::new(program);
     command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(FAILURE_VARIABLE);
@@ -229,11 +233,12 @@ fn runtime(threads: Option<u16>) -> std::io::Result<Runtime> {
 
 fn announce(banner: &Banner) {
     // Whoever started the node may have closed its output; that is no reason to stop.
-    write!(std::io::stdout().lock(), "{banner}").ok();
+    write!(std::io::stdout().lock(), "{}", shown(banner)).ok();
     tracing::info!(node_id = %banner.peer.node_id, http_addr = %banner.http_addr, "the node is up: {}", banner.status.detail);
 }
 
 fn say(text: &str) -> ExitCode {
+    let text = if std::io::stdout().is_terminal() { printable::lines(text) } else { text.to_owned() };
     match writeln!(std::io::stdout().lock(), "{}", text.trim_end()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
@@ -241,5 +246,10 @@ fn say(text: &str) -> ExitCode {
 }
 
 fn complain(error: &anyhow::Error) {
-    writeln!(std::io::stderr().lock(), "aspen-node: {error}").ok();
+    writeln!(std::io::stderr().lock(), "aspen-node: {}", shown(error)).ok();
+}
+
+/// A message that is printed beside the log, and may have several lines.
+fn shown(message: &impl ToString) -> String {
+    printable::lines(&printable::without_passwords(&message.to_string()))
 }

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! They are blocked in every thread, and read from a descriptor. The mask and pending signals survive `exec`, which
-//! handlers do not, so a node that executes itself again neither dies of a signal nor misses one.
+//! handlers do not, so a node that executes itself again neither dies of a signal nor misses one. Another build
+//! gets them unblocked, because 0.1.2 uses handlers and would never receive them.
 
 use std::io;
 use std::sync::Arc;
@@ -46,9 +47,18 @@ impl Signals {
     /// # Errors
     /// If the descriptor cannot be opened.
     pub fn block() -> io::Result<Self> {
-        let signals = Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM;
+        let signals = handled();
         signals.thread_block()?;
         Ok(Self(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?))
+    }
+
+    /// Unblocks them in this thread. A pending stop then ends the process. A pending reload is dropped, because the next
+    /// program reads the settings anyway.
+    pub fn unblock() {
+        if let Ok(reload) = SignalFd::with_flags(&Signal::SIGHUP.into(), SfdFlags::SFD_NONBLOCK) {
+            reload.read_signal().ok();
+        }
+        handled().thread_unblock().expect("the signals are valid");
     }
 
     /// Acts on them for as long as the current runtime runs.
@@ -65,6 +75,10 @@ impl Signals {
         });
         Ok(())
     }
+}
+
+fn handled() -> SigSet {
+    Signal::SIGHUP | Signal::SIGINT | Signal::SIGTERM
 }
 
 /// Reads one record, whose first field is the signal's number.
