@@ -3,6 +3,7 @@
 mod arguments;
 mod etcd_habits;
 mod members;
+mod secrets;
 mod suggestions;
 
 use std::process::{Command, Output};

@@ -1,0 +1,53 @@
+//! Errors repeat no password and no control character, and secret files that others can read are named.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::node::coverage_file;
+
+const ASPEN: &str = env!("CARGO_BIN_EXE_aspen");
+const NODE: &str = env!("CARGO_BIN_EXE_aspen-node");
+
+fn error_of(program: &str, typed: &str, dir: &Path) -> String {
+    let mut command = Command::new(program);
+    let output =
+        command.args(typed.split(' ')).current_dir(dir).env_clear().envs(coverage_file()).output().unwrap();
+    assert!(!output.status.success(), "{typed}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn refused_addresses_lose_their_passwords() {
+    let dir = tempfile::tempdir().unwrap();
+    for (program, typed) in [
+        (ASPEN, "import URL"),
+        (ASPEN, "--addr URL status"),
+        (ASPEN, "make-mirror URL"),
+        (ASPEN, "backup --check URL"),
+        (ASPEN, "--json backup --check URL"),
+        (NODE, "--check-config --http-addr URL"),
+        (NODE, "--check-config --listen-client-urls URL"),
+        (NODE, "--check-config --peers URL"),
+    ] {
+        for url in ["http://a:hunter2@127.0.0.1:1", "http://a:hunt/,hunt@127.0.0.1:1\r\x1b[2J"] {
+            let error = error_of(program, &typed.replace("URL", url), dir.path());
+            assert!(!error.contains("hunt") && !error.contains(['\r', '\x1b']), "{typed}: {error:?}");
+        }
+    }
+}
+
+#[test]
+fn readable_credentials_and_identities_get_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret");
+    fs::write(&file, "").unwrap();
+    for typed in ["backup --list s3://b/ --s3-credentials-file secret", "restore missing --identity secret"] {
+        for (mode, warns) in [(0o644, true), (0o600, false)] {
+            fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
+            let error = error_of(ASPEN, typed, dir.path());
+            assert_eq!(error.contains("chmod 600 secret"), warns, "{typed}: {error}");
+        }
+    }
+}
