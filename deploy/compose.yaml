@@ -11,7 +11,7 @@ x-node: &node
     ASPEN_TOKEN_FILE: /run/secrets/http-token
   secrets: [cluster-secret, http-token]
   healthcheck:
-    test: [CMD, aspen, status]
+    test: [CMD, aspen, wait-ready, --within=5s]
     interval: 10s
     start_period: 30s
   restart: unless-stopped
