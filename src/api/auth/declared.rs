@@ -19,7 +19,8 @@ use aspen_access::declared::Declared;
 use aspen_model::auth_change::Change;
 use aspen_model::request::Op;
 use aspen_model::{
-    AuditRecord, AuthChange, AuthEnabling, ClusterVersion, Finding, NodeId, Request, Severity, UsersReport,
+    AuditRecord, AuthChange, AuthEnabling, ClusterVersion, Finding, KvError, NodeId, Request, Severity,
+    UsersReport,
 };
 use aspen_raft::service::{Services, audit};
 use aspen_store::mvcc::error::StateError;
@@ -101,6 +102,9 @@ impl Rounds {
                 }
                 // Another member was faster.
                 Err(refusal) if refusal.is_outdated() => {}
+                Err(refusal) if awaits_cluster(&refusal) => {
+                    tracing::debug!("the declared users and roles wait for the cluster: {refusal}");
+                }
                 Err(refusal) => {
                     self.report_failure(&refusal);
                     tokio::time::sleep(poll_interval).await;
@@ -188,6 +192,21 @@ impl Rounds {
         audit::log(&record);
         Ok(())
     }
+}
+
+/// Whether the node is joining, catching up, between two leaders or stopping. Its state reports that already.
+fn awaits_cluster(refusal: &Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::Kv(
+            KvError::NotInitialized
+                | KvError::Recovering
+                | KvError::ReadTimedOut { .. }
+                | KvError::NotLeader { .. }
+                | KvError::NoQuorum { .. }
+                | KvError::Stopping { .. }
+        )
+    )
 }
 
 /// Reads the users and roles that the settings name. It blocks.
