@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs a Kubernetes API server and a controller manager on three nodes of Aspen, and uses them with kubectl while nodes
 # are killed. Then it runs the small form of tests/e2e/kubernetes-at-size/run.sh, with this API server and with an old one.
+# kubeadm's preflight checks of the store come first.
 #
 #   tests/e2e/kubernetes/run.sh              runs the test
 #   tests/e2e/kubernetes/run.sh --check      only finds out whether it can run here
@@ -26,6 +27,11 @@ if [[ $* == --prepare ]]; then
 fi
 
 find_binaries
+if command -v kubeadm >/dev/null; then
+  run_scenario tests/e2e/kubernetes/kubeadm.py
+else
+  echo "skip  kubeadm: the PATH has the other programs of Kubernetes, but not this one"
+fi
 run_scenario tests/e2e/kubernetes/run.py
 
 prepare_grpc_scenario
