@@ -106,10 +106,6 @@ let
       readOnly = true;
     };
   };
-  withSettings = settings: lib.recursiveUpdate good { inherit settings; };
-  withUser = good // {
-    users."system:ann".passwordFile = "/run/secrets/ann";
-  };
   withS3 =
     s3:
     lib.recursiveUpdate good {
@@ -212,6 +208,17 @@ let
         services.aspen.settings.http_addr = "192.0.2.1:4600" can be reached from other machines, and
         services.aspen.httpTokenFile is not set: everyone there could read and write. Set httpTokenFile, or
         http_addr to a loopback address.
+      '';
+    };
+    "a further public address without a token" = {
+      given = lib.recursiveUpdate good {
+        httpTokenFile = null;
+        settings.http_addr = "127.0.0.1:4600";
+        settings.extra_http_addrs = [ "192.0.2.1:4600" ];
+      };
+      says = ''
+        services.aspen.settings.extra_http_addrs has 192.0.2.1:4600, where everyone on the network could
+        read and write. Set services.aspen.httpTokenFile, or use loopback addresses.
       '';
     };
     "a key among the settings" = {
@@ -462,21 +469,6 @@ let
       }
     )).systemd.services.aspen-backup;
 
-  # What a switch from `good` does to the node.
-  switchWith =
-    other: aspen:
-    let
-      unit = given: (evaluateWith other given).systemd.services.aspen;
-      changes = part: builtins.toJSON (part (unit aspen)) != builtins.toJSON (part (unit good));
-    in
-    if changes (service: removeAttrs service [ "reloadTriggers" ]) then
-      "restart"
-    else if changes (service: service.reloadTriggers) then
-      "reload"
-    else
-      "nothing";
-  switch = switchWith { };
-
   masked =
     system: lib.attrNames (lib.filterAttrs (_: unit: !unit.enable or true) system.systemd.units);
 
@@ -498,6 +490,19 @@ let
     // lib.mapAttrs' (
       name: given: lib.nameValuePair "test: ${name}" (expect (hasRightTypes given) false)
     ) wrongTypes
+    // import ./switch-cases.nix {
+      inherit
+        lib
+        evaluateWith
+        expect
+        good
+        hiqlite
+        unlisted
+        withClient
+        withS3
+        withTls
+        ;
+    }
     // {
       "test: a good node" = expect (sentences good) [ ];
       "test: a good node's types" = expect (hasRightTypes good) true;
@@ -547,29 +552,12 @@ let
             settings.metrics_addr = "0.0.0.0:2381";
           })).services.aspen.monitoring.prometheus.targets
           [ "127.0.0.1:2381" ];
-      "test: a new list" = expect (switch unlisted) "reload";
-      "test: a new client" = expect (switch withClient) "reload";
-      "test: a new priority" = expect (switch (withSettings {
-        leader_priority = 2;
-      })) "reload";
-      "test: a new log filter" = expect (switch (withSettings {
-        log_filter = "debug";
-      })) "reload";
-      "test: a new user" = expect (switch withUser) "reload";
-      "test: a new user under an older systemd" = expect (switchWith {
-        systemd.package.version = "259";
-      } withUser) "restart";
-      "test: another token file" = expect (switch (good // { httpTokenFile = "/etc/token"; })) "reload";
-      "test: a removed token" = expect (switch (good // { httpTokenFile = null; })) "restart";
-      "test: another key file" = expect (switch (good // { secretKeyFile = "/etc/key"; })) "restart";
-      "test: other settings" = expect (switch (withTls { })) "restart";
       "test: no link replaces its own secret" = expect (lib.attrNames
         (evaluate {
           httpTokenFile = "/etc/aspen/credentials/http-token";
           users.ann.passwordFile = "/etc/credstore/aspen.password.ann";
         }).environment.etc
       ) [ "aspen/aspen.toml" ];
-      "test: new backups" = expect (switch (withS3 { })) "nothing";
       "test: disabled parts are masked" = expect (masked (evaluate (withConnect { }))) [
         "aspen-backup.service"
         "aspen-backup.timer"
@@ -589,11 +577,6 @@ let
       "test: a node that waits to be added is reachable" =
         expect (evaluate { settings.bootstrap = "manual"; }).services.aspen.settings.iroh_addr
           "0.0.0.0:4601";
-      "test: a new log filter on Hiqlite" = expect (switchWith { services.aspen = hiqlite; }
-        (withSettings {
-          log_filter = "debug";
-        })
-      ) "restart";
       "test: importing twice" =
         expect (evaluateWith module { }).services.aspen.package.pname
           "aspen-node";
