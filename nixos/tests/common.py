@@ -73,6 +73,19 @@ def switch_without_restart(machine: Any, specialisation: str = "") -> None:
     assert unit_property(machine, "aspen", "MainPID") == pid, f"the switch restarted the node of {machine.name}"
 
 
+def check_kubernetes_store(machine: Any, existing_key: str) -> None:
+    """Checks what both examples for Kubernetes promise."""
+    with subtest("the user nobody is refused"):
+        nobody = "runuser -u nobody -- env"
+        machine.succeed(f"{nobody} aspen --version")
+        for command in (f"get {existing_key}", "put /registry/forged yes"):
+            machine.fail(f"{nobody} aspen {command}")
+            machine.fail(f"{nobody} -u ASPEN_CERT -u ASPEN_CERT_KEY aspen {command}")
+
+    with subtest("the store is backed up"):
+        machine.succeed("systemctl start aspen-backup.service", "ls /var/lib/aspen-backup/aspen-*.backup")
+
+
 LOAD = """
 number=0
 until [ -e /tmp/load-stop ]; do

@@ -23,15 +23,7 @@ with subtest("three API servers form one cluster, with its state in Aspen"):
             wait_for_kubectl(machine, f"wait --for=condition=Ready --timeout=5s node/node{id}")
     node1.succeed("aspen get /registry/minions/node3 > /dev/null")
 
-with subtest("the user nobody is refused"):
-    nobody = "runuser -u nobody -- env"
-    node1.succeed(f"{nobody} aspen --version")
-    for command in ("get /registry/minions/node3", "put /registry/forged yes"):
-        node1.fail(f"{nobody} aspen {command}")
-        node1.fail(f"{nobody} -u ASPEN_CERT -u ASPEN_CERT_KEY aspen {command}")
-
-with subtest("the store is backed up"):
-    node1.succeed("systemctl start aspen-backup.service", "ls /var/lib/aspen-backup/aspen-*.backup")
+check_kubernetes_store(node1, "/registry/minions/node3")
 
 with subtest("what is told to one of them holds for all"):
     kubectl(node1, "create namespace shop")

@@ -15,15 +15,7 @@ with subtest("a kubelet's certificate is refused"):
     node.succeed(f"test -s {kubelet}.pem")
     node.fail(f"aspen --cert {kubelet}.pem --cert-key {kubelet}-key.pem get /registry/configmaps/default/colours")
 
-with subtest("the user nobody is refused"):
-    nobody = "runuser -u nobody -- env"
-    node.succeed(f"{nobody} aspen --version")
-    for command in ("get /registry/configmaps/default/colours", "put /registry/forged yes"):
-        node.fail(f"{nobody} aspen {command}")
-        node.fail(f"{nobody} -u ASPEN_CERT -u ASPEN_CERT_KEY aspen {command}")
-
-with subtest("the store is backed up"):
-    node.succeed("systemctl start aspen-backup.service", "ls /var/lib/aspen-backup/aspen-*.backup")
+check_kubernetes_store(node, "/registry/configmaps/default/colours")
 
 with subtest("no etcd runs beside it"):
     node.fail("systemctl is-active etcd.service")
