@@ -85,10 +85,12 @@ python_scenarios() {
 compile_scenario() { python3 -c 'import sys; compile(open(sys.argv[1]).read(), sys.argv[1], "exec")' "$1"; }
 
 # Each scenario is a test on virtual machines, and unless it is for NixOS alone one on hosts.
+# `untidy` has no script of its own: it runs `cluster`.
 scenarios_are_tests() {
   local scenario
   diff <(printf '%s\n' "${scenarios[@]}" | sed 's#.*/##; s#\.py$##' | grep -vE "$NIXOS_ONLY" | sort) \
-    <(tests/e2e/hosts/run.sh --list | sort) || { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
+    <(tests/e2e/hosts/run.sh --list | grep -vx untidy | sort) ||
+    { echo "tests/e2e/hosts/machines.py has other scenarios"; return 1; }
   for scenario in "${scenarios[@]}"; do
     grep -qE "^  $(basename "$scenario" .py) =( |$)" nixos/tests/default.nix ||
       { echo "nixos/tests/default.nix has no test for $scenario"; return 1; }

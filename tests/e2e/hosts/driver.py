@@ -63,12 +63,12 @@ class Driver(ABC):
         """Whether a file is on the disk of a host before its first start."""
         return any((layer / path.lstrip("/")).is_file() for layer in self.layers)
 
-    def write_file(self, path: str, text: str, mode: int = 0o644) -> None:
+    def write_file(self, path: str, content: str | bytes, mode: int = 0o644) -> None:
         """Puts a file on the disk of a host that does not run."""
         assert self.process is None, f"{self.name} runs"
         file = self.state / "upper" / path.lstrip("/")
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(text)
+        file.write_bytes(content.encode() if isinstance(content, str) else content)
         file.chmod(mode)
 
     def link_file(self, path: str, target: str) -> None:

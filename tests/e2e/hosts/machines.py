@@ -17,6 +17,7 @@ FLEET = ("node1", "node2", "node3")
 # The hosts are on the disk of the machine that runs them, which may have little room left: they keep less of it
 # free than a machine of their own would.
 DISK_RESERVE_BYTES = 32 * 1024 * 1024
+FAKETIME_LIBRARY = f"/usr/lib/{os.uname().machine}-linux-gnu/faketime/libfaketime.so.1"
 
 # What openFirewall amounts to. Everything else that comes from outside is dropped.
 FIREWALL = """\
@@ -72,12 +73,12 @@ class Host:
     # Whether the node starts with the machine.
     starts: bool = True
     open_ports: str = f"udp dport {IROH_PORT} accept"
-    files: dict[str, str] = field(default_factory=dict)
+    files: dict[str, str | bytes] = field(default_factory=dict)
     units: tuple[str, ...] = ()
     # Files of the system without which the scenario would show nothing.
     needs: tuple[str, ...] = ()
 
-    def all_files(self) -> dict[str, str]:
+    def all_files(self) -> dict[str, str | bytes]:
         files = {"/etc/aspen/aspen.toml": self._settings_file({}), "/etc/nftables.conf": FIREWALL % self.open_ports}
         return files | self.files
 
@@ -214,9 +215,9 @@ def sites() -> dict[str, Host]:
 
 
 def trouble() -> dict[str, Host]:
-    # Debian's name for the machine. One that is not there is passed over by the loader, and the clock stays right.
-    library = f"/usr/lib/{os.uname().machine}-linux-gnu/faketime/libfaketime.so.1"
-    return {"node": Host(1, {"node_id": 1}, files={"/etc/faketime-library": library + "\n"}, needs=(library,))}
+    files = {"/etc/faketime-library": FAKETIME_LIBRARY + "\n"}
+    # The loader ignores a missing library, and the clock would stay right.
+    return {"node": Host(1, {"node_id": 1}, files=files, needs=(FAKETIME_LIBRARY,))}
 
 
 SCENARIOS: dict[str, Callable[[], dict[str, Host]]] = {

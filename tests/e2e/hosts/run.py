@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import guest_check
+import untidy
 from driver import Driver, run, subtest
 from guest import Guest
 from machine import Machine
@@ -28,6 +29,9 @@ WANTED_BY = {"aspen-backup.timer": "timers.target", "aspen-ready.service": "aspe
 # Scenarios for virtual machines. The first checks the machines themselves.
 GUEST_CHECK = "guests"
 GUEST_SCENARIOS = (GUEST_CHECK, "cluster", "partition", "crash")
+UNTIDY = "untidy"
+CONTAINER_SCENARIOS = (*SCENARIOS, UNTIDY)
+HOSTS = SCENARIOS | {GUEST_CHECK: guest_check.hosts, UNTIDY: untidy.hosts}
 
 
 @dataclass
@@ -81,7 +85,7 @@ def play(scenario: str, kind: type[Driver], debian: Path, package: Path, scratch
     """Runs one scenario on fresh hosts. They are gone afterwards; their journals stay if it failed."""
     print(f"{scenario}:", flush=True)
     began = time.monotonic()
-    hosts = guest_check.hosts() if scenario == GUEST_CHECK else SCENARIOS[scenario]()
+    hosts = HOSTS[scenario]()
     state = Path(tempfile.mkdtemp(prefix=f"{scenario}-", dir=scratch))
     machines: dict[str, Driver] = {}
     error = None
@@ -93,6 +97,9 @@ def play(scenario: str, kind: type[Driver], debian: Path, package: Path, scratch
                 prepare(machines[name], host)
             if scenario == GUEST_CHECK:
                 guest_check.check(machines)
+            elif scenario == UNTIDY:
+                run_script("cluster", machines)
+                untidy.check(machines)
             else:
                 run_script(scenario, machines)
         except Exception as failure:
@@ -133,9 +140,9 @@ def main() -> int:
     parser.add_argument("--logs", type=Path, required=True, help="where journals go if a scenario fails")
     parser.add_argument("--vm", action="store_true", help="boot virtual machines instead of containers")
     parser.add_argument("--probe", action="store_true", help="boot one host, and run no scenario")
-    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)}; all if none")
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(HOSTS)}; all if none")
     arguments = parser.parse_args()
-    kind, known = (Guest, GUEST_SCENARIOS) if arguments.vm else (Machine, tuple(SCENARIOS))
+    kind, known = (Guest, GUEST_SCENARIOS) if arguments.vm else (Machine, CONTAINER_SCENARIOS)
     unknown = [name for name in arguments.scenarios if name not in known]
     if unknown:
         parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(known)}")

@@ -33,14 +33,14 @@ if [[ ${1:-} == --vm ]]; then
   PACKAGES+=,linux-image-cloud-amd64,qemu-guest-agent
   TOOLS+=(qemu-system-x86_64:qemu-system-x86 mkfs.ext4:e2fsprogs setpriv:util-linux)
 else
-  TOOLS+=(systemd-nspawn:systemd-container)
+  TOOLS+=(systemd-nspawn:systemd-container cc:gcc)
 fi
 
 source scripts/lib/suite.sh
 if [[ ${1:-} == --list ]]; then
   install_missing python3:python3
   exec python3 -c 'import sys; sys.path.insert(0, "tests/e2e/hosts"); import run
-print(*(run.GUEST_SCENARIOS if sys.argv[1] else run.SCENARIOS), sep="\n")' "$vm"
+print(*(run.GUEST_SCENARIOS if sys.argv[1] else run.CONTAINER_SCENARIOS), sep="\n")' "$vm"
 fi
 ((EUID == 0)) || cannot "it takes root"
 [[ -z $vm || $(uname -m) == x86_64 ]] || cannot "--vm needs an x86-64 machine"

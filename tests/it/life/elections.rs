@@ -10,25 +10,13 @@ use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::{PATIENCE, wait_within};
 
-/// Delays each sync by two seconds while the file that `SLOW_WHILE` names exists.
-const SLOW_SYNCS: &str = r#"
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-static int delayed(long call, int fd) {
-    if (access(getenv("SLOW_WHILE"), F_OK) == 0) sleep(2);
-    return syscall(call, fd);
-}
-int fsync(int fd) { return delayed(SYS_fsync, fd); }
-int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
-"#;
-
+/// Builds a library that delays each sync by two seconds while the file that `SLOW_WHILE` names exists.
 fn build_slow_syncs(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("slow.c"), dir.join("slow.so"));
-    std::fs::write(&source, SLOW_SYNCS).unwrap();
+    std::fs::write(&source, include_str!("slow_syncs.c")).unwrap();
     assert!(
         Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
+            .args(["-shared", "-fPIC", "-DDELAY_MS=2000", "-o"])
             .args([&library, &source])
             .status()
             .unwrap()
