@@ -5,7 +5,7 @@ x-node: &node
   image: localhost/aspen:0.1.3
   command:
     - --initial-cluster=aspen1,aspen2,aspen3
-    - --http-addr=0.0.0.0:4600
+    - --http-addr=[::]:4600
   environment:
     # For `aspen` inside the container. The node finds both secrets in /run/secrets by itself.
     ASPEN_TOKEN_FILE: /run/secrets/http-token

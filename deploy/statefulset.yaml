@@ -7,6 +7,7 @@ metadata:
   name: aspen-peers
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: aspen
@@ -19,6 +20,7 @@ kind: Service
 metadata:
   name: aspen
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector:
     app.kubernetes.io/name: aspen
   ports:
@@ -62,7 +64,6 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
-        # Otherwise each mount makes the node's key readable by the group, and the node refuses it.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       affinity:
@@ -79,8 +80,8 @@ spec:
           image: localhost/aspen:0.1.3
           args:
             - --initial-cluster=aspen-0.aspen-peers,aspen-1.aspen-peers,aspen-2.aspen-peers
-            - --http-addr=0.0.0.0:4600
-            - --metrics-addr=0.0.0.0:2381
+            - --http-addr=[::]:4600
+            - --metrics-addr=[::]:2381
           env:
             # For `aspen` inside the pod. The node finds both secrets in /run/secrets by itself.
             - { name: ASPEN_TOKEN_FILE, value: /run/secrets/http-token }
