@@ -39,7 +39,8 @@ rec {
       reachable =
         {
           "0.0.0.0" = "127.0.0.1";
-          "[::]" = "[::1]";
+          # It serves IPv4 too, and ::1 is missing if IPv6 is turned off.
+          "[::]" = "127.0.0.1";
         }
         .${host address} or (host address);
     in

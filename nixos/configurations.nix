@@ -97,7 +97,7 @@ let
       system: lib.catAttrs "message" (lib.filter (stated: !stated.assertion) system.assertions)
     ) (lib.attrValues systems)) [ ];
 
-    "test: berlin serves the relay" = expect (settings berlin).serve_relay "0.0.0.0:4602";
+    "test: berlin serves the relay" = expect (settings berlin).serve_relay "[::]:4602";
     "test: berlin opens the relay's port" = expect berlin.networking.firewall.allowedTCPPorts [ 4602 ];
     "test: home opens no TCP port" = expect home.networking.firewall.allowedTCPPorts [ ];
     "test: home uses the relay" = expect (settings home).iroh_relay "http://192.0.2.1:4602";
@@ -143,6 +143,6 @@ runCommand "aspen-configurations" { } ''
   has named 'initial_cluster=["berlin.example.com","paris.example.com","rome.example.com:4611"'
   has named 'leader_priority=2'
   has named 'read_write=["/service/main/"'
-  has berlin 'serve_relay="0.0.0.0:4602"'
+  has berlin 'serve_relay="[::]:4602"'
   has home 'iroh_relay="http://192.0.2.1:4602"'
 ''

@@ -56,7 +56,11 @@ in
         '';
       }
       {
-        assertion = aspen.enable -> address.ownUrl cfg.listen != address.ownUrl aspen.settings.http_addr;
+        assertion =
+          aspen.enable
+          ->
+            address.ownUrl cfg.listen != address.ownUrl aspen.settings.http_addr
+            && aspen.settings.http_addr != "[::]:${toString (address.port cfg.listen)}";
         message = ''
           services.aspen.connect.listen = "${cfg.listen}" is taken by this machine's node. Choose another port.
         '';

@@ -549,7 +549,7 @@ let
       "test: Prometheus prefers the metrics port" =
         expect
           (evaluate (withTls {
-            settings.metrics_addr = "0.0.0.0:2381";
+            settings.metrics_addr = "[::]:2381";
           })).services.aspen.monitoring.prometheus.targets
           [ "127.0.0.1:2381" ];
       "test: no link replaces its own secret" = expect (lib.attrNames
