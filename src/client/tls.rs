@@ -1,5 +1,8 @@
 //! Connections to nodes, with TLS where an address begins with `https://`.
 
+#[cfg(feature = "aws-lc")]
+mod aws_lc;
+mod ca_file;
 mod pinned;
 
 use std::error::Error;
@@ -11,13 +14,14 @@ use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::client::WantsClientCert;
-use rustls::crypto::ring;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{AlertDescription, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
+pub use self::ca_file::CaFile;
 use self::pinned::PinnedCertificate;
 use crate::{Address, text};
 
@@ -26,6 +30,14 @@ const PEM_FILE_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Time to connect to one address. After that, the next address is more likely to answer.
 pub(crate) const CONNECT_TIMEOUT_MS: u64 = 2_000;
+
+/// The cryptography of the client port and of its clients.
+pub fn provider() -> Arc<CryptoProvider> {
+    let provider = ring::default_provider();
+    #[cfg(feature = "aws-lc")]
+    let provider = aws_lc::extend(provider);
+    Arc::new(provider)
+}
 
 /// The PEM files of a client.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +66,12 @@ impl TlsFileError {
     pub fn of_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> Self {
         if matches!(error, rustls::Error::InvalidCertificate(_)) {
             return Self::new(certificate, format!("it is not a valid X.509 v3 certificate ({error})"));
+        }
+        if matches!(error, rustls::Error::General(_)) {
+            return Self::new(
+                key,
+                "the key is malformed or of an unsupported kind. Use ECDSA with P-256, Ed25519, or RSA with 2,048 bits or more",
+            );
         }
         Self::new(key, format!("it is not a key for the certificate in {} ({error})", certificate.display()))
     }
@@ -141,10 +159,12 @@ impl Connector {
     /// # Errors
     /// If a file cannot be used.
     pub fn new(files: &TlsFiles, addresses: &[Address]) -> Result<Self, TlsFileError> {
-        let mut authorities = RootCertStore::empty();
         if let Some(path) = &files.authorities {
-            authorities = read_authorities(path)?;
-        } else if addresses.iter().any(Address::has_tls) {
+            let verifier = Arc::new(CaFile::read(path)?);
+            return Self::with(Self::builder().dangerous().with_custom_certificate_verifier(verifier), files);
+        }
+        let mut authorities = RootCertStore::empty();
+        if addresses.iter().any(Address::has_tls) {
             authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
         Self::with(Self::builder().with_root_certificates(authorities), files)
@@ -160,7 +180,7 @@ impl Connector {
     }
 
     fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(provider());
         config.with_safe_default_protocol_versions().expect("ring supports the default versions")
     }
 

@@ -9,9 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_client::tls::{TlsFileError, read_authorities, read_certificates, read_key};
+use aspen_client::tls::{CaFile, TlsFileError, provider, read_certificates, read_key};
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -182,23 +181,19 @@ async fn linger(stream: &mut TcpStream) -> io::Result<()> {
 
 impl Loaded {
     fn read(paths: &TlsPaths) -> Result<Self, TlsFileError> {
-        let provider = Arc::new(ring::default_provider());
         let chain = read_certificates(&paths.certificate)?;
         let (_, own) = parse_x509_certificate(&chain[0])
             .map_err(|error| TlsFileError::new(&paths.certificate, error))?;
         let (validity, mut certificates) = (own.validity().clone(), chain.clone());
-        let verifier = match &paths.client_authorities {
+        let verifier: Arc<dyn ClientCertVerifier> = match &paths.client_authorities {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(path) => {
-                certificates.extend(read_certificates(path)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(
-                    read_authorities(path)?.into(),
-                    provider.clone(),
-                );
-                verifier.build().map_err(|error| TlsFileError::new(path, error))?
+                let file = CaFile::read(path)?;
+                certificates.extend(file.certificates().iter().map(|listed| listed.clone().into_owned()));
+                Arc::new(file)
             }
         };
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_client_cert_verifier(verifier.clone())

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{TlsFileError, read_certificates};
+use super::{TlsFileError, provider, read_certificates};
 
 #[derive(Debug)]
 pub(super) struct PinnedCertificate {
@@ -18,7 +18,7 @@ pub(super) struct PinnedCertificate {
 
 impl PinnedCertificate {
     pub fn read(path: &Path) -> Result<Self, TlsFileError> {
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = provider().signature_verification_algorithms;
         Ok(Self { path: path.to_owned(), certificate: read_certificates(path)?.swap_remove(0), algorithms })
     }
 }

@@ -7,7 +7,10 @@ use aspen_client::tls::{Connector, TlsFiles};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::{self, SendRequest};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    date_time_ymd,
+};
 
 use super::write_secret;
 use crate::support::node::Node;
@@ -177,4 +180,46 @@ fn the_command_line_finds_the_local_node_and_trusts_only_its_certificate() {
     wait_until("it is refused", || complaint("other", "500ms").contains("certificate is not the one in"));
     node.kill();
     wait_until("it names the unit", || complaint("server", "500ms").contains("`systemctl status aspen`"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcds_kinds_of_certificates_are_accepted_within_their_dates_purposes_and_names() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/access/certificates");
+    for file in std::fs::read_dir(fixtures).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
+    }
+    let self_signed = |name: &str, change: fn(&mut CertificateParams)| {
+        let (mut params, key) = (named(name), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
+        let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
+        write_secret(&dir.join(name), &issuer.pem());
+        Authority(issuer)
+    };
+    self_signed("leaf", |params| params.is_ca = IsCa::ExplicitNoCa).issue(dir, "of-leaf", VALID);
+    self_signed("late", |params| params.not_after = date_time_ymd(EXPIRED, 1, 1));
+    self_signed("early", |params| params.not_before = date_time_ymd(VALID, 1, 1));
+    self_signed("web", |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
+    self_signed("unlisted", |params| params.is_ca = IsCa::ExplicitNoCa);
+    let listed = ["server", "ca-384", "leaf", "late", "early", "web"];
+    write_secret(
+        &dir.join("clients"),
+        &listed.map(|name| std::fs::read_to_string(dir.join(name)).unwrap()).concat(),
+    );
+    let node = start(dir, &["--client-ca", dir.join("clients").to_str().unwrap()]);
+
+    for name in ["server", "leaf", "issuer-521", "sha-512"] {
+        assert_eq!(put(&node, files(dir, "server", Some(name))).await, Ok(()), "{name}");
+    }
+    for name in ["of-leaf", "late", "early", "web", "unlisted"] {
+        let mut connection = Kept::open(&node, files(dir, "server", Some(name))).await;
+        assert_eq!(connection.post("maintenance/status", "").await, None, "{name}");
+    }
+    let other_name = format!("https://localhost:{}", node.http().port()).parse().unwrap();
+    let connector = Connector::new(&files(dir, "server", Some("leaf")), &[]).unwrap();
+    let error = connector.open(&other_name).await.unwrap_err().to_string();
+    assert!(error.contains("not valid for name"), "{error}");
 }
