@@ -85,7 +85,8 @@ impl Identity {
         if let Some(path) = secret_key_file.map(Path::to_owned).or(credential) {
             return Self::read(path, credentials_dir).map(Some);
         }
-        match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), None) {
+        // The group may have access, as to a credential: Kubernetes grants it to a pod's `fsGroup` at each mount.
+        match Self::read(data_dir.join(SECRET_KEY_FILE_NAME), Some(data_dir)) {
             Err(IdentityError::SecretFile(SecretFileError::Read { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
             {
@@ -230,6 +231,16 @@ mod tests {
             assert!(error.to_string().contains(&path.display().to_string()), "{error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn the_group_may_have_access_only_to_the_key_of_the_data_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(SECRET_KEY_FILE_NAME);
+        let key = keygen(&path).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o660)).unwrap();
+        assert_eq!(Identity::resolve(dir.path(), None, None).unwrap().public_key(), key);
+        assert!(Identity::resolve(dir.path(), Some(&path), None).is_err());
     }
 
     #[test]
