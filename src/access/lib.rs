@@ -10,6 +10,7 @@ pub mod log_throttle;
 pub mod notify_socket;
 pub mod open_files;
 pub mod tunneled;
+pub mod unix_socket;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -92,6 +93,11 @@ impl AccessList {
         Ok(changes)
     }
 
+    /// The cluster's time, by which tokens and tickets expire, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        self.0.reader.get().map_or_else(now_ms, |reader| reader.clock().now_ms())
+    }
+
     /// Whether the node has a token of its own.
     pub fn needs_token(&self) -> bool {
         self.0.needs_token
@@ -153,7 +159,7 @@ impl AccessList {
 
     /// The hashes of the tickets that have not expired. Used ones count, so that their holders can be told what happened.
     pub fn unexpired_tickets(&self) -> Vec<SecretHash> {
-        let (clients, now_ms) = (self.replicated(), now_ms());
+        let (clients, now_ms) = (self.replicated(), self.now_ms());
         let invited = clients.iter().filter(|client| now_ms < client.ticket_expires_at_ms);
         invited.filter_map(|client| client.ticket_hash[..].try_into().ok().map(SecretHash)).collect()
     }

@@ -1,21 +1,36 @@
 //! The socket on which a node or `aspen connect` accepts clients.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Connections that may wait to be accepted. The default of 128 overflows when the clients of a dead member all arrive at
 /// once, and each dropped one waits a second before it tries again.
-const BACKLOG_MAX_COUNT: u32 = 4_096;
+pub(crate) const BACKLOG_MAX_COUNT: u32 = 4_096;
 
-/// Opens a socket for clients.
+/// Opens a socket for clients. `[::]` serves all IP versions that the machine has, and shows IPv4 callers at IPv4-mapped
+/// addresses. `0.0.0.0` serves only IPv4.
 ///
 /// # Errors
 /// If the address cannot be used.
 pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = match if addr.is_ipv4() { TcpSocket::new_v4() } else { dual_stack_socket() } {
+        // The kernel or a sandbox lacks the address family.
+        Err(_) if addr.is_ipv6() && addr.ip().is_unspecified() => {
+            return listen((Ipv4Addr::UNSPECIFIED, addr.port()).into());
+        }
+        socket => socket?,
+    };
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG_MAX_COUNT)
+}
+
+fn dual_stack_socket() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v6()?;
+    // The default depends on net.ipv6.bindv6only.
+    SockRef::from(&socket).set_only_v6(false)?;
+    Ok(socket)
 }

@@ -46,7 +46,7 @@ use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
+use axum::routing::{MethodFilter, delete, get, on, post};
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -64,6 +64,7 @@ pub use client_urls::ClientUrls;
 use error::ApiError;
 use etcd::Etcd;
 pub use metrics_port::serve_metrics;
+pub use server::listeners::ClientListener;
 pub use server::{ClientPort, serve};
 
 use self::client_url::AllowedHost;
@@ -252,7 +253,7 @@ impl Api {
 
     /// Answers a request. The methods of etcd are looked up in a table: the router allocates 17 times for each request.
     async fn answer(self, connection: Arc<Connection>, mut request: Request) -> Response {
-        let sender = Credentials::of(request.headers(), connection);
+        let sender = Credentials::of(request.headers(), connection, &self.shared.api.access);
         let response = match self.shared.methods.find(request.uri().path()) {
             Some((path, route)) if request.method() == Method::POST => {
                 let serve = |request| route.serve(Etcd(self.shared.clone()), &sender, request);
@@ -283,13 +284,15 @@ pub fn etcd_paths() -> Vec<String> {
 
 /// The routes of probes, which the client port and the metrics port share.
 fn probes() -> Router<Arc<Shared>> {
+    // HAProxy checks with OPTIONS, and needs the true status. GET includes HEAD.
+    let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
-        .route("/health", get(http::health::health))
-        .route("/version", get(http::health::version))
-        .route("/livez", get(http::health::livez))
-        .route("/livez/{check}", get(http::health::live_check))
-        .route("/readyz", get(http::health::readyz))
-        .route("/readyz/{check}", get(http::health::ready_check))
+        .route("/health", on(methods, http::health::health))
+        .route("/version", on(methods, http::health::version))
+        .route("/livez", on(methods, http::health::livez))
+        .route("/livez/{check}", on(methods, http::health::live_check))
+        .route("/readyz", on(methods, http::health::readyz))
+        .route("/readyz/{check}", on(methods, http::health::ready_check))
 }
 
 /// Aspen's own routes. `openapi.json` describes each of them.

@@ -19,6 +19,7 @@ pub(crate) mod connection;
 mod frames;
 mod http2;
 mod idle;
+pub(crate) mod listeners;
 pub(crate) mod peer_uid;
 #[cfg(test)]
 mod tests;
@@ -34,8 +35,8 @@ use std::time::{Duration, Instant};
 
 use aspen_model::limits;
 use axum::body::Body;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -44,7 +45,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
@@ -53,6 +54,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use self::connection::{
     Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT,
 };
+use self::listeners::{Accepted, ClientListener};
 use self::peer_uid::SocketOwner;
 use self::tls::Tls;
 use self::write_coalescing::Gathered;
@@ -87,16 +89,16 @@ const HTTP_WRITE_TIMEOUT_MS: u64 = 10_000;
 
 /// The sources of connections.
 pub struct ClientPort {
-    listener: TcpListener,
+    listeners: Vec<ClientListener>,
     tls: Option<Tls>,
     tunneled: mpsc::Receiver<Tunneled>,
 }
 
 impl ClientPort {
     /// Returns the port, and the sender for connections that come through tunnels.
-    pub fn new(listener: TcpListener, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
+    pub fn new(listeners: Vec<ClientListener>, tls: Option<Tls>) -> (Self, mpsc::Sender<Tunneled>) {
         let (sender, tunneled) = mpsc::channel(1);
-        (Self { listener, tls, tunneled }, sender)
+        (Self { listeners, tls, tunneled }, sender)
     }
 }
 
@@ -111,7 +113,7 @@ struct Server {
 /// Serves `api` until `shutdown`; then finishes what is in work, within a bound. A failure on one connection ends that
 /// connection and nothing else.
 pub fn serve(
-    ClientPort { listener, tls, mut tunneled }: ClientPort,
+    ClientPort { listeners, tls, mut tunneled }: ClientPort,
     api: Api,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -124,10 +126,11 @@ pub fn serve(
         let mut places = ConnectionPlaces::new(max_count);
         let (mut closed, mut full) = (LogThrottle::default(), LogThrottle::default());
         let connections = TaskTracker::new();
+        let mut incoming = futures::stream::select_all(listeners.into_iter().map(ClientListener::incoming));
         loop {
             let accepted = tokio::select! {
                 () = server.shutdown.cancelled() => break,
-                accepted = listener.accept() => accepted,
+                Some(accepted) = incoming.next() => accepted,
                 Some(tunneled) = tunneled.recv() => {
                     connections.spawn(serve_tunneled(places.admit_client(tunneled.key), tunneled, server.clone()));
                     continue;
@@ -159,7 +162,7 @@ pub fn serve(
                 );
             }
         }
-        drop((listener, tunneled));
+        drop((incoming, tunneled));
         connections.close();
         connections.wait().await;
     })
@@ -202,8 +205,12 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
-async fn serve_in(place: ConnectionPlace, stream: TcpStream, server: Arc<Server>) {
-    let caller = match configure(&stream).and_then(|()| SocketOwner::of(&stream)) {
+async fn serve_in(place: ConnectionPlace, stream: Accepted, server: Arc<Server>) {
+    let caller = match &stream {
+        Accepted::Tcp(tcp) | Accepted::PlainTcp(tcp) => configure(tcp).and_then(|()| SocketOwner::of(tcp)),
+        Accepted::Unix(unix) => SocketOwner::of_unix(unix),
+    };
+    let caller = match caller {
         Ok(caller) => caller,
         Err(error) => {
             tracing::debug!(%error, "an HTTP connection ended before its first byte");
@@ -223,11 +230,23 @@ async fn serve_in(place: ConnectionPlace, stream: TcpStream, server: Arc<Server>
     }
 }
 
-async fn serve_socket(stream: TcpStream, known: Connection, server: &Server) {
-    let Some(tls) = &server.tls else {
-        let (read, write) = stream.into_split();
-        return serve_http((Box::new(read), Box::new(write)), Arc::new(known), server).await;
+async fn serve_socket(stream: Accepted, mut known: Connection, server: &Server) {
+    known.node_has_tls = server.tls.is_some();
+    let (halves, channel): (Halves, _) = match (stream, &server.tls) {
+        (Accepted::Tcp(stream), Some(tls)) => return serve_tls(stream, tls, known, server).await,
+        (Accepted::Tcp(stream) | Accepted::PlainTcp(stream), _) => {
+            let (read, write) = stream.into_split();
+            ((Box::new(read), Box::new(write)), Channel::Plain)
+        }
+        (Accepted::Unix(stream), _) => {
+            let (read, write) = stream.into_split();
+            ((Box::new(read), Box::new(write)), Channel::Unix)
+        }
     };
+    serve_http(halves, Arc::new(known.over(channel)), server).await;
+}
+
+async fn serve_tls(stream: TcpStream, tls: &Tls, known: Connection, server: &Server) {
     let Ok(addr) = stream.peer_addr() else { return };
     let handshake = tokio::time::timeout(header_timeout(&known), Box::pin(tls.accept(stream)));
     let (stream, certificate) = match unless(&server.shutdown, handshake).await {

@@ -88,7 +88,8 @@ pub(super) async fn open(
 ) -> Result<SendRequest<Full<Bytes>>, OperationError> {
     let failed =
         |error: &dyn std::fmt::Display| OperationError(format!("cannot connect to {address}: {error}"));
-    let stream = connector.open(address).await.map_err(|error| failed(&error.source().unwrap_or(&*error)))?;
+    let opening = aspen_client::AnyConnector(connector.clone()).open(address.uri("/"));
+    let stream = opening.await.map_err(|error| failed(&error.source().unwrap_or(&*error)))?;
     let (sender, connection) = http1::handshake(stream).await.map_err(|error| failed(&error))?;
     tokio::spawn(connection);
     Ok(sender)

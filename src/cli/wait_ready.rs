@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aspen_client::tls::Connector;
-use aspen_client::{Address, KvClient};
+use aspen_client::{Address, AnyConnector, KvClient};
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
@@ -92,10 +92,11 @@ async fn ask_socket(path: &Path) -> Result<(), String> {
 }
 
 async fn ask_port(connector: &Connector, address: &Address, client: &KvClient) -> Result<(), String> {
-    let http = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector.0.clone());
+    let http =
+        Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(AnyConnector(connector.clone()));
     // With `verbose`, the node also tries a linearizable read.
     let url = format!("{address}/readyz?verbose");
-    let answer = http.get(url.parse().expect("an address and a fixed path make a URI")).await;
+    let answer = http.get(address.uri("/readyz?verbose")).await;
     if answer.as_ref().is_ok_and(|answer| answer.status().is_success()) {
         return Ok(());
     }

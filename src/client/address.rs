@@ -5,16 +5,19 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Mutex;
 
+use data_encoding::HEXLOWER;
 use hyper::Uri;
 use hyper::http::uri::Authority;
 
 use crate::printable::address_without_password;
 
-/// The address of a member's HTTP API: `https://host:port`, `http://host:port`, or `host:port`.
+/// The address of a member's HTTP API: `https://host:port`, `http://host:port`, `host:port`, or `unix:///path`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     has_tls: bool,
+    /// For a Unix socket, its path in hexadecimal digits, because connections are pooled by URI.
     authority: Authority,
+    is_unix: bool,
 }
 
 /// A string that is no address.
@@ -31,6 +34,11 @@ impl FromStr for Address {
     fn from_str(given: &str) -> Result<Self, Self::Err> {
         let error = |problem| ParseAddressError { given: address_without_password(given), problem };
         let trimmed = given.trim();
+        if let Some(path) = trimmed.strip_prefix("unix://").or_else(|| trimmed.strip_prefix("unix:")) {
+            return Self::of_socket(path).ok_or_else(|| {
+                error("it needs a path of up to 107 bytes, as in unix:///run/aspen/client.sock")
+            });
+        }
         let encrypted = trimmed.strip_prefix("https://");
         let rest = encrypted.or_else(|| trimmed.strip_prefix("http://")).unwrap_or(trimmed);
         let rest = rest.strip_suffix('/').unwrap_or(rest);
@@ -42,7 +50,7 @@ impl FromStr for Address {
         match authority.port_u16() {
             None | Some(0) => Err(error("it needs a port, as in http://127.0.0.1:4600")),
             Some(_) if authority.host().is_empty() => Err(error("it needs a host")),
-            Some(_) => Ok(Self { has_tls: encrypted.is_some(), authority }),
+            Some(_) => Ok(Self { has_tls: encrypted.is_some(), authority, is_unix: false }),
         }
     }
 }
@@ -50,18 +58,33 @@ impl FromStr for Address {
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Self {
         let authority = address.to_string().parse().expect("a socket address is an authority");
-        Self { has_tls: false, authority }
+        Self { has_tls: false, authority, is_unix: false }
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_unix {
+            return write!(f, "unix://{}", socket_path(self.authority()));
+        }
         write!(f, "{}://{}", self.scheme(), self.authority)
     }
 }
 
+/// Decodes the authority of a Unix socket's address.
+pub(super) fn socket_path(authority: &str) -> String {
+    String::from_utf8_lossy(&HEXLOWER.decode(authority.as_bytes()).unwrap_or_default()).into_owned()
+}
+
 impl Address {
-    /// Host and port.
+    fn of_socket(path: &str) -> Option<Self> {
+        let path = std::path::absolute(path).ok()?;
+        std::os::unix::net::SocketAddr::from_pathname(&path).ok()?;
+        let authority = HEXLOWER.encode(path.to_str()?.as_bytes()).parse().ok()?;
+        Some(Self { has_tls: false, authority, is_unix: true })
+    }
+
+    /// Host and port, or a host name that stands for a Unix socket.
     pub fn authority(&self) -> &str {
         self.authority.as_str()
     }
@@ -72,10 +95,20 @@ impl Address {
     }
 
     fn scheme(&self) -> &'static str {
-        if self.has_tls { "https" } else { "http" }
+        if self.is_unix {
+            "unix"
+        } else if self.has_tls {
+            "https"
+        } else {
+            "http"
+        }
     }
 
-    pub(super) fn uri(&self, path: &str) -> Uri {
+    /// The URI of a path, for an [`AnyConnector`](crate::AnyConnector).
+    ///
+    /// # Panics
+    /// If the path is not valid in a URI.
+    pub fn uri(&self, path: &str) -> Uri {
         Uri::builder()
             .scheme(self.scheme())
             .authority(self.authority.clone())
@@ -87,7 +120,8 @@ impl Address {
     /// Whether its host is `localhost` or a loopback address.
     pub fn is_loopback(&self) -> bool {
         let host = self.authority.host().trim_matches(['[', ']']);
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        host == "localhost"
+            || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
     }
 }
 
@@ -142,10 +176,12 @@ impl Targets {
 }
 
 /// Where `from` says that the leader listens, if it can be meant: a loopback or an unspecified address
-/// of another machine would name this one, and hand the token to whatever listens here.
+/// of another machine would name this one, and hand the token to whatever listens here. A Unix socket or a plain
+/// loopback port does not show whether the network needs TLS, so no hint leads from there to another machine.
 pub(super) fn hinted(from: &Address, http_addr: SocketAddr) -> Option<Address> {
-    let ip = http_addr.ip();
-    let usable = http_addr.port() != 0 && !ip.is_unspecified() && (!ip.is_loopback() || from.is_loopback());
+    let ip = http_addr.ip().to_canonical();
+    let is_safe = if ip.is_loopback() { from.is_loopback() } else { from.has_tls || !from.is_loopback() };
+    let usable = http_addr.port() != 0 && !ip.is_unspecified() && is_safe && !from.is_unix;
     usable.then(|| Address { has_tls: from.has_tls, ..http_addr.into() })
 }
 
@@ -162,6 +198,7 @@ mod tests {
         for text in ["http://127.0.0.1:4600", "127.0.0.1:4600", " http://127.0.0.1:4600/ "] {
             assert_eq!(address(text).to_string(), "http://127.0.0.1:4600");
         }
+        assert_eq!(address("unix:/run/a b").to_string(), "unix:///run/a b");
         assert_eq!(address("[::1]:4600").to_string(), "http://[::1]:4600");
         assert_eq!(address("node-a.example:80").uri("/read"), "http://node-a.example:80/read");
     }
@@ -170,6 +207,7 @@ mod tests {
     fn what_is_no_address_is_refused_with_a_sentence() {
         for (text, problem) in [
             ("", "must be like"),
+            ("unix://", "needs a path"),
             ("127.0.0.1", "needs a port"),
             ("https://127.0.0.1", "needs a port"),
             ("http://a:b@127.0.0.1:4600", "a:***@127.0.0.1:4600': it must contain no credentials"),
@@ -197,9 +235,13 @@ mod tests {
 
     #[test]
     fn loopback_hint_of_another_machine_is_not_followed() {
+        for local in ["unix:///run/a", "127.0.0.1:4600"] {
+            assert_eq!(hinted(&address(local), "10.0.0.1:4600".parse().unwrap()), None);
+        }
         let hint = "127.0.0.1:4600".parse().unwrap();
         assert_eq!(hinted(&address("10.0.0.1:4600"), hint), None);
         assert_eq!(hinted(&address("localhost:4601"), hint), Some(address("127.0.0.1:4600")));
         assert_eq!(hinted(&address("10.0.0.1:4600"), "0.0.0.0:4600".parse().unwrap()), None);
+        assert_eq!(hinted(&address("10.0.0.1:4600"), "[::ffff:127.0.0.1]:4600".parse().unwrap()), None);
     }
 }

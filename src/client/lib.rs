@@ -16,6 +16,7 @@
 
 mod access;
 mod address;
+mod any_connector;
 mod backup;
 mod cluster;
 pub mod cluster_header;
@@ -49,6 +50,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::known_clusters::{KnownClusters, state_home};
 pub use address::{Address, ParseAddressError};
+pub use any_connector::{AnyConnector, AnyStream};
 pub use backup::BackupBody;
 pub use error::{BuildError, ClientError, Effect};
 pub use lease::Held;

@@ -19,15 +19,14 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode, header};
-use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
+use hyper_util::client::legacy::connect::capture_connection;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::Instant;
 
 use super::address::Targets;
-use super::{Address, ClientError, Effect};
+use super::{Address, AnyConnector, ClientError, Effect};
 use crate::cluster_header::ClusterHeader;
 use crate::cluster_pin::HeldCluster;
 use crate::codes::REMOVED;
@@ -244,7 +243,7 @@ impl Progress {
 /// Sends requests to the members.
 #[derive(Debug)]
 pub(super) struct Http {
-    client: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: legacy::Client<AnyConnector, Full<Bytes>>,
     token: Option<HttpToken>,
     targets: Targets,
     cluster: HeldCluster,
@@ -264,13 +263,13 @@ impl Http {
         token: Option<HttpToken>,
         cluster: HeldCluster,
         patience: Patience,
-        Connector(connector): Connector,
+        connector: Connector,
     ) -> Self {
         let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_millis(IDLE_TIMEOUT_MS))
             .pool_max_idle_per_host(LANES_MAX_COUNT)
-            .build(connector);
+            .build(AnyConnector(connector));
         Self { client, token, targets, cluster, patience }
     }
 

@@ -26,6 +26,7 @@ use serde::Deserialize;
 use crate::logging::LogFormat;
 
 mod client;
+mod client_sockets;
 mod error;
 pub mod etcd;
 mod etcd_flags;
@@ -51,9 +52,11 @@ mod users;
 mod validate;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
-pub use aspen_transport::endpoint::reach::{Paths, Relay};
+pub use aspen_transport::endpoint::networks::{Network, Networks};
+use aspen_transport::endpoint::reach::{Paths, Relay};
 pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
+pub use client_sockets::{ExtraAddr, SocketMode};
 pub use error::{ConfigError, Origin};
 use etcd::variables::EtcdVariables;
 pub use flags::Flags;
@@ -86,6 +89,14 @@ pub struct Config {
     /// Where the HTTP API listens.
     #[serde(deserialize_with = "listen_addr::required")]
     pub http_addr: SocketAddr,
+    /// Where it listens too.
+    pub extra_http_addrs: Vec<ExtraAddr>,
+    /// The Unix socket on which it listens too.
+    pub unix_socket: Option<PathBuf>,
+    /// The permissions of that socket.
+    pub unix_socket_mode: Option<SocketMode>,
+    /// The name or number of that socket's group.
+    pub unix_socket_group: Option<String>,
     /// The URLs that the member list shows for this node. Empty: one is derived from `http_addr`.
     pub advertise_client_urls: Vec<ClientUrl>,
     /// Further host names that requests without a token may be addressed to.
@@ -108,6 +119,10 @@ pub struct Config {
     pub iroh_relay: Relay,
     /// The ways to other nodes in use.
     pub iroh_paths: Paths,
+    /// The networks of this machine that direct paths may use; empty: all.
+    pub iroh_allow: Vec<Network>,
+    /// The networks that direct paths must not use.
+    pub iroh_deny: Vec<Network>,
     /// Where this node serves a relay.
     #[serde(default, deserialize_with = "listen_addr::optional")]
     pub serve_relay: Option<SocketAddr>,
@@ -338,9 +353,7 @@ impl Config {
         config.credentials_dir = environment.credentials_dir;
         config.join = sources.flags.settings.join.as_deref().and_then(Secret::new);
         let values = KEYS.iter().filter_map(|key| Some((key.name, set_value(&figment, key)?))).collect();
-        if let Some(reason) =
-            sources.flags.etcd.contradiction(config.tls_cert.is_some(), config.client_ca.is_some())
-        {
+        if let Some(reason) = sources.flags.etcd.contradiction(&config) {
             return Err(ConfigError::EtcdFlags(reason));
         }
         let etcd_variables = EtcdVariables::of(&sources.environment);
@@ -355,6 +368,7 @@ impl Config {
         let paths = [
             ("data_dir", Some(&mut self.data_dir)),
             ("http_token_file", self.http_token_file.as_mut()),
+            ("unix_socket", self.unix_socket.as_mut()),
             ("tls_cert", self.tls_cert.as_mut()),
             ("tls_key", self.tls_key.as_mut()),
             ("client_ca", self.client_ca.as_mut()),
@@ -396,6 +410,11 @@ impl Config {
             }
             (relay, _) => relay.clone(),
         }
+    }
+
+    /// The networks that are allowed and denied for direct paths.
+    pub fn networks(&self) -> Networks {
+        Networks { allow: self.iroh_allow.clone(), deny: self.iroh_deny.clone() }
     }
 
     /// The host names that the node answers to: the allowed ones, and those that it advertises.

@@ -16,6 +16,7 @@ use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
 use aspen_transport::BindError;
 use aspen_transport::address_book::DeclareError;
+use aspen_transport::cause::bind_advice;
 use aspen_transport::ticket::node::ParseTicketError;
 
 use super::data_dir::DataDirError;
@@ -74,7 +75,7 @@ pub enum NodeError {
     Token(#[from] HttpTokenError),
     /// The HTTP address.
     #[error(
-        "cannot listen on the HTTP address {addr}: {source}; set --http-addr to another address or port, or stop the process that uses it"
+        "cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--http-addr")
     )]
     Http {
         /// The address.
@@ -82,9 +83,25 @@ pub enum NodeError {
         /// The error of the system.
         source: std::io::Error,
     },
+    /// A further address for clients.
+    #[error("cannot listen on the HTTP address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--extra-http-addrs"))]
+    ExtraHttp {
+        /// The address.
+        addr: SocketAddr,
+        /// The error of the system.
+        source: std::io::Error,
+    },
+    /// The Unix socket for clients.
+    #[error("cannot listen on the Unix socket {}: {source}", path.display())]
+    UnixSocket {
+        /// Its path.
+        path: PathBuf,
+        /// The cause.
+        source: aspen_access::unix_socket::SocketError,
+    },
     /// The address for probes and metrics.
     #[error(
-        "cannot listen on the metrics address {addr}: {source}; set --metrics-addr to another address or port, or stop the process that uses it"
+        "cannot listen on the metrics address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--metrics-addr")
     )]
     Metrics {
         /// The address.
@@ -94,7 +111,7 @@ pub enum NodeError {
     },
     /// The address of the relay.
     #[error(
-        "cannot listen on the relay address {addr}: {source}; set --serve-relay to another address or port, or stop the process that uses it"
+        "cannot listen on the relay address {addr}: {source}; {}", bind_advice(addr, source.kind(), "--serve-relay")
     )]
     Relay {
         /// The address.
@@ -103,7 +120,7 @@ pub enum NodeError {
         source: std::io::Error,
     },
     /// The iroh address.
-    #[error("{0}; set --iroh-addr to another port, or stop the process that uses it")]
+    #[error(transparent)]
     Bind(#[from] BindError),
     /// A node that finds its cluster by name has an ID from an earlier start.
     #[error("the data directory {} has a node ID from a start without initial_cluster, but belongs to no cluster and holds no data. Empty it, and start the node again", dir.display())]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_access::AccessList;
-use aspen_access::listener;
 use aspen_api::{ApiState, ClientPort, PeerError, PeerExchange};
 use aspen_hiqlite::ticket::Ticket;
 use aspen_hiqlite::{
@@ -39,7 +38,7 @@ use crate::os::systemd;
 use crate::os::systemd::Systemd;
 use crate::readiness::Readiness;
 use crate::reload;
-use crate::startup::resources::{configured_access, listen_for_metrics, load_tls};
+use crate::startup::resources::{configured_access, listen_for_clients, listen_for_metrics, load_tls};
 use crate::tasks::Tasks;
 
 /// Size of one file of Hiqlite's log. An entry must fit into one file: a request, and the statement around
@@ -99,9 +98,7 @@ pub(super) async fn run(
     let management = Management::new(secret_api.clone(), tls != HiqliteTls::Off, is_verified);
     let management = management.map_err(NodeError::Hiqlite)?;
 
-    let http = |source| NodeError::Http { addr: config.http_addr, source };
-    let listener = listener::listen(config.http_addr).map_err(http)?;
-    let http_addr = listener.local_addr().map_err(http)?;
+    let (listeners, http_addr) = listen_for_clients(&config).await?;
     let metrics = listen_for_metrics(&config)?;
 
     let parts_stop = CancellationToken::new();
@@ -158,7 +155,7 @@ pub(super) async fn run(
     let state = Arc::new(state);
     tasks.keep("reload", &(source, state.access.clone()), |(source, access)| reload::tokens(source, access));
     let api = aspen_api::Api::new(ApiState::clone(&state));
-    tasks.http(ClientPort::new(listener, port_tls).0, metrics, api, drained.clone());
+    tasks.http(ClientPort::new(listeners, port_tls).0, metrics, api, drained.clone());
     readiness.started(&state);
     announce(&banner(&config, node_id, http_addr, data_dir.path(), &cluster));
     systemd::ready(&cluster.status());

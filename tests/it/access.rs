@@ -4,6 +4,7 @@ mod audit;
 mod connect;
 mod declared;
 mod rights;
+mod sockets;
 mod tls;
 
 use std::io::{ErrorKind, Read};

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::messages::authpb::User;
 use aspen_model::{AuthError, Client};
 use axum::http::{HeaderMap, header};
@@ -12,7 +11,7 @@ use super::user_token;
 use crate::Shared;
 use crate::refusal::Refusal;
 use crate::server::connection::{Channel, Connection};
-use aspen_access::looks_like_client_token;
+use aspen_access::{AccessList, looks_like_client_token};
 
 /// Headers that proxies add. The user at the other end of the connection is then the proxy's, not the sender.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
@@ -24,7 +23,7 @@ const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<Vec<u8>>,
-    /// When the request arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
+    /// When the token arrived. A user's token must be unexpired then, and not later: streams and waiting locks identify
     /// their sender again after each change of users, and outlive the token.
     arrived_at_ms: u64,
     pub(crate) connection: Arc<Connection>,
@@ -36,7 +35,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Reads them where clients of etcd put them, and where those of Aspen do.
-    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>) -> Self {
+    pub(crate) fn of(headers: &HeaderMap, connection: Arc<Connection>, access: &AccessList) -> Self {
         let sent = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
         let bare = |sent: &[u8]| match sent.split_at_checked("Bearer ".len()) {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token.trim_ascii().to_vec(),
@@ -47,8 +46,8 @@ impl Credentials {
         let needs_leader = has_leader.is_some_and(|value| value == "true");
         let token = sent.map(|sent| bare(sent.as_bytes()));
         Self {
+            arrived_at_ms: if token.is_some() { access.now_ms() } else { 0 },
             token,
-            arrived_at_ms: now_ms(),
             connection,
             proxy: PROXY_HEADERS.into_iter().find(|header| headers.contains_key(*header)),
             needs_leader,
@@ -112,7 +111,7 @@ impl Shared {
         let users = reader.filter(|_| mark.is_enabled).map(|reader| reader.auth());
         let mut through = match channel {
             Channel::Tunnel { key, .. } => access.client_with_key(key),
-            Channel::Plain | Channel::Tls(_) => None,
+            Channel::Plain | Channel::Unix | Channel::Tls(_) => None,
         };
         let not_admitted = Who::Nobody(AuthError::NotAdmitted);
         let who = match (credentials.token(), channel, &users) {

@@ -64,7 +64,7 @@ impl Shared {
             Channel::Plain | Channel::Tls(None) => self.api.access.needs_token(),
             // Until `auth_enabled` takes effect, a certificate has no user, and must still get the status.
             Channel::Tls(Some(_)) => !matches!(reason, AuthError::NoUser),
-            Channel::Tunnel { .. } => false,
+            Channel::Unix | Channel::Tunnel { .. } => false,
         };
         if needs_identity || matches!(reason, AuthError::NotAdmitted) { Err(reason.clone()) } else { Ok(()) }
     }
@@ -92,7 +92,7 @@ impl Shared {
     async fn ensure_administrator(&self, caller: &Caller) -> Result<(), ApiError> {
         match caller.who {
             Who::Anyone if self.api.access.needs_token() => Err(ApiError::Unauthorized {
-                problem: "a client certificate alone does not authorize administrative requests",
+                problem: "the Unix socket or a client certificate alone does not authorize administrative requests",
             }),
             Who::Anyone => self.ensure_operator(caller.credentials()).await,
             _ => Ok(caller.ensure_root()?),

@@ -34,8 +34,8 @@ impl Etcd {
                     (member.node_id == status.node_id || status.role == Role::Learner).then(|| url(*listen))
                 }
                 _ if !advertised.is_empty() => return advertised,
-                Channel::Plain => addr.map(url),
-                Channel::Tls(_) => addr.map(|addr| format!("https://{addr}")),
+                _ if connection.node_has_tls => addr.map(|addr| format!("https://{addr}")),
+                _ => addr.map(url),
             };
             derived.into_iter().collect()
         };

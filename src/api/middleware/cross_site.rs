@@ -26,9 +26,9 @@ pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> 
     }
     let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
-    // With TLS, the browser has checked that the name is this node's.
+    // With TLS, the browser has checked that the name is this node's. No name leads to a Unix socket.
     if let Some(host) = &host
-        && !has_tls
+        && !matches!(channel, Channel::Tls(_) | Channel::Unix)
         && !is_address(host)
         && !names.iter().any(|name| name.allows(without_port(host)))
     {

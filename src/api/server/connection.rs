@@ -58,6 +58,8 @@ pub(crate) enum ConnectionPlace {
 #[derive(Debug)]
 pub(crate) enum Channel {
     Plain,
+    /// The permissions of the socket's file have admitted the client, so it needs no token to use keys.
+    Unix,
     /// The certificate is present if the node asks for one.
     Tls(Option<ClientCertificate>),
     /// Through an `aspen connect` that has this key and listens at this address.
@@ -71,6 +73,8 @@ pub(crate) enum Channel {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
+    /// Whether `http_addr` has TLS, which this connection may lack.
+    pub(crate) node_has_tls: bool,
     pub(crate) caller: SocketOwner,
     /// Set until a request was let in, where it comes from another machine.
     stranger: Mutex<Option<Place>>,
@@ -149,6 +153,7 @@ impl Connection {
     pub(crate) fn new(caller: SocketOwner, stranger: Option<Place>, is_for_probe: bool) -> Self {
         Self {
             channel: Channel::Plain,
+            node_has_tls: false,
             caller,
             stranger: Mutex::new(stranger),
             authenticated: CancellationToken::new(),

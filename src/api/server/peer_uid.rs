@@ -16,7 +16,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OnceCell;
 
 /// How often the system's table of sockets is read to learn who sent a request. Two reads must agree. A read
@@ -64,6 +64,11 @@ impl SocketOwner {
             other: canonical(stream.peer_addr()?),
         };
         Ok(Self { user: Arc::default(), ends: Some(ends) })
+    }
+
+    /// The kernel has recorded the user who connected to a Unix socket.
+    pub(crate) fn of_unix(stream: &UnixStream) -> io::Result<Self> {
+        Ok(Self { user: Arc::new(stream.peer_cred()?.uid().into()), ends: None })
     }
 
     /// The address of this machine that the client has connected to.

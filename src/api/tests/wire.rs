@@ -14,8 +14,11 @@ async fn start(kv: FakeStore) -> (SocketAddr, CancellationToken, JoinHandle<()>)
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let shutdown = CancellationToken::new();
-    let served =
-        tokio::spawn(serve(ClientPort::new(listener, None).0, Api::new(state(kv)), shutdown.clone()));
+    let served = tokio::spawn(serve(
+        ClientPort::new(vec![crate::ClientListener::Tcp(listener)], None).0,
+        Api::new(state(kv)),
+        shutdown.clone(),
+    ));
     (address, shutdown, served)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aspen_client::printable;
 use aspen_client::tls::Connector;
+use aspen_client::{Address, AnyConnector};
 use aspen_model::{Event, KeyRange, KeyValue};
 use aspen_transport::secret_file::{self, Secret};
 use bytes::{Bytes, BytesMut};
@@ -15,9 +16,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use hyper::{Request, StatusCode};
-use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
@@ -37,7 +36,8 @@ const LOOKUPS_MAX_COUNT: usize = 16;
 
 /// The old store.
 pub(super) struct Old {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client<AnyConnector, Full<Bytes>>,
+    address: Address,
     pub(super) url: String,
     /// A user's name and password.
     login: Option<(String, Secret)>,
@@ -145,10 +145,11 @@ struct Refusal {
 }
 
 impl Old {
-    pub(super) fn new(args: &ImportArgs, Connector(connector): Connector) -> Result<Self, CliError> {
+    pub(super) fn new(args: &ImportArgs, connector: Connector) -> Result<Self, CliError> {
         let password = args.source_password_file.as_deref().map(|path| secret_file::read(path, None));
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client: Client::builder(TokioExecutor::new()).build(AnyConnector(connector)),
+            address: args.old.clone(),
             url: args.old.to_string(),
             login: args.source_user.clone().zip(password.transpose()?),
             token: RefCell::default(),
@@ -260,7 +261,7 @@ impl Old {
         body: &Value,
         token: Option<String>,
     ) -> Result<Result<Incoming, Refusal>, CliError> {
-        let mut request = Request::post(format!("{}/v3/{path}", self.url));
+        let mut request = Request::post(self.address.uri(&format!("/v3/{path}")));
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, token);
         }

@@ -2,4 +2,5 @@
 //! `variables` reports the environment. The flags that a node accepts are in `etcd_flags`.
 
 pub mod advice;
+pub(super) mod listen_urls;
 pub(super) mod variables;

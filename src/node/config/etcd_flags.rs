@@ -1,8 +1,11 @@
 //! etcd's flags that have a meaning here, translated to Aspen's settings.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use clap::Args;
+
+use super::Config;
+use super::etcd::listen_urls::ListenUrls;
 
 /// History that stands for etcd's "never compact": the most that `kv.history_revisions` allows.
 const ALL_REVISIONS: &str = "1000000000";
@@ -11,13 +14,13 @@ const ALL_REVISIONS: &str = "1000000000";
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Flags of etcd")]
 pub struct EtcdFlags {
-    /// Sets --http-addr from a URL with an IP address or localhost; https requires --cert-file
-    #[arg(long, value_name = "URL", conflicts_with = "http-addr", value_parser = ListenUrl::parse)]
-    pub listen_client_urls: Option<ListenUrl>,
+    /// Sets --http-addr, --extra-http-addrs and --unix-socket from comma-separated URLs; https requires --cert-file
+    #[arg(long, value_name = "URL", conflicts_with = "http-addr", value_parser = ListenUrls::parse)]
+    pub listen_client_urls: Option<ListenUrls>,
 
     /// Sets --metrics-addr from an http URL
-    #[arg(long, value_name = "URL", conflicts_with = "metrics-addr", value_parser = ListenUrl::parse_plain)]
-    pub listen_metrics_urls: Option<ListenUrl>,
+    #[arg(long, value_name = "URL", conflicts_with = "metrics-addr", value_parser = ListenUrls::parse_metrics)]
+    pub listen_metrics_urls: Option<SocketAddr>,
 
     /// The same as --tls-cert
     #[arg(long, value_name = "FILE", conflicts_with = "tls-cert")]
@@ -66,61 +69,21 @@ pub struct EtcdFlags {
     pub log_level: Option<String>,
 }
 
-/// The address in one of etcd's lists of URLs to listen on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListenUrl {
-    addr: SocketAddr,
-    has_tls: bool,
-}
-
-impl ListenUrl {
-    /// A node has one listener, so one URL must cover the others. A wildcard is never chosen for the operator.
-    fn parse(list: &str) -> Result<Self, &'static str> {
-        let urls = list.split(',').map(str::trim).map(Self::parse_one).collect::<Result<Vec<_>, _>>()?;
-        let covering = urls.iter().find(|url| urls.iter().all(|other| url.covers(other)));
-        covering.copied().ok_or(
-            "a node listens on one address: give one URL, with the host 0.0.0.0 for all addresses of the machine",
-        )
-    }
-
-    fn parse_plain(list: &str) -> Result<Self, &'static str> {
-        let url = Self::parse(list)?;
-        if url.has_tls {
-            return Err("the metrics port has no TLS: use http, or read /metrics on the client port");
-        }
-        Ok(url)
-    }
-
-    fn parse_one(url: &str) -> Result<Self, &'static str> {
-        let (has_tls, authority) = match url.trim_end_matches('/').split_once("://") {
-            Some(("http", authority)) => (false, authority),
-            Some(("https", authority)) => (true, authority),
-            _ => return Err("the URL must begin with http:// or https://"),
-        };
-        let addr = match authority.strip_prefix("localhost:") {
-            Some(port) => {
-                port.parse().ok().map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
-            }
-            None => authority.parse().ok(),
-        };
-        Ok(Self { addr: addr.ok_or("the URL must have an IP address or localhost, and a port")?, has_tls })
-    }
-
-    fn covers(&self, other: &Self) -> bool {
-        let kind = |url: &Self| (url.has_tls, url.addr.port(), url.addr.is_ipv4());
-        self == other || (self.addr.ip().is_unspecified() && kind(self) == kind(other))
-    }
-}
-
 impl EtcdFlags {
     /// Each flag that is set, with the key that it sets and the value.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
-        let addr = |url: Option<ListenUrl>| url.map(|url| url.addr.to_string());
+        let urls = self.listen_client_urls.as_ref();
         let election = |factor: u64| self.election_timeout.map(|ms| (u64::from(ms) * factor).to_string());
         let (history_key, history) = self.history().unzip();
         [
-            ("--listen-client-urls", "http_addr", addr(self.listen_client_urls)),
-            ("--listen-metrics-urls", "metrics_addr", addr(self.listen_metrics_urls)),
+            (
+                "--listen-client-urls",
+                "http_addr",
+                urls.and_then(|urls| Some(urls.tcp.first()?.addr.to_string())),
+            ),
+            ("--listen-client-urls", "extra_http_addrs", urls.map(ListenUrls::extra)),
+            ("--listen-client-urls", "unix_socket", urls.and_then(|urls| urls.socket.clone())),
+            ("--listen-metrics-urls", "metrics_addr", self.listen_metrics_urls.map(|addr| addr.to_string())),
             ("--cert-file", "tls_cert", self.cert_file.clone()),
             ("--key-file", "tls_key", self.key_file.clone()),
             ("--trusted-ca-file", "client_ca", self.trusted_ca_file.clone()),
@@ -151,13 +114,18 @@ impl EtcdFlags {
     }
 
     /// Why the flags promise a protection that the settings lack, or the reverse.
-    pub(crate) fn contradiction(&self, has_certificate: bool, has_client_ca: bool) -> Option<&'static str> {
-        match self.listen_client_urls.map(|url| url.has_tls) {
+    pub(crate) fn contradiction(&self, config: &Config) -> Option<&'static str> {
+        let (has_certificate, has_client_ca) = (config.tls_cert.is_some(), config.client_ca.is_some());
+        let urls = self.listen_client_urls.as_ref();
+        match urls.and_then(|urls| urls.tcp.first()).map(|url| url.has_tls) {
+            None if urls.is_some() && !config.authenticates_clients() => Some(
+                "--listen-client-urls has only a Unix socket, but a node also has a TCP port, which all users of this machine could use: protect it with --http-token-file, or add its URL to the list",
+            ),
             Some(true) if !has_certificate => Some(
                 "--listen-client-urls has an https URL, but there is no certificate: set --cert-file and --key-file",
             ),
             Some(false) if has_certificate => Some(
-                "--listen-client-urls has an http URL, but a node with a certificate serves only TLS: use https, or remove the certificate",
+                "--listen-client-urls has no https URL, but a node with a certificate serves only TLS on its main address: use https, or remove the certificate",
             ),
             _ if self.client_cert_auth == Some(true) && !has_client_ca => Some(
                 "--client-cert-auth is set, but there is no CA to check clients against: set --trusted-ca-file",

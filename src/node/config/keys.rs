@@ -50,6 +50,28 @@ pub const KEYS: &[Key] = &[
             console. An address other than loopback requires `http_token_file` or `client_ca`.")
         .flag("--http-addr IP:PORT", "Address for HTTP and gRPC clients. Any but loopback requires \
             --http-token-file or --client-ca [default: {default}]"),
+    Key::new("extra_http_addrs", Kind::List, Default::EmptyList)
+        .allows("addresses like http_addr, such as [::1]:4600 or http://127.0.0.1:2379")
+        .description("Further addresses that serve the same as `http_addr`, under the same rules. On a node \
+            with TLS, a loopback address that begins with `http://` has no TLS and asks for no certificate.")
+        .flag("--extra-http-addrs IP:PORT,...", "Comma-separated addresses for clients in addition to \
+            --http-addr"),
+    Key::new("unix_socket", Kind::Text, Default::Unset { example: r#""/run/aspen/client.sock""# })
+        .allows("the path of a socket, of up to 107 bytes, in a directory that exists")
+        .description("A Unix socket that serves the same as `http_addr`, without TLS. Users who may write \
+            to it need no token or certificate to use keys.")
+        .flag("--unix-socket PATH", "Also serve clients on this Unix socket, where they need no token or \
+            certificate to use keys"),
+    Key::new("unix_socket_mode", Kind::Text, Default::Unset { example: r#""0660""# })
+        .allows("a string with an octal mode from 0600 to 0777, together with unix_socket")
+        .description("The permissions of `unix_socket`. If it is not set, they are 0600, or 0660 with \
+            `unix_socket_group`.")
+        .flag("--unix-socket-mode MODE", "Permissions of --unix-socket [default: 0600, or 0660 with a group]"),
+    Key::new("unix_socket_group", Kind::Text, Default::Unset { example: r#""aspen-clients""# })
+        .allows("a string with a name from /etc/group or a number, together with unix_socket")
+        .description("The group of `unix_socket`. The node's user must be a member of it.")
+        .flag("--unix-socket-group GROUP", "Name or number of the group of --unix-socket [default: the \
+            node's group]"),
     Key::new("advertise_client_urls", Kind::List, Default::EmptyList)
         .allows("up to 16 URLs with a scheme, a host and a port, such as https://berlin.example.com:4600")
         .description("The URLs that etcd's member list shows for this node. If the list is empty, the node \
@@ -65,7 +87,7 @@ pub const KEYS: &[Key] = &[
             or * for all. It always accepts localhost, IP addresses, its advertised names and its \
             certificate's names"),
     Key::new("metrics_addr", Kind::Text, Default::Unset { example: r#""127.0.0.1:2381""# })
-        .allows("an IP address and a TCP port, such as 127.0.0.1:2381 or 0.0.0.0:2381")
+        .allows("an IP address and a TCP port, such as 127.0.0.1:2381 or [::]:2381")
         .description("The address of a second port that serves only health probes and metrics, over plain \
             HTTP and without a token.")
         .flag("--metrics-addr IP:PORT", "Also serve health probes and metrics at this address, over plain \
@@ -96,9 +118,11 @@ pub const KEYS: &[Key] = &[
         .flag("--client-ca FILE", "PEM file with CA certificates; every client must present a certificate \
             signed by one of them"),
     Key::new("iroh_addr", Kind::Text, Default::Text("0.0.0.0:4601"))
-        .allows("an IP address and a UDP port, such as 0.0.0.0:4601 or [::]:4601")
-        .description("The address of the peer port, which other nodes and `aspen connect` use.")
-        .flag("--iroh-addr IP:PORT", "UDP address for other nodes [default: {default}]"),
+        .allows("an IP address and a UDP port, such as 0.0.0.0:4601 or [2001:db8::1]:4601")
+        .description("The address of the peer port, which other nodes and `aspen connect` use. Both \
+            `0.0.0.0` and `[::]` stand for all IPv4 and IPv6 addresses of the machine.")
+        .flag("--iroh-addr IP:PORT", "UDP address for other nodes; a wildcard covers IPv4 and IPv6 \
+            [default: {default}]"),
     Key::new("iroh_relay", Kind::Text, Default::Text("disabled"))
         .allows("disabled, n0, or the URL of a relay such as https://relay.example.com")
         .description("The relay through which nodes reach this one if they find no direct path. `n0` \
@@ -112,8 +136,20 @@ pub const KEYS: &[Key] = &[
             relay. `relay` uses only relays and opens no UDP port.")
         .flag("--iroh-paths all|relay", "Network paths to other nodes; relay uses only relays and opens no \
             UDP port [default: {default}]"),
+    Key::new("iroh_allow", Kind::List, Default::EmptyList)
+        .allows("networks and interfaces, such as 10.0.0.0/8, eth0 or wg*")
+        .description("If the list is not empty, direct paths use only this machine's addresses in these \
+            networks or on these interfaces.")
+        .flag("--iroh-allow NETWORK,...", "Use only this machine's addresses in these networks or on these \
+            interfaces for direct paths to other nodes"),
+    Key::new("iroh_deny", Kind::List, Default::EmptyList)
+        .allows("networks and interfaces, such as 10.0.0.0/8, eth0 or wg*")
+        .description("No direct path begins or ends in these networks, or at an address of these interfaces, \
+            even if `iroh_allow` includes them.")
+        .flag("--iroh-deny NETWORK,...", "Never use these networks or interfaces for direct paths to other \
+            nodes"),
     Key::new("serve_relay", Kind::Text, Default::Unset { example: r#""192.0.2.1:4602""# })
-        .allows("an IP address and a TCP port, such as 192.0.2.1:4602; 0.0.0.0:4602 together with \
+        .allows("an IP address and a TCP port, such as 192.0.2.1:4602; [::]:4602 together with \
             iroh_relay")
         .description("The address at which this node serves a relay, over plain HTTP, to members, \
             configured peers and clients. They set `iroh_relay` to its URL. This node uses the relay too, \

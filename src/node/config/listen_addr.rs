@@ -1,20 +1,33 @@
 //! Addresses to listen on. As in etcd, `localhost` is the only host name: another one could resolve to a different
 //! interface at each start.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 pub(super) fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
-    let text = String::deserialize(deserializer)?;
+    parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+/// Whether a listener on `addr` also takes the connections to `other`.
+pub(super) fn covers(addr: SocketAddr, other: SocketAddr) -> bool {
+    let is_wider = addr.ip().is_unspecified() && (addr.is_ipv6() || other.is_ipv4());
+    addr == other || (is_wider && addr.port() == other.port())
+}
+
+/// Whether only this machine reaches it. An IPv4 loopback address may be written in its IPv6 form.
+pub(super) fn is_loopback(addr: SocketAddr) -> bool {
+    addr.ip().to_canonical().is_loopback()
+}
+
+pub(super) fn parse(text: &str) -> Result<SocketAddr, AddrParseError> {
     match text.split_once(':') {
         Some((host, port)) if host.eq_ignore_ascii_case("localhost") => {
             format!("{}:{port}", Ipv4Addr::LOCALHOST).parse()
         }
         _ => text.parse(),
     }
-    .map_err(D::Error::custom)
 }
 
 pub(super) fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {

@@ -14,7 +14,7 @@ use super::secret_file::{self, Secret};
 use super::{
     Config, ControlBackend, HTTP_TOKEN_CREDENTIAL, Loaded, Paths, PeerSetting, Relay, hiqlite, print, schema,
 };
-use super::{Storage, initial_cluster, users};
+use super::{Storage, client_sockets, initial_cluster, users};
 use crate::logging;
 
 /// Most URLs that a node advertises. Every report of the node carries them.
@@ -37,6 +37,7 @@ pub(super) fn check(
     }
     check_relay(loaded)?;
     check_http(loaded)?;
+    client_sockets::check(loaded)?;
     check_discovery(loaded)?;
     check_secret_key(loaded)
 }

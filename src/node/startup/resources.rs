@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aspen_access::listener;
+use aspen_access::unix_socket::SocketFile;
 use aspen_access::{AccessList, Configured};
-use aspen_api::{Tls, TlsPaths};
+use aspen_api::{ClientListener, Tls, TlsPaths};
 use aspen_client::token::HttpToken;
 use aspen_model::Founders;
 use aspen_store::disk::METADATA_FILE;
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::peers::{book, check_id, founders, listed_id};
 use super::settling::Settling;
 use crate::bootstrap::join::ComeIn;
-use crate::config::Config;
+use crate::config::{Config, ExtraAddr};
 use crate::data_dir::{DataDir, HIQLITE_DIR};
 use crate::declaration::MemberSettings;
 use crate::endpoint::{endpoint_settings, listen_for_relay, reach};
@@ -50,9 +51,9 @@ pub(crate) struct Resources {
     pub(crate) http_addr: SocketAddr,
 }
 
-/// The TCP ports, which are open and not served yet.
+/// The sockets, which are open and not served yet.
 pub(crate) struct Listeners {
-    pub(crate) client: TcpListener,
+    pub(crate) client: Vec<ClientListener>,
     /// The port for probes and metrics, if there is one.
     pub(crate) metrics: Option<TcpListener>,
     /// Where the relay that this node serves listens, if it serves one.
@@ -120,12 +121,9 @@ impl Resources {
         let (book, ignored) = book(&config, &metadata)?;
         ignored.iter().for_each(|entry| tracing::warn!("{entry}"));
 
-        let listener = listener::listen(config.http_addr);
-        let listener = listener.map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
-        let http_addr =
-            listener.local_addr().map_err(|source| NodeError::Http { addr: config.http_addr, source })?;
+        let (client, http_addr) = listen_for_clients(&config).await?;
         let metrics = listen_for_metrics(&config)?;
-        let relay = listen_for_relay(&config).await?;
+        let relay = listen_for_relay(&config)?;
         let founders = founders(&config, &metadata)?;
         let settings = endpoint_settings(&config, &identity, reach, http_addr, access.clone());
         let endpoint = Box::pin(NodeEndpoint::bind(settings, metadata.clone(), book)).await?;
@@ -144,7 +142,7 @@ impl Resources {
             come_in,
             http_addr,
         };
-        Ok((resources, Listeners { client: listener, metrics, relay }))
+        Ok((resources, Listeners { client, metrics, relay }))
     }
 }
 
@@ -196,6 +194,29 @@ fn metadata(
     }
     metadata.count_start()?;
     Ok(metadata)
+}
+
+/// Opens all sockets for clients. Also returns `http_addr` with the port that it got.
+pub(crate) async fn listen_for_clients(
+    config: &Config,
+) -> Result<(Vec<ClientListener>, SocketAddr), NodeError> {
+    let failed = |source| NodeError::Http { addr: config.http_addr, source };
+    let main = listener::listen(config.http_addr).map_err(failed)?;
+    let http_addr = main.local_addr().map_err(failed)?;
+    let mut listeners = vec![ClientListener::Tcp(main)];
+    for &ExtraAddr { addr, is_plain } in &config.extra_http_addrs {
+        let extra = listener::listen(addr).map_err(|source| NodeError::ExtraHttp { addr, source })?;
+        listeners.push(if is_plain { ClientListener::PlainTcp(extra) } else { ClientListener::Tcp(extra) });
+        tracing::info!("also listening for clients on {addr}");
+    }
+    if let Some(path) = &config.unix_socket {
+        let mode = config.socket_mode();
+        let socket = SocketFile::listen(path, mode, config.unix_socket_group.as_deref()).await;
+        let socket = socket.map_err(|source| NodeError::UnixSocket { path: path.clone(), source })?;
+        listeners.push(ClientListener::Unix(socket));
+        tracing::info!("also listening for clients on unix://{}, with mode {mode:04o}", path.display());
+    }
+    Ok((listeners, http_addr))
 }
 
 pub(crate) fn listen_for_metrics(config: &Config) -> Result<Option<TcpListener>, NodeError> {

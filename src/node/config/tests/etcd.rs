@@ -47,10 +47,10 @@ fn etcds_flags_never_weaken_what_they_ask_for() {
     given("--listen-client-urls http://0.0.0.0:2379").refused(&["flag --listen-client-urls", "anyone"]);
     assert_eq!(given("--client-cert-auth=false").config().client_ca, None);
     for (flag, part) in [
-        ("--listen-client-urls=http://127.0.0.1:2379,http://10.0.0.1:2379", "one address"),
-        ("--listen-client-urls=http://0.0.0.0:2379,https://127.0.0.1:2379", "one address"),
+        ("--listen-metrics-urls=http://127.0.0.1:2379,http://10.0.0.1:2379", "one address"),
+        ("--listen-client-urls=unix://a,unix://b", "one Unix socket"),
         ("--listen-client-urls=http://berlin:2379", "an IP address or localhost"),
-        ("--listen-client-urls=unix:///run/etcd.sock", "http://"),
+        ("--listen-client-urls=unixs:///run/etcd.sock", "http://"),
         ("--listen-metrics-urls=https://127.0.0.1:2381", "no TLS"),
     ] {
         let error = Flags::try_parse_from(["aspen-node", flag]).unwrap_err().to_string();
@@ -89,4 +89,34 @@ fn a_new_node_that_is_given_several_members_does_not_start_alone() {
     fs::write(dir.path().join("metadata.redb"), "").unwrap();
     with(THREE).config();
     with(THREE).and_flags(&["--storage", "memory"]).refused(&["ETCD_INITIAL_CLUSTER"]);
+}
+
+#[test]
+fn a_list_of_urls_advertises_the_address_that_other_machines_reach() {
+    let config = |flags: &str| given(&format!("{flags} --tls-cert c --tls-key k --client-ca ca")).config();
+    for (urls, ours) in [
+        ("https://[::1]:1,https://10.0.0.1:1", "--http-addr 10.0.0.1:1 --extra-http-addrs [::1]:1"),
+        ("http://localhost:1,https://[::1]:1", "--http-addr [::1]:1 --extra-http-addrs http://127.0.0.1:1"),
+        ("https://0.0.0.0:1,https://[::]:1,https://[::1]:1", "--http-addr [::]:1"),
+        ("unix:///run/a", "--unix-socket /run/a"),
+    ] {
+        assert_eq!(config(&format!("--listen-client-urls {urls}")), config(ours), "{urls}");
+    }
+}
+
+#[test]
+fn no_further_socket_opens_the_node_by_mistake() {
+    for (flags, reason) in [
+        ("--listen-client-urls http://127.0.0.1:1,http://10.0.0.1:1", "anyone"),
+        ("--listen-client-urls unix:///run/a", "also has a TCP port"),
+        ("--extra-http-addrs [::1]:1,[::]:2", "anyone"),
+        ("--extra-http-addrs 10.0.0.1:1 --tls-cert c --tls-key k", "anyone"),
+        ("--extra-http-addrs http://10.0.0.1:1 --tls-cert c --tls-key k --client-ca ca", "only TLS"),
+        ("--extra-http-addrs localhost:4600", "overlaps"),
+        ("--extra-http-addrs https://[::1]:1", "extra_http_addrs"),
+        ("--unix-socket a --unix-socket-mode 0990", "not a mode"),
+        ("--unix-socket-group a", "unix_socket is not set"),
+    ] {
+        given(flags).refused(&[reason]);
+    }
 }

@@ -1,0 +1,45 @@
+//! The sockets on which clients connect.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use aspen_access::unix_socket::SocketFile;
+use futures::stream::{self, BoxStream, StreamExt};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+
+/// One socket.
+pub enum ClientListener {
+    /// It has TLS if the node has a certificate.
+    Tcp(TcpListener),
+    /// It never has TLS.
+    PlainTcp(TcpListener),
+    /// It never has TLS, and its file's permissions admit its clients.
+    Unix(SocketFile),
+}
+
+/// A new connection, by the kind of its listener.
+pub(super) enum Accepted {
+    Tcp(TcpStream),
+    PlainTcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl ClientListener {
+    /// The endless stream of its connections, each with the address whose limits it counts against.
+    pub(super) fn incoming(self) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
+        let this_machine = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        stream::poll_fn(move |context| {
+            let accepted = match &self {
+                Self::Tcp(tcp) => tcp.poll_accept(context).map_ok(|(new, addr)| (Accepted::Tcp(new), addr)),
+                Self::PlainTcp(tcp) => {
+                    tcp.poll_accept(context).map_ok(|(new, addr)| (Accepted::PlainTcp(new), addr))
+                }
+                Self::Unix(file) => {
+                    file.listener.poll_accept(context).map_ok(|(new, _)| (Accepted::Unix(new), this_machine))
+                }
+            };
+            accepted.map(Some)
+        })
+        .boxed()
+    }
+}
