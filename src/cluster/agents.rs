@@ -4,7 +4,7 @@
 //! A call ends within the time for its kind of request. Calls to different nodes never wait for each other.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
@@ -16,12 +16,17 @@ use aspen_raft::doctor::{self, ClockOffset};
 use aspen_raft::service::membership::reconciler::Poll;
 use aspen_raft::service::replica::Replica;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 
+use super::clocks::Clocks;
 use super::control_plane::ActorCluster;
 use super::handler::timeout_of;
 use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
+
+/// Pause between two updates of the cluster's time. A node that has just started uses its own clock for so long.
+const CLOCK_INTERVAL_MS: u64 = 250;
 
 /// Longest log filter that can be set.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
@@ -33,12 +38,13 @@ pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
     replica: Arc<Replica>,
+    clocks: Clocks,
 }
 
 impl Agents {
     /// Calls the agents through the control actors of their nodes.
     pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, replica: Arc<Replica>) -> Self {
-        Self { actors, cluster, replica }
+        Self { actors, cluster, replica, clocks: Clocks::default() }
     }
 
     /// The reconciler's way to the members.
@@ -49,6 +55,19 @@ impl Agents {
                 let views = agents.overview().await.into_iter();
                 views.filter_map(|view| Some((view.node_id, declaration_of(&view)?))).collect()
             })
+        })
+    }
+
+    /// Keeps the cluster's time. It asks each voter once, and the periodic diagnosis renews the readings. It never ends.
+    pub fn keep_time(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let status = self.cluster.status();
+                let unread = self.clocks.unread(&status).into_iter();
+                futures::future::join_all(unread.map(|node_id| self.view(node_id))).await;
+                self.replica.reader().clock().confine(self.clocks.range_ms(&status));
+                tokio::time::sleep(Duration::from_millis(CLOCK_INTERVAL_MS)).await;
+            }
         })
     }
 
@@ -63,6 +82,9 @@ impl Agents {
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let is_own = node_id == self.actors.own.node_id();
         let view = view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)));
+        if let Some(report) = &view.report {
+            self.clocks.note(node_id, report.vitals.as_ref().map(|vitals| vitals.clock_ms));
+        }
         let clock = view.report.as_ref().and_then(|report| report.vitals.as_ref()).map(|vitals| {
             if is_own {
                 ClockOffset::default()

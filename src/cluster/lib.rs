@@ -9,6 +9,7 @@
 pub mod agent;
 pub mod agents;
 mod bundle;
+mod clocks;
 pub mod comparison;
 pub mod connections;
 pub mod control_actor;

@@ -241,6 +241,7 @@ impl Node {
             services,
             cluster,
             api: &api,
+            agents: running.agents.clone(),
             comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
             sessions: peer_port.sessions,
             rollback: peer_port.rollback,

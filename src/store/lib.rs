@@ -12,6 +12,7 @@ pub mod awaited_writes;
 mod background;
 pub mod backup;
 mod batch;
+pub mod cluster_clock;
 pub mod corruption;
 pub mod db;
 pub mod disk;

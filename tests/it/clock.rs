@@ -167,6 +167,37 @@ async fn streams_leases_and_waiting_locks_outlive_their_token_and_end_with_their
     assert_eq!(post(node.http(), &root, "/v3/kv/range", &place).status, 401, "the token is from the future");
 }
 
+#[test]
+fn a_member_with_a_wrong_clock_shares_tokens_and_tickets_which_still_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = Clock::new(dir.path(), "a_member_with_a_wrong_clock_shares_tokens") else { return };
+    clock.set(3 * DAY_S);
+    let mut first = clock.node(1, &[]);
+    first.start_serving();
+    let join = ticket(&first, "/tickets", &json!({}));
+    let mut behind =
+        Node::new(2, dir.path(), &["--join", &join, "--learner"]).without_id().at_http_addr(free_tcp_port());
+    behind.start_serving();
+    add_users(&first);
+    let status = |node: &Node, token: &str| {
+        post(node.http(), token, "/v3/kv/range", &json!({"key": text("a")})).status
+    };
+    wait_until("authentication is on", || status(&behind, "") != 200);
+    let of_first = log_in(&first, "ann");
+    wait_until("it accepts the other's token", || status(&behind, &of_first) == 200);
+    let of_behind = log_in(&behind, "ann");
+    assert_eq!(status(&first, &of_behind), 200);
+    Tunnel::open(&dir.path().join("laptop"), &[&ticket(&behind, "/clients", &json!({"name": "laptop"}))]);
+
+    clock.jump(3 * DAY_S + JUMPS_S[0], &first);
+    behind.get("/doctor").ok();
+    for node in [&first, &behind] {
+        wait_until("both tokens have expired", || {
+            status(node, &of_first) == 401 && status(node, &of_behind) == 401
+        });
+    }
+}
+
 fn ticket(node: &Node, path: &str, form: &Value) -> String {
     node.post(path, form).ok()["ticket"].as_str().unwrap().to_owned()
 }

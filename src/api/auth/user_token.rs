@@ -4,7 +4,6 @@
 //! user or the password. Its parts are the time of the login, the user's name and the code that authenticates both, each
 //! in hexadecimal digits and with a dot between them.
 
-use aspen_model::clock::now_ms;
 use aspen_model::messages::authpb::User;
 use aspen_store::mvcc::auth::AuthView;
 use aspen_store::mvcc::error::StateError;
@@ -13,9 +12,8 @@ use data_encoding::HEXLOWER;
 /// Life of a token. A client logs in again when its token has ended.
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// A new token for a user.
-pub(crate) fn issue(key: &[u8], user: &User) -> String {
-    let issued_at_ms = now_ms();
+/// A new token for a user. Times are the cluster's, because any member may check the token.
+pub(crate) fn issue(key: &[u8], user: &User, issued_at_ms: u64) -> String {
     let mac = mac_of(key, issued_at_ms, user);
     let parts = [&issued_at_ms.to_be_bytes()[..], &user.name, mac.as_bytes()];
     parts.map(|part| HEXLOWER.encode(part)).join(".")

@@ -91,7 +91,10 @@ pub(super) async fn authenticate(
     let (Some(user), true) = (user, is_right.await?) else { return Err(AuthError::BadPassword.into()) };
     let key = view.token_key()?;
     let key = key.ok_or(AuthError::NotEnabled)?;
-    Ok(AuthenticateResponse { header: etcd.header_now()?, token: user_token::issue(&key, &user) })
+    Ok(AuthenticateResponse {
+        header: etcd.header_now()?,
+        token: user_token::issue(&key, &user, reader.clock().now_ms()),
+    })
 }
 
 pub(super) async fn enable(

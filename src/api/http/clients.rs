@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use aspen_model::auth_change::Change;
-use aspen_model::clock::now_ms;
 use aspen_model::json::{ClientsForm, NewClient, NewClientForm};
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthError, Client, ClientRevocation, KvError, Request, limits};
@@ -38,7 +37,7 @@ pub(crate) async fn add(
             }
             let (ticket, hash) = shared.api.peers.draw_client_ticket().ok_or(KvError::NotInitialized)?;
             (client.ticket_hash, client.ticket_expires_at_ms) =
-                (hash.0.to_vec().into(), now_ms() + given * 1_000);
+                (hash.0.to_vec().into(), shared.api.access.now_ms() + given * 1_000);
             NewClient::Ticket(ticket)
         }
         (Some(key), false, None) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_api::ApiState;
+use aspen_cluster::agents::Agents;
 use aspen_cluster::comparison::Comparison;
 use aspen_cluster::connections::Connections;
 use aspen_cluster::placement;
@@ -14,6 +15,7 @@ use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_raft::service::reconfiguration::window;
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
+use aspen_transport::cause::report::{CONNECTION_FAILS, report_causes};
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::connection::standby;
 use aspen_transport::discovery::announce::Announcer;
@@ -42,6 +44,7 @@ pub(crate) struct Member<'a> {
     pub resources: &'a Resources,
     pub started: &'a StartedRaft,
     pub services: &'a Services,
+    pub agents: Arc<Agents>,
     pub cluster: &'a Arc<RaftCluster>,
     pub api: &'a ApiState,
     pub comparison: Comparison,
@@ -133,6 +136,7 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         placement::keep(&raft, &services, &*agents).await;
     });
     tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
+    tasks.keep("cluster-time", &member.agents, Agents::keep_time);
     tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
     tasks.once(
         "rollback-window",
@@ -181,6 +185,9 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
     tasks.keep("show-vouchers", dialer, vouchers::show);
     tasks.keep("announce", dialer, |dialer| async move { Announcer::new(dialer).keep_in_touch().await });
     tasks.keep("host-names", dialer, resolve_host_names);
+    tasks.keep("connection-failures", &(dialer.clone(), services.replica.clone()), |(dialer, replica)| {
+        report_causes(dialer, Box::new(move |findings| replica.findings.set(CONNECTION_FAILS, findings)))
+    });
     tasks.keep("direct-paths", dialer, move_off_relay);
     tasks.keep("observed-addresses", dialer, report_observed_addresses);
     tasks.keep("addresses-of-members", &services.reconfiguration, |leader| async move {

@@ -9,7 +9,7 @@ use super::{advice, declarations};
 use crate::consensus::observe::describe_joint;
 use crate::service::membership::applicant::WAITS_TO_JOIN;
 
-/// Clock offset that is worth a note. Consensus and leases do not compare clocks, but tickets and certificates do.
+/// Clock offset that is worth a note. Consensus and leases do not compare clocks, but certificates expire by them.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
 /// Average fsync time that is worth a note. A spinning disk takes a third of it.
@@ -225,7 +225,7 @@ fn clock(own: &str, node: &Node<'_>) -> Option<Finding> {
         let message =
             format!("the clock of node {} is {offset_ms} ms {side} that of node {own}", node.named());
         let action =
-            "synchronize the clocks with NTP. The data is safe, but tickets and certificates expire by them";
+            "synchronize the clocks with NTP. The data is safe, but each node checks certificates and dates its logs by its own clock";
         Finding::new(Severity::Note, "clock_offset", message, action)
     })
 }

@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::json::FinalizedForm;
 use aspen_model::{
     ClusterError, ClusterId, ClusterStatus, ClusterVersion, KvError, MembershipChange, MembershipChanged,
@@ -205,7 +204,7 @@ impl ClusterController for RaftCluster {
     async fn tickets(&self) -> Result<Vec<OutstandingTicket>, ClusterError> {
         // One that was just revoked, on whichever member, is not shown.
         self.state.await_linearizable(deadline()).await?;
-        let tickets = self.replica.reader.outstanding_tickets(now_ms());
+        let tickets = self.replica.reader.outstanding_tickets(self.replica.reader.clock().now_ms());
         tickets.map_err(|error| KvError::Storage { reason: error.to_string() }.into())
     }
 

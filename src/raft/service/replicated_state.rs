@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::{ClusterError, KvError, Reply, Request, limits};
 use aspen_store::awaited_writes::AwaitedWrite;
 use aspen_store::mvcc::encoding::encode_request;
@@ -58,7 +57,7 @@ impl ReplicatedState {
         until: Instant,
     ) -> Result<(u64, Reply), KvError> {
         let repeatable = request.session.is_some() || request.is_idempotent();
-        request.accepted_at_ms = now_ms();
+        request.accepted_at_ms = self.replica.reader.clock().now_ms();
         self.replica.choose_rules(request)?;
         self.ensure_supported(request, until).await?;
         let awaited = self.router.distant_writes.register(request);

@@ -21,6 +21,7 @@ use crate::apply::lease_clock::LeaseClock;
 use crate::awaited_writes::AwaitedWrites;
 use crate::backup::BackupPieces;
 use crate::batch::PublishedMarks;
+use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::format::blocks::BlockError;
@@ -48,6 +49,11 @@ pub struct StateReader {
 }
 
 impl StateReader {
+    /// The clock that the times in the state are compared with.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.state.clock
+    }
+
     /// Reads one page from the newest applied state, with the state's revision. It blocks for as long as the disk takes;
     /// tasks use [`Self::find`].
     ///

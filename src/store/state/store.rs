@@ -47,6 +47,7 @@ use super::StateMachine;
 use crate::apply::lease_clock::LeaseClock;
 use crate::background::periodic::{PeriodicWork, Trigger};
 use crate::batch::{self, BatchEntry, Marks, PublishedMarks};
+use crate::cluster_clock::ClusterClock;
 use crate::corruption::{Corruption, CorruptionAlarm, Place, panic_message};
 use crate::disk::{self, Disk, RealDisk};
 use crate::durability::fsync_monitor::SyncedFile;
@@ -142,6 +143,7 @@ pub(crate) struct Store {
     snapshots: Arc<SnapshotDir>,
     marks: PublishedMarks,
     leases: Arc<LeaseClock>,
+    pub(super) clock: ClusterClock,
     /// Admissions, users and roles, copied into memory: handshakes and authorization must not wait for the disk.
     admissions: RwLock<Tables>,
     /// What the file took up at the last look.
@@ -265,6 +267,7 @@ impl Store {
             alarm,
             snapshots: Arc::new(snapshots),
             marks: published,
+            clock: ClusterClock::default(),
             leases,
             admissions: RwLock::new(admissions),
             file_bytes: AtomicU64::default(),

@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
-use aspen_model::clock::now_ms;
 use aspen_raft::application::returns_to_vote;
 use aspen_store::state::StateReader;
 use futures::future::BoxFuture;
@@ -160,7 +159,7 @@ impl RelayAccess {
                     .machine(&key)
                     .ok()
                     .flatten()
-                    .is_some_and(|it| returns_to_vote(&it, now_ms()).is_some())
+                    .is_some_and(|it| returns_to_vote(&it, reader.clock().now_ms()).is_some())
         };
         // Members are in the book, and those who were one must not come in by what is left of them here.
         let is_on_its_way = || {
@@ -168,7 +167,7 @@ impl RelayAccess {
             nodes.is_ok_and(|nodes| nodes.iter().any(|(_, node)| node.public_key == key && !node.is_member))
         };
         let holds_ticket = |shown: &String| {
-            let tickets = reader.open_secrets(now_ms());
+            let tickets = reader.open_secrets(reader.clock().now_ms());
             tickets.is_ok_and(|tickets| RelayPass::is_good(shown, &key, &tickets))
                 || RelayPass::is_good(shown, &key, &endpoint.access.unexpired_tickets())
         };

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use aspen_access::tunneled::Tunneled;
 use aspen_model::auth_change::Change;
-use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
 use aspen_model::{AuthChange, AuthError, Client, ClientRedemption, KvError, PublicKey, Request};
 use aspen_raft::backend::KeyValueStore;
@@ -141,7 +140,7 @@ impl TunnelServer {
         service.leader_reads.refresh().await?;
         let invited = secret.and_then(|secret| access.client_with_ticket(&secret.hash()));
         if let Some(invited) = invited.filter(|invited| *invited.public_key != key.0) {
-            invited.ensure_open_ticket(now_ms())?;
+            invited.ensure_open_ticket(access.now_ms())?;
             let redemption = ClientRedemption {
                 ticket_hash: invited.ticket_hash.clone(),
                 public_key: key.0.to_vec().into(),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::{Admitted, ClusterVersion, Declaration, KvError, NodeId, NodeInfo, PublicKey};
 use aspen_store::mvcc::machine::Machine;
 use tokio::time::Instant;
@@ -112,7 +111,7 @@ impl View {
             members,
             departures: replica.reader.departures().map_err(unreadable)?,
             admitted_by_list: BTreeSet::new(),
-            now_ms: now_ms(),
+            now_ms: replica.reader.clock().now_ms(),
         })
     }
 

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use aspen_model::clock::now_ms;
 use aspen_model::reply::Outcome;
 use aspen_model::{
     Admission, ClusterError, JoinCall, JoinRefusal, KvError, MemberRecord, NodeId, NodeInfo, PublicKey,
@@ -44,7 +43,7 @@ impl Admissions {
         ttl_ms: u64,
         uses: u32,
     ) -> Attempt<ForwardReply> {
-        let expires_at_ms = now_ms().saturating_add(ttl_ms);
+        let expires_at_ms = self.replica.reader.clock().now_ms().saturating_add(ttl_ms);
         self.admit(Admission::issue(&hash, expires_at_ms, uses))
             .await
             .map(|_| ForwardReply::TicketIssued { expires_at_ms })
@@ -111,7 +110,8 @@ impl Admissions {
 
     /// Has the cluster decide who may join. The answer is the id of the node that joins, if one does.
     pub(crate) async fn admit(&self, admission: Admission) -> Attempt<NodeId> {
-        let request = Request { accepted_at_ms: now_ms(), ..Request::new(admission) };
+        let request =
+            Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
         // A leader that has applied an entry of its own term knows the cluster's version.
         let is_current = self.has_applied_an_own_entry();
         let supported = self.replica.ensure_supported(&request);

@@ -1,0 +1,30 @@
+//! The time of day on which the members agree, by which tokens and tickets expire.
+//!
+//! It is this machine's time, moved into a range that the other members' clocks give. The range advances with the monotonic
+//! clock, so setting this machine's clock does not move it. Applying a request must never read it.
+
+use std::ops::RangeInclusive;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+/// The cluster's time, as one member knows it.
+#[derive(Debug, Default)]
+pub struct ClusterClock {
+    range_ms: Mutex<Option<(Instant, RangeInclusive<u64>)>>,
+}
+
+impl ClusterClock {
+    /// Milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        let own_ms = aspen_model::clock::now_ms();
+        let range_ms = self.range_ms.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some((at, range_ms)) = range_ms else { return own_ms };
+        let passed_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        own_ms.max(range_ms.start().saturating_add(passed_ms)).min(range_ms.end().saturating_add(passed_ms))
+    }
+
+    /// Sets the range in which the time is now.
+    pub fn confine(&self, range_ms: RangeInclusive<u64>) {
+        *self.range_ms.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), range_ms));
+    }
+}
