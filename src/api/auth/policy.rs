@@ -64,6 +64,7 @@ impl Policy {
         match route {
             // Probes and metrics must answer at once.
             "/health" | "/metrics" | "/iroh-metrics" | "/activity" if is_get => Self::ADMISSION,
+            "/health" if *method == Method::OPTIONS => Self::ADMISSION,
             "/leases" | "/leases/{id}" if is_get => Self(Users, Read),
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),

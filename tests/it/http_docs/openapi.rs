@@ -29,13 +29,17 @@ fn add_routed_paths(dir: &Path, paths: &mut BTreeSet<String>) {
     }
 }
 
-/// The methods that the node allows for a path. No route allows OPTIONS, so no handler runs.
+/// The methods that the node allows for a path. No route allows TRACE, so no handler runs.
 fn allowed_methods(node: &Node, path: &str) -> Vec<String> {
-    let answer = request(node.http(), "OPTIONS", &path.replace(['{', '}'], ""), "", b"");
-    assert_eq!(answer.status, 405, "OPTIONS {path}");
+    let answer = request(node.http(), "TRACE", &path.replace(['{', '}'], ""), "", b"");
+    assert_eq!(answer.status, 405, "TRACE {path}");
     let allowed = answer.head.lines().find_map(|header| header.strip_prefix("allow: ")).unwrap();
-    // axum adds HEAD to every GET.
-    allowed.split(',').map(|method| method.trim().to_lowercase()).filter(|method| method != "head").collect()
+    // axum adds HEAD to every GET, and probes answer OPTIONS like GET.
+    allowed
+        .split(',')
+        .map(|method| method.trim().to_lowercase())
+        .filter(|method| method != "head" && method != "options")
+        .collect()
 }
 
 #[test]
