@@ -3,6 +3,7 @@
   lib,
   cfg,
   listensBeyondLoopback,
+  extraBeyondLoopback,
   isHiqlite,
   isHiqliteNode,
 }:
@@ -72,6 +73,13 @@ in
       services.aspen.settings.http_addr = "${cfg.settings.http_addr}" can be reached from other machines, and
       services.aspen.httpTokenFile is not set: everyone there could read and write. Set httpTokenFile, or
       http_addr to a loopback address.
+    '';
+  }
+  {
+    assertion = extraBeyondLoopback == [ ] || cfg.httpTokenFile != null || cfg.tls.clientCaFile != null;
+    message = ''
+      services.aspen.settings.extra_http_addrs has ${toString extraBeyondLoopback}, where everyone on the network could
+      read and write. Set services.aspen.httpTokenFile, or use loopback addresses.
     '';
   }
   {

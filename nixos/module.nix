@@ -13,6 +13,9 @@ let
   address = import ./address.nix { inherit lib; };
 
   listensBeyondLoopback = !address.isLoopback cfg.settings.http_addr;
+  extraBeyondLoopback = lib.filter (listensAt: !address.isLoopback listensAt) (
+    map (lib.removePrefix "http://") (lib.defaultTo [ ] cfg.settings.extra_http_addrs)
+  );
   metricsBeyondLoopback =
     cfg.settings.metrics_addr != null && !address.isLoopback cfg.settings.metrics_addr;
   isHiqlite = cfg.settings.control_backend == "hiqlite";
@@ -71,6 +74,12 @@ let
       description = "time as systemd.time(7) writes it, such as daily or Mon *-*-* 03:00";
     };
 
+  extraAddress =
+    types.addCheck types.str (value: address.type.check (lib.removePrefix "http://" value))
+    // {
+      inherit (address.type) description;
+    };
+
   clientUrl = types.strMatching "https?://[^/@?#]+:[0-9]+/?" // {
     description = "URL with a scheme, a host and a port";
   };
@@ -91,6 +100,7 @@ in
     ./connect.nix
     ./monitoring.nix
     ./ready.nix
+    ./socket.nix
     ./switch.nix
     ./tls.nix
     ./units.nix
@@ -144,7 +154,7 @@ in
       default = false;
       description = ''
         Whether to open the node's ports in the firewall: the UDP port of `settings.iroh_addr`, the TCP ports of
-        `settings.http_addr` and `settings.metrics_addr` unless they are on loopback, that of `settings.serve_relay`
+        `settings.http_addr`, `extra_http_addrs` and `metrics_addr` unless they are on loopback, that of `settings.serve_relay`
         if the node serves a relay, and those of `settings.hiqlite.raft_addr` and `api_addr` on an embedded Hiqlite node.
       '';
     };
@@ -293,6 +303,10 @@ in
             example = "192.0.2.1:4600";
             description = "IP address and port of the HTTP API.";
           };
+          extra_http_addrs = setting (types.listOf extraAddress) [ "[::1]:4600" ] ''
+            Further addresses of the HTTP API, under the same rules as `http_addr`. On a node with TLS, a loopback address
+            that begins with `http://` has no TLS and asks for no certificate.
+          '';
           advertise_client_urls = setting (types.listOf clientUrl) [ "https://berlin.example.com:4600" ] ''
             URLs that etcd's member list shows for this node. Set them if its certificate is for a name, or if clients
             reach it through NAT. Without them the list shows `http_addr`, with an address of this machine in place of a
@@ -312,8 +326,8 @@ in
               `0.0.0.0:4601`, but `127.0.0.1:4601` if no option or setting gives the node an ID, a key, members, a ticket,
               clients, a relay, mDNS, another `bootstrap` or an open firewall
             '';
-            example = "[::]:4601";
-            description = "IP address and UDP port for the other nodes. The node uses only this IP version.";
+            example = "[2001:db8::1]:4601";
+            description = "IP address and UDP port for the other nodes. Either wildcard covers IPv4 and IPv6.";
           };
           bootstrap = mkOption {
             type = types.enum [
@@ -452,6 +466,7 @@ in
         lib
         cfg
         listensBeyondLoopback
+        extraBeyondLoopback
         isHiqlite
         isHiqliteNode
         ;
@@ -483,6 +498,7 @@ in
       allowedUDPPorts = [ (address.port cfg.settings.iroh_addr) ];
       allowedTCPPorts =
         lib.optional listensBeyondLoopback (address.port cfg.settings.http_addr)
+        ++ map address.port extraBeyondLoopback
         ++ lib.optional metricsBeyondLoopback (address.port cfg.settings.metrics_addr)
         ++ lib.optional (cfg.settings.serve_relay != null) (address.port cfg.settings.serve_relay)
         ++ map address.port hiqliteAddresses;
