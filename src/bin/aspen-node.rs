@@ -20,6 +20,7 @@ use aspen_node::os::{malloc, systemd};
 use aspen_node::{
     Banner, NodeError, ProcessContext, SettingsSource, check_start, identity, logging, metrics, offline,
 };
+use aspen_transport::interfaces::netwatch;
 use aspen_transport::ticket::node::NodeTicket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -171,10 +172,10 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     malloc::bound();
     open_files::raise_limit();
     let figures = metrics::install()?;
-    let runtime = runtime(config.threads)?;
+    let (threads, relay) = (config.threads, config.relay());
     // A package may replace the file while the node runs.
     let (program, stop) = (std::env::current_exe(), Stop::default());
-    let result = runtime.block_on(async {
+    let node = async || {
         let source = SettingsSource {
             load: Arc::new(move || load(&flags)),
             asked: Arc::default(),
@@ -186,9 +187,14 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         aspen_node::run(around, stop.clone(), announce).await?;
         tracing::info!("the node has stopped");
         anyhow::Ok(())
-    });
-    // Everything that matters has stopped; a task that hangs must not keep the process.
-    runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
+    };
+    let result = netwatch::hide_interfaces(&relay, || {
+        let runtime = runtime(threads)?;
+        let result = runtime.block_on(node());
+        // Everything that matters has stopped; a task that hangs must not keep the process.
+        runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
+        result
+    })?;
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
         Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
         Some(NodeError::Restart(reason)) => {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use aspen_access::AccessList;
+use aspen_access::{AccessList, listener};
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::{EndpointSettings, LinkTimeouts};
 use tokio::net::TcpListener;
@@ -28,6 +28,7 @@ pub(crate) fn endpoint_settings(
     EndpointSettings {
         secret_key: identity.secret_key().clone(),
         reach,
+        networks: config.networks(),
         mdns: config.iroh_mdns,
         timeouts: link_timeouts(config),
         access,
@@ -43,7 +44,7 @@ pub(crate) fn link_timeouts(config: &Config) -> LinkTimeouts {
     }
 }
 
-pub(crate) async fn listen_for_relay(config: &Config) -> Result<Option<TcpListener>, NodeError> {
+pub(crate) fn listen_for_relay(config: &Config) -> Result<Option<TcpListener>, NodeError> {
     let Some(addr) = config.serve_relay else { return Ok(None) };
-    TcpListener::bind(addr).await.map(Some).map_err(|source| NodeError::Relay { addr, source })
+    listener::listen(addr).map(Some).map_err(|source| NodeError::Relay { addr, source })
 }

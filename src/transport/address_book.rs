@@ -31,6 +31,7 @@ use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 
 use self::host_names::HostName;
+use crate::endpoint::networks::Networks;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::members::Members;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
@@ -80,6 +81,9 @@ struct State {
     lookup: Option<MemoryLookup>,
     /// The relay that iroh is given in place of any node's own.
     loopback_relay: Option<String>,
+    /// With the endpoint's sockets, they limit the addresses that iroh is given.
+    networks: Networks,
+    bound: Vec<SocketAddr>,
 }
 
 /// Why a peer was not taken.
@@ -427,10 +431,17 @@ impl AddressBook {
     }
 
     /// From now on, addresses go to where iroh looks them up.
-    pub(crate) fn publish_to(&self, lookup: MemoryLookup, loopback_relay: Option<String>) {
+    pub(crate) fn publish_to(
+        &self,
+        lookup: MemoryLookup,
+        loopback_relay: Option<String>,
+        networks: Networks,
+        bound: Vec<SocketAddr>,
+    ) {
         let mut state = self.lock();
         state.lookup = Some(lookup);
         state.loopback_relay = loopback_relay;
+        (state.networks, state.bound) = (networks, bound);
         for node_id in state.ids() {
             state.publish(node_id);
         }
@@ -541,6 +552,7 @@ impl State {
     fn publish(&self, node_id: NodeId) {
         let (Some(lookup), Some(mut info)) = (&self.lookup, self.merged(node_id)) else { return };
         info.relay_url = info.relay_url.map(|own| self.loopback_relay.clone().unwrap_or(own));
+        self.networks.restrict(&mut info, &self.bound);
         if let Some(addr) = endpoint_addr(&info) {
             lookup.set_endpoint_info(addr);
         }

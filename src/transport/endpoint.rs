@@ -2,15 +2,20 @@
 
 pub mod allowlist;
 mod announced;
+mod candidates;
 mod congestion;
 mod mdns;
+pub mod networks;
 pub(crate) mod observed;
+mod own_addresses;
+mod packet_filter;
 pub(crate) mod participation;
 pub mod quic;
 pub mod reach;
 pub mod relay_pass;
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -28,11 +33,16 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
+use self::candidates::Connections;
+use self::networks::Networks;
 use self::observed::ObservedAddresses;
 use self::participation::Participation;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
+use crate::cause::{self, Cause, bind_advice};
+use crate::outbound::Outbound;
+use crate::outbound::failures::Failures;
 use crate::relay_mux::RelayMux;
 use crate::{crypto_provider, wire};
 
@@ -43,6 +53,8 @@ pub struct EndpointSettings {
     pub secret_key: SecretKey,
     /// How to reach others.
     pub reach: Reach,
+    /// The networks that direct paths may use.
+    pub networks: Networks,
     /// Whether to announce this node on the local network, and to look for others there.
     pub mdns: bool,
     /// How long to wait.
@@ -59,18 +71,28 @@ pub struct EndpointSettings {
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// The socket address cannot be used.
-    #[error("the UDP address {addr} cannot be used for iroh: {reason}; is another process using it?")]
+    #[error("the UDP address {addr} cannot be used for iroh: {reason}; {}", bind_advice(addr, *kind, "--iroh-addr"))]
     Socket {
         /// The address.
         addr: SocketAddr,
         /// The error of the system.
         reason: String,
+        /// Its kind.
+        kind: ErrorKind,
     },
     /// The port through which the endpoint uses its relays cannot be opened.
     #[error(
         "cannot open a TCP port on 127.0.0.1, which is needed to use relays: {0}. Check that the loopback interface is up"
     )]
     Relays(std::io::Error),
+}
+
+impl BindError {
+    pub(crate) fn socket(addr: SocketAddr, reason: String) -> Self {
+        // iroh wraps the system's error in several of its own, and a second attempt yields it plainly.
+        let kind = UdpSocket::bind(addr).err().map_or(ErrorKind::Other, |error| error.kind());
+        Self::Socket { addr, reason, kind }
+    }
 }
 
 /// The bound endpoint. It needs no storage, so it opens before the log and the state do.
@@ -83,7 +105,11 @@ pub struct NodeEndpoint {
     pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
+    networks: Networks,
     pub(crate) relays: Option<Arc<RelayMux>>,
+    pub(crate) outbound: Outbound,
+    /// The peers' host names that do not resolve.
+    pub(crate) unresolved: Failures,
     pub(crate) observed: ObservedAddresses,
     announced: watch::Receiver<Vec<SocketAddr>>,
     pub(crate) stranger_log: StrangerLog,
@@ -112,40 +138,47 @@ impl NodeEndpoint {
         Box::pin(async move {
             crypto_provider::choose_provider();
             let reach = settings.reach;
+            let outbound = Outbound::of(&reach.relay).await.map_err(BindError::Relays)?;
             let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
             if let Relay::Url(own) = &reach.relay
                 && RelayMux::is_for(own)
             {
                 let pass = reach.pass.as_ref().map(|pass| pass.as_str().to_owned());
-                let mux =
-                    RelayMux::start(settings.secret_key.clone(), pass).await.map_err(BindError::Relays)?;
+                let mux = RelayMux::start(settings.secret_key.clone(), pass, outbound.clone())
+                    .await
+                    .map_err(BindError::Relays)?;
                 let following = tokio::spawn(follow_relays(mux.clone(), own.clone(), book.clone()));
                 (for_iroh.relay, for_iroh.pass) = (Relay::Url(mux.url().clone()), None);
                 (relays, following_relays) = (Some(mux), Some(AbortOnDropHandle::new(following)));
             }
             let lookup = MemoryLookup::new();
-            book.publish_to(lookup.clone(), relays.as_ref().map(|mux| mux.url().to_string()));
+            let (networks, connections) = (settings.networks, Connections::default());
             let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
-            let refused = |reason: String| BindError::Socket { addr: reach.bind_addr, reason };
+            let refused = |reason: String| BindError::socket(reach.bind_addr, reason);
             let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
             let endpoint = for_iroh
-                .builder(settings.secret_key)
+                .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
                 .map_err(refused)?
                 .alpns(wire::messages::accepted_alpns())
-                .address_lookup(lookup)
+                .address_lookup(lookup.clone())
                 .hooks(HandshakeCheck::new(
                     allowed_keys.clone(),
                     stranger_log.clone(),
                     unknown_count.clone(),
                     metadata.clone(),
                 ))
+                .hooks(connections.clone())
                 .transport_config(quic(&settings.timeouts))
                 .bind()
                 .await
                 .map_err(|error| refused(format!("{error:#}")))?;
+            let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
+            book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());
+            reach::ip_versions::warn_of_missing(reach.bind_addr, &endpoint.bound_sockets());
             let observed = ObservedAddresses::new(endpoint.clone());
             let (announced, announcing) =
-                announced::start(endpoint.clone(), reach.bind_addr, observed.subscribe()).await;
+                own_addresses::start(endpoint.clone(), networks.clone(), connections, observed.subscribe())
+                    .await;
             let mdns = settings.mdns.then(|| mdns::start(endpoint.id(), book.clone(), announced.clone()));
             Ok(Arc::new(Self {
                 boot: metadata.boots().first().copied().unwrap_or_else(rand::random),
@@ -159,11 +192,14 @@ impl NodeEndpoint {
                 access: settings.access,
                 timeouts: settings.timeouts,
                 reach,
+                networks,
                 http_addr: settings.http_addr,
                 stranger_log,
                 unknown_count,
                 relay_metrics: settings.serves_relay.then(Arc::default),
                 relays,
+                outbound,
+                unresolved: Failures::default(),
                 _mdns: mdns,
                 _announcing: announcing,
                 _following_relays: following_relays,
@@ -208,7 +244,14 @@ impl NodeEndpoint {
 
     /// Another node's addresses as iroh must dial them.
     pub(crate) fn dialable(&self, info: &NodeInfo) -> NodeInfo {
-        self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info))
+        let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
+        self.networks.restrict(&mut info, &self.iroh.bound_sockets());
+        info
+    }
+
+    /// Why a dial to a node has failed.
+    pub(crate) async fn causes_of(&self, info: &NodeInfo) -> Vec<Cause> {
+        cause::find(&self.iroh, &self.outbound, info, &self.dialable(info).addresses).await
     }
 
     /// This node, and other members, up to a number.

@@ -17,6 +17,7 @@
 
 pub mod address_book;
 pub mod bootstrap;
+pub mod cause;
 pub mod connection;
 pub mod crypto_provider;
 pub mod discovery;
@@ -25,7 +26,10 @@ pub mod endpoint;
 pub mod fuzz;
 pub mod handlers;
 pub mod identity;
+pub mod interfaces;
 mod legacy;
+mod open_sockets;
+pub mod outbound;
 pub mod raft;
 pub mod relay;
 mod relay_listener;

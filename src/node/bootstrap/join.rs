@@ -20,6 +20,7 @@ use aspen_store::state::StateReader;
 use aspen_store::wal::{DiskLog, LOG_DIR, OpenLogError};
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::join::{self, JoinError, JoinRequest, Welcomed};
+use aspen_transport::endpoint::networks::Networks;
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::endpoint::relay_pass::RelayPass;
 use aspen_transport::ticket::join::{JoinTicket, ParseJoinTicketError};
@@ -89,6 +90,7 @@ pub enum ComeInError {
 pub(crate) struct ComeIn {
     pub(crate) ticket: JoinTicket,
     wants_vote: bool,
+    networks: Networks,
 }
 
 impl ComeIn {
@@ -97,7 +99,7 @@ impl ComeIn {
     }
 
     pub(crate) fn with(ticket: JoinTicket, config: &Config) -> Self {
-        Self { ticket, wants_vote: !config.learner }
+        Self { ticket, wants_vote: !config.learner, networks: config.networks() }
     }
 
     /// The ticket's cluster.
@@ -162,7 +164,12 @@ impl ComeIn {
         let mut said = String::new();
         loop {
             let key = identity.secret_key().clone();
-            match join::redeem(key, reach, &self.ticket, &request).await {
+            let mut ticket = self.ticket.clone();
+            for member in &mut ticket.members {
+                self.networks
+                    .restrict(&mut member.info, &[std::net::SocketAddr::new(reach.bind_addr.ip(), 0)]);
+            }
+            match join::redeem(key, reach, &ticket, &request).await {
                 Ok(welcomed) => return Ok(welcomed),
                 Err(source @ (JoinError::Refused { .. } | JoinError::Legacy(_))) => {
                     return Err(ComeInError::Refused { cluster_id, source });

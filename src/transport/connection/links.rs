@@ -17,7 +17,7 @@ use crate::wire::messages::REFUSED;
 use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT};
 
 /// The code that a connection is closed with which is to be opened again.
-pub(super) const DIAL_AGAIN: u32 = 409;
+pub(crate) const DIAL_AGAIN: u32 = 409;
 
 /// What the connections of a removed node are closed with.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";

@@ -1,123 +1,115 @@
 //! The addresses that this node announces in hellos, tickets and mDNS, and through those in the membership.
 //!
-//! A host of containers has hundreds of addresses, of which perhaps one leads to it. Those under which members see this
-//! node come first. The others are ranked by their interfaces, because a new node has no member to report on it.
+//! A host of containers has hundreds of addresses, of which perhaps one leads to it. Only those of the best [`Kind`] are
+//! announced, and those that members use or the operator names, unless they are floating.
 //!
 //! # Invariants
 //! - At most [`PEER_ADDRESSES_MAX_COUNT`] are announced. Other nodes refuse a ticket with more.
 //! - Addresses that all fit are not ranked, so a change of the path in use causes no hello.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use futures::StreamExt;
-use iroh::{Endpoint, Watcher};
-use netdev::Interface;
-use netdev::ipnet::IpNet;
-use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
-
+use super::networks::{Network, Networks};
 use super::observed::Seen;
+use crate::interfaces::{Address, Kind};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
-/// Returns the announced addresses, and the task that keeps them current.
-pub(super) async fn start(
-    endpoint: Endpoint,
-    bind_addr: SocketAddr,
-    mut seen: watch::Receiver<Seen>,
-) -> (watch::Receiver<Vec<SocketAddr>>, AbortOnDropHandle<()>) {
-    let mut moves = endpoint.watch_addr().stream_updates_only();
-    let (sender, announced) = watch::channel(choose(&endpoint, bind_addr, Seen::default()).await);
-    let task = tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                Some(_) = moves.next() => {}
-                Ok(()) = seen.changed() => {}
-                else => return,
-            }
-            let seen = seen.borrow_and_update().clone();
-            let chosen = choose(&endpoint, bind_addr, seen).await;
-            sender.send_if_modified(|before| std::mem::replace(before, chosen.clone()) != chosen);
-        }
+/// Chooses for sockets at `bound`, on a machine with `addresses`.
+pub(super) fn choose(
+    bound: &[SocketAddr],
+    addresses: &[Address],
+    networks: &Networks,
+    seen: &Seen,
+) -> Vec<SocketAddr> {
+    let rules = networks.resolve(addresses);
+    let mut usable: Vec<_> =
+        addresses.iter().filter_map(|own| Some((on_wildcard(bound, own.net.addr())?, own))).collect();
+    let mut local: Vec<_> = bound.iter().copied().filter(|addr| !addr.ip().is_unspecified()).collect();
+    if usable.is_empty() {
+        let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        local.extend(loopback.into_iter().find_map(|ip| on_wildcard(bound, ip)));
+    }
+    local.retain(|addr| rules.permits(addr.ip()));
+    usable.retain(|(addr, _)| rules.permits(addr.ip()));
+    let best = usable.iter().map(|(_, own)| own.kind).min();
+    usable.retain(|(addr, own)| {
+        let is_named =
+            networks.allow.iter().any(|it| matches!(it, Network::Interface(name) if *name == own.interface));
+        Some(own.kind) == best || own.kind != Kind::Floating && (is_named || seen.local.contains(addr))
     });
-    (announced, AbortOnDropHandle::new(task))
-}
-
-async fn choose(endpoint: &Endpoint, bind_addr: SocketAddr, seen: Seen) -> Vec<SocketAddr> {
-    let mut local: Vec<SocketAddr> = if bind_addr.ip().is_unspecified() {
-        endpoint.addr().ip_addrs().copied().collect()
+    if seen.external.len() + usable.len() > PEER_ADDRESSES_MAX_COUNT {
+        local.extend(rank(&usable, seen));
     } else {
-        endpoint.bound_sockets()
-    };
-    local.retain(|addr| !seen.external.contains(addr));
-    if seen.external.len() + local.len() > PEER_ADDRESSES_MAX_COUNT {
-        let interfaces = tokio::task::spawn_blocking(netdev::get_interfaces).await.unwrap_or_default();
-        let ranks = rank(&interfaces);
-        // An address of no interface sorts first: it is the public one that a relay has seen.
-        local.sort_by_key(|addr| (!seen.local.contains(addr), ranks.get(&addr.ip())));
+        local.extend(usable.iter().map(|(addr, _)| *addr).collect::<BTreeSet<_>>());
     }
-    seen.external.into_iter().chain(local).take(PEER_ADDRESSES_MAX_COUNT).collect()
+    let external = seen.external.iter().copied().filter(|addr| !rules.denies(addr.ip()));
+    let mut taken = BTreeSet::new();
+    external.chain(local).filter(|addr| taken.insert(*addr)).take(PEER_ADDRESSES_MAX_COUNT).collect()
 }
 
-/// How unlikely other machines are to reach an address. Earlier fields weigh more.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    /// Its position on its interface, so that one interface with many addresses does not displace the others.
-    position: usize,
-    lacks_default_route: bool,
-    looks_internal: bool,
-    /// A machine's own interfaces are created before those of its containers.
-    interface_index: u32,
+/// An address of this machine with the port of the wildcard socket of its IP version.
+pub(super) fn on_wildcard(bound: &[SocketAddr], ip: IpAddr) -> Option<SocketAddr> {
+    let socket = bound.iter().find(|addr| addr.ip().is_unspecified() && addr.is_ipv4() == ip.is_ipv4())?;
+    Some(SocketAddr::new(ip, socket.port()))
 }
 
-fn rank(interfaces: &[Interface]) -> BTreeMap<IpAddr, Rank> {
-    let mut ranks = BTreeMap::new();
-    for interface in interfaces {
-        let v4: Vec<IpNet> = interface.ipv4.iter().copied().map(IpNet::from).collect();
-        let v6 = interface.ipv6.iter().filter(|net| !net.addr().is_unicast_link_local());
-        for mut nets in [v4, v6.copied().map(IpNet::from).collect()] {
-            nets.sort_by_key(looks_internal);
-            for (position, net) in nets.iter().enumerate() {
-                ranks.entry(net.addr()).or_insert(Rank {
-                    position,
-                    lacks_default_route: !interface.default,
-                    looks_internal: looks_internal(net),
-                    interface_index: interface.index,
-                });
-            }
-        }
+/// Interfaces take turns, so that one with many addresses does not displace the others.
+fn rank(usable: &[(SocketAddr, &Address)], seen: &Seen) -> Vec<SocketAddr> {
+    let (mut turns, mut ranked) = (BTreeMap::<_, usize>::new(), Vec::new());
+    for (addr, own) in usable {
+        let turn = turns.entry((&own.interface, addr.is_ipv4())).or_default();
+        *turn += 1;
+        ranked.push(((!seen.local.contains(addr), !own.is_default, *turn), *addr));
     }
-    ranks
-}
-
-/// Whether an address is the first of its network, as a container bridge's is, or the only one, as a virtual IP is.
-fn looks_internal(net: &IpNet) -> bool {
-    match net {
-        IpNet::V4(net) => (net.addr() & net.hostmask()).to_bits() <= 1,
-        IpNet::V6(net) => (net.addr() & net.hostmask()).to_bits() <= 1,
-    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, addr)| addr).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn interface(index: u32, nets: impl IntoIterator<Item = String>) -> Interface {
-        let ipv4 = nets.into_iter().map(|net| net.parse().unwrap()).collect();
-        Interface { index, ipv4, ..Interface::dummy() }
+    fn announced(addresses: &[Address], allow: &str, deny: &str, seen: &str) -> Vec<String> {
+        let list = |text: &str| text.split_whitespace().map(|network| network.parse().unwrap()).collect();
+        let networks = Networks { allow: list(allow), deny: list(deny) };
+        let local = seen.split_whitespace().map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect();
+        let chosen =
+            choose(&["0.0.0.0:1".parse().unwrap()], addresses, &networks, &Seen { local, ..Seen::default() });
+        chosen.iter().map(|addr| addr.ip().to_string()).collect()
     }
 
     #[test]
-    fn the_machines_networks_rank_above_hundreds_of_bridges_and_virtual_ips() {
-        let mut interfaces: Vec<_> = (3..250).map(|n| interface(n, [format!("10.{n}.0.1/16")])).collect();
-        let virtual_ips = (1..250).map(|n| format!("10.0.0.{n}/32"));
-        interfaces.extend([
-            interface(2, ["192.168.2.1/24".to_owned()]),
-            interface(300, virtual_ips.chain(["192.168.7.11/24".to_owned()])),
-            Interface { default: true, ..interface(301, ["203.0.113.9/32".to_owned()]) },
-        ]);
-        let ranked: BTreeMap<_, _> = rank(&interfaces).into_iter().map(|(ip, rank)| (rank, ip)).collect();
-        let best: Vec<String> = ranked.values().take(3).map(ToString::to_string).collect();
-        assert_eq!(best, ["203.0.113.9", "192.168.7.11", "192.168.2.1"]);
+    fn the_best_permitted_addresses_are_announced() {
+        let host = [
+            Address::example("eth0", "10.0.0.2/24", Kind::Own),
+            Address::example("eth0", "10.0.0.9/32", Kind::Floating),
+            Address::example("eth0", "fd00::2/64", Kind::Own),
+            Address::example("wg0", "10.1.0.2/24", Kind::Own),
+            Address::example("docker0", "172.17.0.1/16", Kind::Container),
+        ];
+        for (allow, deny, seen, expected) in [
+            ("", "", "", "10.0.0.2 10.1.0.2"),
+            ("", "", "10.0.0.9 172.17.0.1", "10.0.0.2 10.1.0.2 172.17.0.1"),
+            ("wg*", "", "10.0.0.2", "10.1.0.2"),
+            ("10.0.0.0/8", "wg0", "", "10.0.0.2"),
+            ("eth0 docker0", "", "", "10.0.0.2 172.17.0.1"),
+            ("", "10.0.0.0/8", "", "172.17.0.1"),
+            ("wg", "", "", ""),
+        ] {
+            assert_eq!(announced(&host, allow, deny, seen).join(" "), expected, "{allow}; {deny}; {seen}");
+        }
+        assert_eq!(announced(&[], "", "", ""), ["127.0.0.1"]);
+    }
+
+    #[test]
+    fn an_interface_with_hundreds_of_addresses_displaces_no_other() {
+        let mut host: Vec<_> =
+            (1..250).map(|n| Address::example("eth0", &format!("10.{n}.0.2/16"), Kind::Own)).collect();
+        host.push(Address::example("eth1", "192.168.7.11/24", Kind::Own));
+        host.push(Address { is_default: true, ..Address::example("eth2", "203.0.113.9/32", Kind::Own) });
+        let chosen = announced(&host, "", "", "10.200.0.2");
+        assert_eq!(chosen.len(), PEER_ADDRESSES_MAX_COUNT);
+        assert_eq!(chosen[..4], ["10.200.0.2", "203.0.113.9", "10.1.0.2", "192.168.7.11"]);
     }
 }

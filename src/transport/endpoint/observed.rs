@@ -18,6 +18,7 @@ use iroh::{Endpoint, TransportAddr};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::interfaces;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 
 /// Advertised addresses. An ordinary NAT needs one for each uplink. A symmetric NAT shows each member another one, and
@@ -67,7 +68,9 @@ impl ObservedAddresses {
         let mut reports = self.reports.lock().expect("no code panics while it holds this lock");
         let mut seen = self.seen.borrow().clone();
         let is_new = !reports.values().any(|known| *known == addr);
-        if is_new && self.endpoint.addr().ip_addrs().any(|own| *own == addr) {
+        let is_bound = self.endpoint.bound_sockets().iter().any(|own| own.port() == addr.port());
+        let is_local = is_bound && interfaces::has(addr.ip());
+        if is_local || is_new && self.endpoint.addr().ip_addrs().any(|own| *own == addr) {
             reports.remove(&by);
             seen.local.retain(|known| *known != addr);
             seen.local.insert(0, addr);

@@ -59,6 +59,7 @@ impl Member {
         let settings = EndpointSettings {
             secret_key,
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            networks: Default::default(),
             mdns: false,
             timeouts: LinkTimeouts::lan(),
             access: aspen_access::AccessList::default(),

@@ -178,6 +178,7 @@ impl TestNode {
         let settings = EndpointSettings {
             secret_key: identity.secret_key.clone(),
             reach: Reach::direct(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            networks: Default::default(),
             mdns: false,
             timeouts,
             access: AccessList::new(Configured { clients: vec![Arc::new(client)], ..Configured::default() }),

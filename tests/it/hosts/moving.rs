@@ -94,7 +94,6 @@ async fn a_running_node_whose_address_changes_is_followed_within_five_seconds() 
     });
     let old = hosts[follower].address();
     hosts[follower].add_address(0);
-    wait_until("the ticket names both", || cluster.nodes[follower].peer().info.addresses.len() == 2);
     let since = Instant::now();
     hosts[follower].remove_address(old);
     assert_followed("a node with two addresses", &cluster, follower, since).await;

@@ -1,0 +1,132 @@
+//! The addresses of this machine, kept current by one thread for the whole process.
+//!
+//! # Invariants
+//! - The routing table is never listed, and no task waits for a list of interfaces after the first.
+//! - A listing that a change has interrupted never makes an address look lost.
+
+mod kind;
+mod netlink;
+pub mod netwatch;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use tokio::sync::watch;
+
+pub(crate) use self::kind::Kind;
+use self::netlink::{Changes, Listing};
+
+/// Pause between a change and the next listing, because changes come in groups.
+const PAUSE_MIN_MS: u64 = 100;
+
+/// The pause grows to this many times the duration of a listing, which limits the thread's share of a processor.
+const PAUSE_FACTOR: u32 = 20;
+
+/// The longest pause, so that a move is noticed in time. The default route is checked as often.
+const PAUSE_MAX_MS: u64 = 2_000;
+const _: () = assert!(PAUSE_MAX_MS < crate::FOLLOWED_WITHIN_MS);
+
+/// Addresses that are reserved for documentation, so that the default route covers them.
+const ELSEWHERE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
+
+static ADDRESSES: OnceLock<watch::Sender<Arc<[Address]>>> = OnceLock::new();
+
+/// An address of an interface that is up. Loopback addresses and IPv6's link-local ones are left out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) net: IpNet,
+    pub(crate) interface: String,
+    pub(crate) kind: Kind,
+    /// Whether the default route sends from it.
+    pub(crate) is_default: bool,
+}
+
+/// The addresses, those of the oldest interface first.
+pub(crate) fn current() -> Arc<[Address]> {
+    subscribe().borrow().clone()
+}
+
+/// Follows [`current`]. The first call starts the thread.
+pub(crate) fn subscribe() -> watch::Receiver<Arc<[Address]>> {
+    let start = || {
+        let sender = watch::Sender::default();
+        if let Err(error) = start(sender.clone()) {
+            tracing::warn!(
+                "cannot list the addresses of this machine: {error}. Permit AF_NETLINK sockets, or name an address in iroh_addr"
+            );
+        }
+        sender
+    };
+    ADDRESSES.get_or_init(start).subscribe()
+}
+
+/// Whether an address is known to be this machine's. It does not start the thread.
+pub(crate) fn has(ip: IpAddr) -> bool {
+    ADDRESSES.get().is_some_and(|all| all.borrow().iter().any(|own| own.net.addr() == ip))
+}
+
+/// The address from which this machine would send to another, if it has a route there. Nothing is sent.
+pub(crate) fn source_for(ip: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((ip, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Whether the Internet has no route to an address.
+pub(crate) fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => {
+            let is_shared = matches!(ip.octets(), [100, 64..128, ..]);
+            ip.is_private() || is_shared || ip.is_link_local() || ip.is_loopback()
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local() || ip.is_loopback(),
+    }
+}
+
+fn start(sender: watch::Sender<Arc<[Address]>>) -> std::io::Result<()> {
+    let longest = Duration::from_millis(PAUSE_MAX_MS);
+    let changes = Changes::subscribe(longest)?;
+    let mut defaults = ELSEWHERE.map(source_for);
+    let mut is_complete = refresh(&sender, &defaults)?;
+    let mut took = Duration::ZERO;
+    let follow = move || {
+        loop {
+            if changes.wait() || !is_complete || defaults != ELSEWHERE.map(source_for) {
+                std::thread::sleep((took * PAUSE_FACTOR).clamp(Duration::from_millis(PAUSE_MIN_MS), longest));
+                changes.clear();
+                let began = Instant::now();
+                defaults = ELSEWHERE.map(source_for);
+                is_complete = refresh(&sender, &defaults).unwrap_or(false);
+                took = began.elapsed();
+            }
+        }
+    };
+    std::thread::Builder::new().name("interfaces".to_owned()).spawn(follow).map(drop)
+}
+
+/// Returns whether the listing was complete.
+fn refresh(sender: &watch::Sender<Arc<[Address]>>, defaults: &[Option<IpAddr>]) -> std::io::Result<bool> {
+    let Listing { links, is_complete } = netlink::list()?;
+    let mut now = kind::classify(&links, defaults);
+    if !is_complete {
+        let mut missed = sender.borrow().to_vec();
+        missed.retain(|old| {
+            now.iter().all(|new| new.net != old.net) && UdpSocket::bind((old.net.addr(), 0)).is_ok()
+        });
+        now.extend(missed);
+    }
+    let now: Arc<[Address]> = now.into();
+    sender.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+    Ok(is_complete)
+}
+
+#[cfg(test)]
+impl Address {
+    pub(crate) fn example(interface: &str, net: &str, kind: Kind) -> Self {
+        Self { net: net.parse().unwrap(), interface: interface.to_owned(), kind, is_default: false }
+    }
+}

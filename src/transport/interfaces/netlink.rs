@@ -1,0 +1,158 @@
+//! Asks the kernel for interfaces and addresses, and never for routes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_sys::protocols::NETLINK_ROUTE;
+use netlink_sys::{Socket, SocketAddr};
+use socket2::SockRef;
+
+/// The headers of a link's message, which its name follows.
+const LINK_HEADERS_BYTES: usize = 32;
+
+/// A network interface.
+#[derive(Default)]
+pub(super) struct Link {
+    pub(super) name: String,
+    pub(super) is_down: bool,
+    /// Hardware and the loopback interface have none.
+    pub(super) driver: Option<InfoKind>,
+    /// The index of the bridge or bond of which it is a port.
+    pub(super) controller: Option<u32>,
+    /// Whether its other end is in another network namespace.
+    pub(super) leaves_namespace: bool,
+    pub(super) addresses: Vec<(IpNet, AddressHeaderFlags)>,
+}
+
+/// The interfaces by their index.
+pub(super) struct Listing {
+    pub(super) links: BTreeMap<u32, Link>,
+    /// A change during the listing can hide other entries.
+    pub(super) is_complete: bool,
+}
+
+/// Notices that interfaces or addresses have changed.
+pub(super) struct Changes(Socket);
+
+impl Changes {
+    pub(super) fn subscribe(timeout: Duration) -> io::Result<Self> {
+        let groups = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
+        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        // Sandboxes such as gVisor list addresses, but report no changes.
+        socket.bind(&SocketAddr::new(0, groups.cast_unsigned())).ok();
+        SockRef::from(&socket).set_read_timeout(Some(timeout))?;
+        Ok(Self(socket))
+    }
+
+    /// Returns whether there was a change within the timeout. An overflow of the queue counts as one.
+    pub(super) fn wait(&self) -> bool {
+        !self.take(0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    pub(super) fn clear(&self) {
+        while self
+            .take(libc::MSG_DONTWAIT)
+            .err()
+            .is_none_or(|error| error.raw_os_error() == Some(libc::ENOBUFS))
+        {}
+    }
+
+    fn take(&self, flags: libc::c_int) -> io::Result<usize> {
+        self.0.recv(&mut &mut [0_u8; 1][..], flags)
+    }
+}
+
+pub(super) fn list() -> io::Result<Listing> {
+    let mut links = BTreeMap::new();
+    let mut take = |message| match message {
+        Message::NewLink(message) => {
+            links.insert(message.header.index, link(message));
+        }
+        Message::NewAddress(message) => {
+            if let Some(link) = links.get_mut(&message.header.index) {
+                link.addresses.extend(address(&message));
+            }
+        }
+        _ => {}
+    };
+    let has_links = dump(Message::GetLink(LinkMessage::default()), &mut take)?;
+    let has_addresses = dump(Message::GetAddress(AddressMessage::default()), &mut take)?;
+    Ok(Listing { links, is_complete: has_links && has_addresses })
+}
+
+/// Returns whether no change has interrupted the reply.
+fn dump(request: Message, take: &mut impl FnMut(Message)) -> io::Result<bool> {
+    let mut request = NetlinkMessage::from(request);
+    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    let socket = Socket::new(NETLINK_ROUTE)?;
+    socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
+    let mut is_complete = true;
+    loop {
+        let (datagram, _) = socket.recv_from_full()?;
+        let mut rest = datagram.as_slice();
+        while let Some(length) = rest.first_chunk().map(|length| u32::from_ne_bytes(*length) as usize) {
+            let bytes = rest.get(..length).filter(|_| length > 0).ok_or(io::ErrorKind::InvalidData)?;
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            let Some(message) = NetlinkMessage::deserialize(bytes).ok().or_else(|| name_only(bytes)) else {
+                continue;
+            };
+            is_complete &= message.header.flags & NLM_F_DUMP_INTR == 0;
+            match message.payload {
+                NetlinkPayload::InnerMessage(message) => take(message),
+                NetlinkPayload::Done(_) => return Ok(is_complete),
+                NetlinkPayload::Error(error) => return Err(error.to_io()),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Decodes the start of a link's message. A newer kernel may send attributes that the library refuses.
+fn name_only(bytes: &[u8]) -> Option<NetlinkMessage<Message>> {
+    let name_bytes = u16::from_ne_bytes(*bytes.get(LINK_HEADERS_BYTES..)?.first_chunk()?);
+    let length = LINK_HEADERS_BYTES + usize::from(name_bytes).next_multiple_of(4);
+    let start = [&u32::try_from(length).ok()?.to_ne_bytes()[..], bytes.get(4..length)?].concat();
+    NetlinkMessage::deserialize(&start).ok()
+}
+
+fn link(message: LinkMessage) -> Link {
+    let mut link = Link { is_down: !message.header.flags.contains(LinkFlags::Up), ..Link::default() };
+    for attribute in message.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => link.name = name,
+            LinkAttribute::Controller(index) => link.controller = Some(index),
+            LinkAttribute::LinkNetNsId(_) => link.leaves_namespace = true,
+            LinkAttribute::LinkInfo(infos) => {
+                link.driver = infos.into_iter().find_map(|info| match info {
+                    LinkInfo::Kind(kind) => Some(kind),
+                    _ => None,
+                });
+            }
+            _ => {}
+        }
+    }
+    link
+}
+
+fn address(message: &AddressMessage) -> Option<(IpNet, AddressHeaderFlags)> {
+    // On a point-to-point link, `Address` is the other end.
+    let ip = message.attributes.iter().fold(None, |found: Option<IpAddr>, attribute| match attribute {
+        AddressAttribute::Local(ip) => Some(*ip),
+        AddressAttribute::Address(ip) => found.or(Some(*ip)),
+        _ => found,
+    })?;
+    let flags = message.header.flags;
+    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    let is_usable = !ip.is_loopback() && !is_link_local && !flags.contains(AddressHeaderFlags::Dadfailed);
+    is_usable.then_some((IpNet::new(ip, message.header.prefix_len).ok()?, flags))
+}

@@ -1,0 +1,18 @@
+//! Finds the sockets that iroh has opened, which it does not expose.
+//!
+//! A descriptor is never duplicated, because closing the copy of a file's descriptor would release its POSIX locks.
+
+use std::os::fd::{BorrowedFd, RawFd};
+
+use socket2::{SockRef, Socket};
+
+/// Visits each descriptor of this process. Any may be no socket or closed by now, so `visit` must identify it first.
+pub(crate) fn for_each(mut visit: impl FnMut(&Socket)) {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok()) {
+        // SAFETY: callers only query a descriptor until they know it as iroh's, and a query of a closed one fails.
+        #[expect(unsafe_code, reason = "the descriptor belongs to a library")]
+        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
+        visit(&SockRef::from(&descriptor));
+    }
+}
