@@ -157,7 +157,7 @@ impl Stopped<'_> {
         let reach = reach(config, self.identity, self.come_in);
         let settings =
             endpoint_settings(config, self.identity, reach, config.http_addr, AccessList::default());
-        let relay = listen_for_relay(config).await?;
+        let relay = listen_for_relay(config)?;
         let endpoint = NodeEndpoint::bind(settings, metadata, book).await?;
         // The other members may need the relay for their quorum.
         let relay = relay.map(|listener| RelayServer { endpoint: endpoint.clone(), reader: None, listener });
