@@ -1,6 +1,8 @@
 //! Nodes on hosts of their own, which are cut off from each other.
 
+mod company;
 mod distance;
+mod ip_versions;
 mod many_addresses;
 mod moving;
 mod relay;

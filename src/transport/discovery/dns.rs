@@ -17,7 +17,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::address_book::host_names::HostName;
+use crate::cause::Cause;
 use crate::connection::dialer::Dialer;
+use crate::outbound::failures::Step;
 
 /// Time after which a lookup counts as failed. A late answer is still used.
 const LOOKUP_TIMEOUT_MS: u64 = 5_000;
@@ -52,7 +54,10 @@ async fn keep_resolved(dialer: Dialer, key: PublicKey, name: HostName) {
     let (mut running, mut known) = (None, Vec::new());
     let (mut has_failed, mut pause_ms) = (false, RETRY_MIN_MS);
     loop {
-        match resolve(&name, &mut running).await {
+        let resolved = resolve(&name, &mut running).await;
+        let cause = resolved.as_ref().err().map(|error| Cause::name(&name.host, &error.to_string()));
+        dialer.endpoint.unresolved.note(&name.host, Step::Name, cause);
+        match resolved {
             Ok(addresses) => {
                 if std::mem::take(&mut has_failed) || addresses != known {
                     let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -85,17 +90,38 @@ pub(crate) async fn resolve(name: &HostName, running: &mut Option<Lookup>) -> io
         *running = Some(lookup);
         return Err(io::Error::other(format!("no answer within {LOOKUP_TIMEOUT_MS} ms")));
     };
-    let mut addresses = answer.map_err(io::Error::other)??;
+    answer.map_err(io::Error::other)?.map(in_dial_order)
+}
+
+/// Alternates the IP versions, so that a list that is cut short keeps both.
+fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    for addr in &mut addresses {
+        addr.set_ip(addr.ip().to_canonical());
+    }
     // Name servers rotate their answers.
     addresses.sort_unstable();
     addresses.dedup();
-    Ok(addresses)
+    let (v4, v6) = addresses.split_at(addresses.partition_point(SocketAddr::is_ipv4));
+    (0..addresses.len()).flat_map(|index| [v4.get(index), v6.get(index)]).flatten().copied().collect()
 }
 
-fn start(HostName { host, port }: HostName) -> io::Result<Lookup> {
+pub(crate) fn start(HostName { host, port }: HostName) -> io::Result<Lookup> {
     let (answer, lookup) = oneshot::channel();
     std::thread::Builder::new().name("aspen-resolve".to_owned()).spawn(move || {
         answer.send((host, port).to_socket_addrs().map(Iterator::collect)).ok();
     })?;
     Ok(lookup)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ip_versions_alternate_and_a_mapped_address_counts_as_ipv4() {
+        let parse =
+            |ips: &str| ips.split(' ').map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect::<Vec<_>>();
+        let ordered = in_dial_order(parse("10.0.0.3 10.0.0.2 ::ffff:10.0.0.1 10.0.0.2 fd00::1"));
+        assert_eq!(ordered, parse("10.0.0.1 fd00::1 10.0.0.2 10.0.0.3"));
+    }
 }

@@ -3,6 +3,8 @@
 //! A relay carries datagrams between nodes that have no direct path. What they say to each other is
 //! encrypted from end to end, so a relay learns who speaks with whom, and no more.
 
+pub(super) mod ip_versions;
+
 use std::net::SocketAddr;
 use std::str::FromStr;
 
@@ -11,6 +13,7 @@ use iroh::{Endpoint, RelayConfig, RelayMode, RelayUrl, SecretKey};
 use serde::{Deserialize, Deserializer};
 
 use super::relay_pass::RelayPass;
+use crate::outbound::Outbound;
 
 /// Which relays the endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +66,7 @@ pub enum Paths {
 /// How an endpoint reaches others.
 #[derive(Clone, Debug)]
 pub struct Reach {
-    /// Where to listen for UDP.
+    /// Where to listen for UDP. Either wildcard stands for both IP versions.
     pub bind_addr: SocketAddr,
     /// Which relays to use.
     pub relay: Relay,
@@ -84,18 +87,19 @@ impl Reach {
     ///
     /// # Errors
     /// If no address of this kind can be listened to.
-    pub(crate) fn builder(&self, secret_key: SecretKey) -> Result<Builder, String> {
+    pub(crate) fn builder(&self, secret_key: SecretKey, outbound: &Outbound) -> Result<Builder, String> {
         let builder = match self.relay {
             Relay::N0 => Endpoint::builder(presets::N0),
             Relay::Disabled | Relay::Url(_) => Endpoint::builder(presets::Minimal),
         };
-        let builder = builder
+        let builder = outbound
+            .configure(builder)
             .secret_key(secret_key)
             .relay_mode(self.relay_mode())
             .portmapper_config(PortmapperConfig::Disabled)
             .clear_ip_transports();
         match self.paths {
-            Paths::All => builder.bind_addr(self.bind_addr).map_err(|error| error.to_string()),
+            Paths::All => ip_versions::bind(builder, self.bind_addr).map_err(|error| error.to_string()),
             Paths::Relay => Ok(builder),
         }
     }

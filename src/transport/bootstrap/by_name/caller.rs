@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use aspen_model::{NodeInfo, PublicKey, limits};
 use futures::future::BoxFuture;
-use futures::future::join_all;
 use iroh::Endpoint;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
 use tokio::time::timeout;
 
-use super::key_scan::scan;
+use super::key_scan::scan_all;
 use super::secret::{Binding, ClusterSecret, Role};
 use super::{Answer, NAME_ANSWER_MAX_BYTES, NO_SECRET, Proved, Request, WRONG_SECRET};
 use crate::address_book::host_names::HostName;
+use crate::cause;
 use crate::discovery::dns::{Lookup, resolve};
 use crate::endpoint::NodeEndpoint;
 use crate::ticket::node::{endpoint_addr, public_key};
@@ -68,8 +68,8 @@ impl Caller {
         Box::pin(async move {
             let resolved = resolve(&polled.name, &mut polled.lookup).await;
             let mut addresses = resolved.map_err(|error| format!("does not resolve ({error})"))?;
-            // The endpoint has one socket, which reaches one address family.
-            addresses.retain(|addr| addr.is_ipv4() == self.bind_addr.is_ipv4());
+            let sockets = self.iroh.bound_sockets();
+            addresses.retain(|addr| sockets.iter().any(|own| own.is_ipv4() == addr.is_ipv4()));
             addresses.truncate(PEER_ADDRESSES_MAX_COUNT);
             if addresses.is_empty() {
                 return Err(format!(
@@ -77,9 +77,8 @@ impl Caller {
                     self.bind_addr
                 ));
             }
-            let scans = join_all(addresses.iter().map(|addr| scan(*addr, self.connect_timeout))).await;
             let (mut nodes, mut failures) = (Vec::<NodeInfo>::new(), Vec::new());
-            for (addr, scanned) in addresses.into_iter().zip(scans) {
+            for (addr, scanned) in scan_all(addresses.clone(), self.connect_timeout).await {
                 match scanned {
                     Err(reason) => failures.push(format!("UDP {addr}: {reason}")),
                     Ok(key) => match nodes.iter_mut().find(|node| node.public_key == key) {
@@ -95,7 +94,11 @@ impl Caller {
                 }
             }
             if nodes.is_empty() {
-                return Err(format!("is not reachable ({})", failures.join(", ")));
+                let cause = cause::of_paths(&self.iroh, &addresses, &addresses).await;
+                return Err(format!(
+                    "is not reachable ({})",
+                    cause::append(failures.join(", "), cause.as_slice())
+                ));
             }
             Ok(nodes)
         })

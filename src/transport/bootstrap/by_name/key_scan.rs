@@ -4,10 +4,12 @@
 //! and aborts. No handshake completes, so the key is only a hint until a connection to it has proved the secret.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aspen_model::PublicKey;
+use futures::future::{join_all, select};
 use noq::crypto::rustls::QuicClientConfig;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,8 +19,32 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 
 use crate::wire::messages::ALPN_NAME;
 
+/// Time that one IP version still gets once a node has answered on the other: the delay of Happy Eyeballs (RFC 8305).
+const OTHER_VERSION_TIMEOUT_MS: u64 = 250;
+
+/// Scans the addresses of one name. An IP version that does not answer is left out if the other one does.
+pub(super) async fn scan_all(
+    addresses: Vec<SocketAddr>,
+    timeout: Duration,
+) -> Vec<(SocketAddr, Result<PublicKey, String>)> {
+    let scan_each = |addresses: Vec<SocketAddr>| {
+        join_all(addresses.into_iter().map(move |addr| async move { (addr, scan(addr, timeout).await) }))
+    };
+    let (v4, v6) = addresses.into_iter().partition(SocketAddr::is_ipv4);
+    let (v4, v6) = (pin!(scan_each(v4)), pin!(scan_each(v6)));
+    let (mut scans, other) = select(v4, v6).await.factor_first();
+    if scans.iter().any(|(_, key)| key.is_ok()) {
+        let limit = Duration::from_millis(OTHER_VERSION_TIMEOUT_MS);
+        scans.extend(tokio::time::timeout(limit, other).await.unwrap_or_default());
+    } else {
+        scans.extend(other.await);
+    }
+    scans.sort_by_key(|(addr, _)| *addr);
+    scans
+}
+
 /// Returns the key that the node at `addr` presents, or why there is none.
-pub(super) async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
+async fn scan(addr: SocketAddr, timeout: Duration) -> Result<PublicKey, String> {
     let any = if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let endpoint = noq::Endpoint::client(SocketAddr::new(any, 0)).map_err(|error| error.to_string())?;
     let recorder = Arc::new(KeyRecorder::default());

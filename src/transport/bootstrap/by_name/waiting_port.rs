@@ -20,6 +20,7 @@ use crate::connection::rate_limit::{Entry, RateLimit, source_of};
 use crate::endpoint::quic::{LinkTimeouts, quic_of_unknown};
 use crate::endpoint::reach::{Paths, Reach, Relay};
 use crate::endpoint::{BindError, NodeEndpoint};
+use crate::outbound::Outbound;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_NAME, accepted_alpns};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, crypto_provider};
@@ -53,9 +54,9 @@ impl WaitingPort {
     ) -> BoxFuture<'_, Result<Self, BindError>> {
         Box::pin(async move {
             crypto_provider::choose_provider();
-            let refused = |reason: String| BindError::Socket { addr: bind_addr, reason };
+            let refused = |reason: String| BindError::socket(bind_addr, reason);
             let reach = Reach { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None };
-            let builder = reach.builder(key).map_err(refused)?;
+            let builder = reach.builder(key, &Outbound::without_relays()).map_err(refused)?;
             let builder = builder.alpns(vec![ALPN_NAME.to_vec()]).transport_config(quic_of_unknown(timeouts));
             let iroh = builder.bind().await.map_err(|error| refused(format!("{error:#}")))?;
             Ok(Self {
@@ -72,12 +73,12 @@ impl WaitingPort {
 
     /// Closes the port, and waits until the node can bind its address again.
     pub async fn close(self) {
-        let bind_addr = self.caller.bind_addr;
+        let sockets = self.caller.iroh.bound_sockets();
         let released = async {
             // A close that is cut short never releases the socket.
             self.caller.iroh.close().await;
             drop(self);
-            while UdpSocket::bind(bind_addr).is_err() {
+            while sockets.iter().any(|addr| UdpSocket::bind(addr).is_err()) {
                 sleep(Duration::from_millis(RELEASE_CHECK_INTERVAL_MS)).await;
             }
         };

@@ -1,0 +1,43 @@
+//! The UDP sockets of the peer port. iroh needs one for each IP version.
+//!
+//! Either wildcard stands for both versions, so that the default, `0.0.0.0`, keeps a node on IPv4 after a rollback to 0.1.2.
+//!
+//! # Invariants
+//! - Any other address gets one socket, at exactly that address.
+//! - A wildcard works on a machine without IPv6.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use iroh::endpoint::{BindOpts, Builder, InvalidSocketAddr};
+
+/// Adds the sockets that `addr` stands for.
+pub(super) fn bind(builder: Builder, addr: SocketAddr) -> Result<Builder, InvalidSocketAddr> {
+    let (required, optional) = sockets(addr);
+    let builder = builder.bind_addr(required)?;
+    match optional {
+        Some(addr) => builder.bind_addr_with_opts(addr, BindOpts::default().set_is_required(false)),
+        None => Ok(builder),
+    }
+}
+
+/// Logs it if only one of the two sockets of `addr` is among those that are `bound`.
+pub(crate) fn warn_of_missing(addr: SocketAddr, bound: &[SocketAddr]) {
+    if let ([only], (_, Some(missing))) = (bound, sockets(addr)) {
+        tracing::warn!(
+            "cannot listen on UDP {missing}, so this node uses only the IP version of {only}. Check whether another process has that port, and restart the node"
+        );
+    }
+}
+
+/// The socket without which a node does not start, and that of the other IP version.
+fn sockets(addr: SocketAddr) -> (SocketAddr, Option<SocketAddr>) {
+    if !addr.ip().is_unspecified() {
+        return (addr, None);
+    }
+    let v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, addr.port()));
+    let v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, addr.port()));
+    if UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err() {
+        return (v4, None);
+    }
+    (addr, Some(if addr.is_ipv4() { v6 } else { v4 }))
+}
