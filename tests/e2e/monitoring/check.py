@@ -1,4 +1,4 @@
-"""Checks the dashboard, the alerts and the documented metrics against real nodes. tests/e2e/monitoring/run.sh runs it."""
+"""Checks the dashboard, the alerts and the documented metrics against real nodes. run.sh runs it."""
 
 import contextlib
 import json
@@ -6,6 +6,7 @@ import re
 import tempfile
 from pathlib import Path
 
+from etcd_metrics import check_etcd_metrics
 from servers import Cluster, Prometheus, run, wait_until_none
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -32,10 +33,6 @@ def unexported(prometheus, query):
     ]
 
 
-def untrue(prometheus, *conditions):
-    return [condition for condition in conditions if not prometheus.labels(condition)]
-
-
 def dashboard_problems(prometheus, cluster):
     # Latencies exist only while requests arrive.
     cluster.aspen("put", "greeting", "hello")
@@ -43,7 +40,7 @@ def dashboard_problems(prometheus, cluster):
     dashboard = json.loads((MONITORING / "dashboard.json").read_text())
     variable = next(variable for variable in dashboard["templating"]["list"] if variable["name"] == "job")
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", variable["query"]).groups()
-    problems = untrue(prometheus, f'{metric}{{{label}="aspen"}}')
+    problems = prometheus.untrue(f'{metric}{{{label}="aspen"}}')
     # A collapsed row holds its panels.
     for panel in (panel for outer in dashboard["panels"] for panel in outer.get("panels", [outer])):
         assert panel["datasource"]["uid"] == "${datasource}", f"{panel['title']} has a fixed data source"
@@ -88,9 +85,7 @@ def check_links():
 
 
 def check(cluster, prometheus):
-    def expect(what, *conditions):
-        wait_until_none(what, lambda: untrue(prometheus, *conditions))
-
+    expect = prometheus.expect
     expect("Prometheus scrapes three voters", "count(etcd_server_is_learner == 0) == 3", "sum(aspen_is_serving) == 3")
     cluster.aspen("lease", "grant", "3600")
     wait_until_none("every panel shows data", lambda: dashboard_problems(prometheus, cluster))
@@ -105,6 +100,7 @@ def check(cluster, prometheus):
         "count(etcd_debugging_mvcc_keys_total == 1) == 3",
         "min(aspen_store_leases) >= 1",
     )
+    check_etcd_metrics(cluster, prometheus)
     for address in cluster.nodes:
         page = cluster.get(address, "/metrics")
         run("promtool", "check", "metrics", input=page)
@@ -115,6 +111,7 @@ def check(cluster, prometheus):
         process.kill()
     raised = (f'ALERTS{{alertname="{name}"}}' for name in ("AspenNodeDown", "AspenNoLeader", "AspenNodeNotServing"))
     expect("the alerts notice a lost quorum", "sum(etcd_server_is_leader) == 0", *raised)
+    expect("sends to both lost members fail", "count(rate(etcd_network_peer_sent_failures_total[10s]) > 0.01) == 2")
 
 
 def main():

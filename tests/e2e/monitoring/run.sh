@@ -12,7 +12,7 @@ source scripts/lib/tested-build.sh
 if ! command -v prometheus >/dev/null && command -v apt-get >/dev/null && [[ $(id -u) == 0 ]]; then
   (install_quietly --no-install-recommends prometheus >/dev/null)
 fi
-install_missing prometheus:prometheus promtool:prometheus openssl:openssl python3:python3
+install_missing prometheus:prometheus promtool:prometheus curl:curl openssl:openssl python3:python3
 exit_if_setup_only "$@"
 find_binaries
 

@@ -103,5 +103,12 @@ class Prometheus:
         """The labels of each series for which the query returns a number."""
         return [series["metric"] for series in self.api("query", query=query)["result"] if series["value"][1] != "NaN"]
 
+    def untrue(self, *conditions: str) -> list[str]:
+        return [condition for condition in conditions if not self.labels(condition)]
+
+    def expect(self, what: str, *conditions: str) -> None:
+        """Waits until all conditions hold."""
+        wait_until_none(what, lambda: self.untrue(*conditions))
+
     def rules(self):
         return [rule for group in self.api("rules")["groups"] for rule in group["rules"]]
