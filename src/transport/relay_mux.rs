@@ -28,18 +28,17 @@ use std::{fmt, io};
 
 use aspen_model::{NodeInfo, PublicKey};
 use hyper::HeaderMap;
-use iroh::dns::DnsResolver;
 use iroh::{EndpointId, RelayUrl, SecretKey};
 use iroh_relay::KeyCache;
 use iroh_relay::client::ClientBuilder;
 use iroh_relay::protos::relay::Datagrams;
 use iroh_relay::server::{Access, AccessControl, ClientRequest, Metrics, RelayService};
-use iroh_relay::tls::{CaTlsConfig, default_provider};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::link::Link;
 use self::stand_in::StandIn;
+use crate::outbound::Outbound;
 use crate::relay_listener;
 use crate::ticket::node::endpoint_id;
 
@@ -88,17 +87,19 @@ impl RelayMux {
     }
 
     /// Opens the loopback relay. The real relays are shown `pass`.
-    pub(crate) async fn start(secret_key: SecretKey, pass: Option<String>) -> io::Result<Arc<Self>> {
+    pub(crate) async fn start(
+        secret_key: SecretKey,
+        pass: Option<String>,
+        outbound: Outbound,
+    ) -> io::Result<Arc<Self>> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let url = format!("http://{}", listener.local_addr()?).parse().expect("an address makes a URL");
         let own = secret_key.public();
         let (access, metrics) = (Arc::new(OwnKey(own)), Arc::<Metrics>::default());
         let (handlers, keys) = (relay_listener::handlers(), KeyCache::new(ROUTES_MAX_COUNT));
         let service = RelayService::new(handlers, HeaderMap::new(), None, keys, access, metrics.clone());
-        let (tls, resolver) = (CaTlsConfig::default().client_config(default_provider())?, DnsResolver::new());
         let client = Box::new(move |url: RelayUrl| {
-            let client = ClientBuilder::new(url, secret_key.clone(), resolver.clone());
-            pass.iter().fold(client.tls_client_config(tls.clone()), ClientBuilder::auth_token)
+            pass.iter().fold(outbound.client(url, secret_key.clone()), ClientBuilder::auth_token)
         });
         let accepting = tokio::spawn({
             let (service, metrics) = (service.clone(), metrics.clone());

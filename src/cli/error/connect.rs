@@ -56,6 +56,9 @@ impl ConnectError {
             Self::Running { .. } => {
                 ("already_running", "use the port of the running tunnel, or stop it first")
             }
+            Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable => {
+                ("bad_listen", "this machine does not have that address; choose another with --listen")
+            }
             Self::Listen { .. } => ("bad_listen", "choose another port with --listen 127.0.0.1:PORT"),
             Self::Tunnel { source: TunnelError::Refused(_), .. } => (
                 "not_admitted",

@@ -29,12 +29,13 @@ use crate::endpoint::NodeEndpoint;
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
+use crate::outbound::Outbound;
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;
 use crate::wire::messages::{self, ALPN_JOIN};
-use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
+use crate::{WIRE_CONNECT_TIMEOUT_MS, cause, legacy};
 
 /// Strangers with a ticket that are served at a time. Further ones are refused and try again.
 pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
@@ -103,6 +104,8 @@ pub enum JoinError {
 enum NoAnswer {
     /// It runs release 9a7cb37.
     Legacy,
+    /// No connection was made.
+    Unreached(String),
     Failed(String),
 }
 
@@ -205,9 +208,17 @@ pub fn ask_to_join<'a>(
     Box::pin(async move {
         let request = JoinRequest { info: Some(endpoint.own_peer().info), ..request };
         let own = endpoint.node_id();
-        let dialable = |peer: &Peer| Peer { node_id: peer.node_id, info: endpoint.dialable(&peer.info) };
-        let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).map(dialable).collect();
-        ask_in_turn(&endpoint.iroh, &others, &request, endpoint.timeouts.connect).await
+        let dialable = |info: &NodeInfo| endpoint.dialable(info);
+        let others: Vec<Peer> = members.iter().filter(|peer| peer.node_id != own).cloned().collect();
+        ask_in_turn(
+            &endpoint.iroh,
+            &endpoint.outbound,
+            &dialable,
+            &others,
+            &request,
+            endpoint.timeouts.connect,
+        )
+        .await
     })
 }
 
@@ -225,10 +236,12 @@ pub fn redeem<'a>(
     Box::pin(async move {
         let failed = |reason: String| JoinError::NotYet(format!("no iroh endpoint: {reason}"));
         let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
-        let builder = reach.builder(secret_key).map_err(failed)?;
+        let outbound = Outbound::of(&reach.relay).await.map_err(|error| failed(error.to_string()))?;
+        let builder = reach.builder(secret_key, &outbound).map_err(failed)?;
         let endpoint = builder.bind().await.map_err(|error| failed(format!("{error:#}")))?;
         let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
-        let answer = ask_in_turn(&endpoint, &ticket.members, request, patience).await;
+        let answer =
+            ask_in_turn(&endpoint, &outbound, &NodeInfo::clone, &ticket.members, request, patience).await;
         // A second is enough to say goodbye: members must not send to this port once the node has another.
         tokio::time::timeout(Duration::from_secs(1), endpoint.close()).await.ok();
         answer
@@ -237,13 +250,16 @@ pub fn redeem<'a>(
 
 async fn ask_in_turn(
     endpoint: &Endpoint,
+    outbound: &Outbound,
+    dialable: &(dyn Fn(&NodeInfo) -> NodeInfo + Sync),
     members: &[Peer],
     request: &JoinRequest,
     connect_within: Duration,
 ) -> Result<Welcomed, JoinError> {
     let mut failure = JoinError::NotYet("the ticket names no other member".to_owned());
     for Peer { node_id, info } in members {
-        match ask(endpoint, info, request.clone(), connect_within).await {
+        let dialed = dialable(info);
+        match ask(endpoint, &dialed, request.clone(), connect_within).await {
             Ok(Ok(welcomed)) => return Ok(welcomed),
             Ok(Err(ClusterError::JoinRefused(refusal))) => return Err(JoinError::Refused { refusal }),
             Ok(Err(error)) => failure = JoinError::NotYet(format!("node {node_id} answers: {error}")),
@@ -252,6 +268,11 @@ async fn ask_in_turn(
                     &format!("node {node_id}"),
                     "the new node",
                 )));
+            }
+            Err(NoAnswer::Unreached(reason)) => {
+                let reason =
+                    cause::append(reason, &cause::find(endpoint, outbound, info, &dialed.addresses).await);
+                failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
             }
             Err(NoAnswer::Failed(reason)) => {
                 failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
@@ -269,9 +290,10 @@ async fn ask(
 ) -> Result<Result<Welcomed, ClusterError>, NoAnswer> {
     let addr = endpoint_addr(member).ok_or_else(|| "its key is not valid".to_owned())?;
     let connected = tokio::time::timeout(connect_within, messages::connect(endpoint, addr, ALPN_JOIN)).await;
-    let connected =
-        connected.map_err(|_| format!("no connection within {} ms", connect_within.as_millis()))?;
-    let connection = connected.map_err(|error| format!("no connection: {error:#}"))?;
+    let connected = connected.map_err(|_| {
+        NoAnswer::Unreached(format!("no connection within {} ms", connect_within.as_millis()))
+    })?;
+    let connection = connected.map_err(|error| NoAnswer::Unreached(format!("no connection: {error:#}")))?;
     let limit = Duration::from_millis(limits::MEMBERSHIP_TIMEOUT_MS);
     let answer =
         call(Callee::Connected(&connection), limit, |client| async move { client.rpc(request).await });

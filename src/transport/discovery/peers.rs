@@ -11,6 +11,7 @@ use async_trait::async_trait;
 
 use super::announce::Announcer;
 use super::gossip::Gossip;
+use crate::cause;
 use crate::connection::dialer::Dialer;
 use crate::connection::errors::LinkError;
 use crate::connection::links::ConnectionClass;
@@ -64,6 +65,10 @@ impl Peers for KnownPeers {
         let limit = Duration::from_millis(timeout_ms);
         let met = match tokio::time::timeout(limit, self.meet(peer)).await {
             Ok(Ok(())) => Ok(before),
+            Ok(Err(error @ LinkError::ConnectTimeout(_))) => {
+                let causes = self.dialer.endpoint.causes_of(&peer.info).await;
+                Err(unreachable(cause::append(error.to_string(), &causes)))
+            }
             Ok(Err(error)) => Err(unreachable(error.to_string())),
             Err(_) => Err(unreachable(format!("no connection within {timeout_ms} ms"))),
         };

@@ -145,13 +145,15 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::outbound::Outbound;
     use crate::relay_mux::RelayMux;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn datagrams_and_batches_pass_between_a_stand_in_and_the_client_of_iroh() {
-        let mux = RelayMux::start(SecretKey::from_bytes(&[1; 32]), None).await.unwrap();
+        let mux =
+            RelayMux::start(SecretKey::from_bytes(&[1; 32]), None, Outbound::without_relays()).await.unwrap();
         let peer = SecretKey::from_bytes(&[2; 32]).public();
         let (sender, mut received) = mpsc::unbounded_channel();
         let send = move |datagrams| sender.send(datagrams).unwrap();

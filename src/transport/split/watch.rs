@@ -35,6 +35,7 @@ use crate::connection::dialer::Dialer;
 use crate::endpoint::close_endpoint;
 use crate::endpoint::participation::{STOPPED, Stage};
 use crate::endpoint::reach::{Paths, Reach, Relay};
+use crate::outbound::Outbound;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
 use crate::wire::messages::{ALPN_RECOVERY, connect};
@@ -335,7 +336,9 @@ impl SplitWatch {
             pass: None,
         };
         let key = SecretKey::from_bytes(&rand::random());
-        let bound = Box::pin(async { reach.builder(key)?.bind().await.map_err(|error| error.to_string()) });
+        let bound = Box::pin(async {
+            reach.builder(key, &Outbound::without_relays())?.bind().await.map_err(|error| error.to_string())
+        });
         let endpoint = match bound.await {
             Ok(endpoint) => &*temporary.insert(endpoint),
             Err(error) => {

@@ -10,6 +10,7 @@ use crate::crypto_provider;
 use crate::endpoint::quic::{LinkTimeouts, quic_builder};
 use crate::endpoint::reach;
 use crate::endpoint::relay_pass::RelayPass;
+use crate::outbound::Outbound;
 use crate::relay_mux::RelayMux;
 use crate::ticket::client::ClientTicket;
 use crate::ticket::node::public_key;
@@ -32,6 +33,7 @@ pub enum TunnelError {
 #[derive(Clone, Debug)]
 pub(super) struct ClientEndpoint {
     pub(super) iroh: Endpoint,
+    pub(super) outbound: Outbound,
     relays: Option<Arc<RelayMux>>,
 }
 
@@ -41,9 +43,14 @@ impl ClientEndpoint {
         crypto_provider::choose_provider();
         let key = public_key(&secret_key.public());
         let pass = ticket.secret.as_ref().map(|secret| RelayPass::new(&secret.hash(), &key));
+        let outbound = match relays_of(&ticket.members).count() {
+            0 => Outbound::without_relays(),
+            _ => Outbound::with_relays().await.map_err(|error| TunnelError::Socket(error.to_string()))?,
+        };
         let mut relays = None;
         let map: RelayMap = if relays_of(&ticket.members).any(|url| RelayMux::is_for(&url)) {
-            let mux = RelayMux::start(secret_key.clone(), pass.map(|pass| pass.as_str().to_owned())).await;
+            let pass = pass.map(|pass| pass.as_str().to_owned());
+            let mux = RelayMux::start(secret_key.clone(), pass, outbound.clone()).await;
             let mux = relays.insert(mux.map_err(|error| TunnelError::Socket(error.to_string()))?);
             reach::config(mux.url().clone(), None).into()
         } else {
@@ -53,14 +60,16 @@ impl ClientEndpoint {
         let quic = quic_builder(&LinkTimeouts::wan())
             .receive_window(VarInt::MAX)
             .max_concurrent_bidi_streams(VarInt::from_u32(0));
-        let builder = Endpoint::builder(presets::Minimal)
+        let builder = outbound
+            .behind(relays.as_deref())
+            .configure(Endpoint::builder(presets::Minimal))
             .secret_key(secret_key)
             .relay_mode(if map.is_empty() { RelayMode::Disabled } else { RelayMode::Custom(map) })
             .portmapper_config(PortmapperConfig::Disabled)
             .transport_config(quic.build());
         let iroh =
             Box::pin(builder.bind()).await.map_err(|error| TunnelError::Socket(format!("{error:#}")))?;
-        let endpoint = Self { iroh, relays };
+        let endpoint = Self { iroh, outbound, relays };
         endpoint.use_relays_of(&ticket.members);
         Ok(endpoint)
     }

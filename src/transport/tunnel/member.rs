@@ -11,11 +11,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint::ClientEndpoint;
 use super::{Hello, REPORT_INTERVAL_MS, Report};
-use crate::legacy;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::frame::{StreamError, next_len, read_first_within, read_rest, write_message};
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, ALPN_CLIENT};
+use crate::{cause, legacy};
 
 /// Time to connect and to be admitted, also over a relay.
 const DIAL_TIMEOUT_MS: u64 = 6_000;
@@ -101,9 +101,12 @@ impl Member {
             let reader = AbortOnDropHandle::new(tokio::spawn(read_reports(reports, told)));
             Ok(Self { node_id: peer.node_id, connection, heard, reader })
         };
-        tokio::time::timeout(Duration::from_millis(DIAL_TIMEOUT_MS), dialed)
-            .await
-            .unwrap_or(Err(Trouble::Silent))
+        if let Ok(dialed) = tokio::time::timeout(Duration::from_millis(DIAL_TIMEOUT_MS), dialed).await {
+            return dialed;
+        }
+        let tried = endpoint.dialable(&peer.info).addresses;
+        let causes = cause::find(&endpoint.iroh, &endpoint.outbound, &peer.info, &tried).await;
+        Err(Trouble::Closed(cause::append(Trouble::Silent.to_string(), &causes)))
     }
 
     /// The cluster and its members, as last reported.

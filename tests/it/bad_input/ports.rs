@@ -52,11 +52,12 @@ fn ports_in_use_are_named_and_cost_no_data() {
     let udp = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
     let addr = udp.local_addr().expect("it has an address").to_string();
     let named = format!("the UDP address {addr} cannot be used");
-    assert_ends(&mut again("--iroh-addr", &addr), FAILED, &[&named, "set --iroh-addr to another port"]);
+    assert_ends(&mut again("--iroh-addr", &addr), FAILED, &[&named, "stop the process that uses it"]);
 
-    let elsewhere = "192.0.2.1:4601";
+    let (elsewhere, missing) = ("192.0.2.1:4601", "does not have the address 192.0.2.1");
     let named = format!("the UDP address {elsewhere} cannot be used");
-    assert_ends(&mut again("--iroh-addr", elsewhere), FAILED, &[&named, "--iroh-addr"]);
+    assert_ends(&mut again("--iroh-addr", elsewhere), FAILED, &[&named, missing, "--iroh-addr"]);
+    assert_ends(&mut again("--serve-relay", elsewhere), FAILED, &[missing, "--serve-relay"]);
 
     let mut owner = owner;
     owner.start_serving();

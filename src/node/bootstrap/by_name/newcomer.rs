@@ -32,7 +32,7 @@ pub(super) const DIALED_AS_VALID_MS: u64 = 20_000;
 #[derive(Debug, thiserror::Error)]
 pub enum NewcomerError {
     /// The peer port.
-    #[error("{0}; set --iroh-addr to another port, or stop the process that uses it")]
+    #[error(transparent)]
     Bind(#[from] BindError),
     /// iroh closed the endpoint.
     #[error(

@@ -1,0 +1,91 @@
+//! Examines the UDP path to a node that has not answered.
+//!
+//! The kernel knows its routes, and the MTUs that routers have reported. A tunnel that drops large packets silently shows
+//! only to a probe: packets of a reserved QUIC version, which noq answers at any size with their connection ID.
+//!
+//! ```text
+//! probe    c0  1a 2a 3a 4a  01 ID  00     padding
+//! answer   xx  00 00 00 00  00     01 ID  versions
+//! ```
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use nix::sys::socket::{getsockopt, sockopt};
+use tokio::time::timeout;
+
+/// The UDP payload of QUIC's first packet (RFC 9000, section 14.1).
+const LARGE_BYTES: u16 = 1_200;
+
+/// A payload that any link carries, and that is larger than the answer.
+const SMALL_BYTES: u16 = 128;
+
+/// Large probes. Each is sent between two small ones, so random loss and a starting node do not look like an MTU.
+const LARGE_COUNT: u8 = 4;
+
+/// Time for all answers, which is enough between continents.
+const PROBE_TIMEOUT_MS: u64 = 500;
+
+/// What blocks a path. The most specific one comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    LargePacketsLost,
+    /// The kernel's value, in bytes.
+    Mtu(u16),
+    NoRoute,
+    /// The endpoint has none of this IP version.
+    NoSocket,
+}
+
+/// The size of QUIC's first packet with its IP and UDP headers, in bytes.
+pub(super) fn needed_mtu(addr: SocketAddr) -> u16 {
+    LARGE_BYTES + if addr.is_ipv4() { 28 } else { 48 }
+}
+
+pub(super) fn lacks_route(ip: IpAddr) -> bool {
+    let any = [(Ipv4Addr::UNSPECIFIED, 0).into(), (Ipv6Addr::UNSPECIFIED, 0).into()];
+    matches!(open(&any, SocketAddr::new(ip, 1)), Err(Some(Obstacle::NoRoute)))
+}
+
+/// Connects a socket as one of the `bound` ones would, which sends nothing. `Err(None)` says nothing about the path.
+pub(super) fn open(bound: &[SocketAddr], addr: SocketAddr) -> Result<UdpSocket, Option<Obstacle>> {
+    let own = bound.iter().find(|own| own.is_ipv4() == addr.is_ipv4()).ok_or(Obstacle::NoSocket)?;
+    let socket = UdpSocket::bind((own.ip(), 0)).map_err(|_| None)?;
+    socket.connect(addr).map_err(|error| {
+        use ErrorKind::{AddrNotAvailable, HostUnreachable, NetworkUnreachable};
+        matches!(error.kind(), NetworkUnreachable | HostUnreachable | AddrNotAvailable)
+            .then_some(Obstacle::NoRoute)
+    })?;
+    // The option is IPv4's. The kernel turns IPv6 off on a link whose MTU is too small for QUIC.
+    match getsockopt(&socket, sockopt::IpMtu).ok().and_then(|mtu| u16::try_from(mtu).ok()) {
+        Some(mtu) if mtu < needed_mtu(addr) => Err(Some(Obstacle::Mtu(mtu))),
+        _ => Ok(socket),
+    }
+}
+
+/// What keeps an endpoint with these sockets from an address, if that can be observed.
+pub(super) async fn probe(bound: &[SocketAddr], addr: SocketAddr) -> Option<Obstacle> {
+    match open(bound, addr) {
+        Ok(socket) => timeout(Duration::from_millis(PROBE_TIMEOUT_MS), measure(socket)).await.ok()?,
+        Err(obstacle) => obstacle,
+    }
+}
+
+async fn measure(socket: UdpSocket) -> Option<Obstacle> {
+    socket.set_nonblocking(true).ok()?;
+    let socket = tokio::net::UdpSocket::from_std(socket).ok()?;
+    for id in 0..=2 * LARGE_COUNT {
+        let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 1, id, 0];
+        packet.resize(usize::from(if id % 2 == 0 { SMALL_BYTES } else { LARGE_BYTES }), 0);
+        socket.send(&packet).await.ok()?;
+    }
+    for id in (0..=2 * LARGE_COUNT).step_by(2) {
+        let mut answer = [0; 8];
+        socket.recv(&mut answer).await.ok()?;
+        if answer[1..] != [0, 0, 0, 0, 0, 1, id] {
+            return None;
+        }
+    }
+    Some(Obstacle::LargePacketsLost)
+}

@@ -1,0 +1,127 @@
+//! The HTTP proxy that the environment names. It is never printed with its credentials, and a malformed one not at all.
+
+use std::fmt;
+
+use hyper::header::HeaderValue;
+use hyper_util::client::proxy::matcher::Matcher;
+use url::Url;
+
+/// The value of a proxy variable, with the exceptions of `NO_PROXY`.
+pub struct Proxy {
+    variable: String,
+    url: Option<Url>,
+    exceptions: String,
+}
+
+/// A proxy variable that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("it is not an http:// or https:// URL with percent-encoded credentials")]
+pub struct MalformedProxy;
+
+impl Proxy {
+    /// The first of these variables that is set and not empty, in upper or in lower case.
+    pub fn find(names: &[&str], environment: &dyn Fn(&str) -> Option<String>) -> Option<Self> {
+        let first = |names: &[&str]| {
+            names.iter().flat_map(|name| [name.to_uppercase(), name.to_lowercase()]).find_map(|name| {
+                environment(&name).filter(|value| !value.trim().is_empty()).map(|value| (name, value))
+            })
+        };
+        let (variable, value) = first(names)?;
+        let (_, exceptions) = first(&["NO_PROXY"]).unwrap_or_default();
+        Some(Self { variable, url: parse(value.trim()), exceptions })
+    }
+
+    /// Whether `NO_PROXY` leaves a URL to the proxy.
+    pub fn is_for(&self, target: &Url) -> bool {
+        // The matcher knows no ports, and does not apply `*` to IP addresses.
+        let port = format!(":{}", target.port_or_known_default().unwrap_or_default());
+        let entries = self.exceptions.split([',', ' ']);
+        let hosts: Vec<&str> = entries
+            .map(|entry| entry.strip_suffix(&port).unwrap_or(entry).trim_matches(['[', ']']))
+            .collect();
+        let matcher = Matcher::builder().all("proxy.invalid").no(hosts.join(",").replace("*.", ".")).build();
+        let uri = format!("http://{}", target.host_str().unwrap_or_default().trim_end_matches('.')).parse();
+        !hosts.contains(&"*") && uri.is_ok_and(|uri| matcher.intercept(&uri).is_some())
+    }
+
+    /// The URL, which may contain a password.
+    ///
+    /// # Errors
+    /// If the variable holds none.
+    pub fn url(&self) -> Result<&Url, MalformedProxy> {
+        self.url.as_ref().ok_or(MalformedProxy)
+    }
+}
+
+fn parse(value: &str) -> Option<Url> {
+    let scheme = if value.contains("://") { "" } else { "http://" };
+    let url = Url::parse(&format!("{scheme}{value}")).ok()?;
+    // A `/`, `?` or `#` in a password makes the credentials look like a host and a port.
+    let is_cut = url[url::Position::BeforePath..].contains('@');
+    (matches!(url.scheme(), "http" | "https") && !is_cut).then_some(url)
+}
+
+/// The value of `Proxy-Authorization` for the credentials in a URL.
+pub(super) fn authorization(url: &Url) -> Option<HeaderValue> {
+    let matcher = Matcher::builder().all(url.as_str()).build();
+    matcher.intercept(&hyper::Uri::from_static("http://any.invalid"))?.basic_auth().cloned()
+}
+
+impl fmt::Display for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.url {
+            Some(url) => write!(f, "the proxy {} in {}", url.origin().ascii_serialization(), self.variable),
+            None => write!(f, "the proxy in {}", self.variable),
+        }
+    }
+}
+
+impl fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(value: &str, exceptions: &str) -> Proxy {
+        let environment = |name: &str| match name {
+            "https_proxy" => Some(value.to_owned()),
+            "NO_PROXY" => Some(exceptions.to_owned()),
+            _ => Some(String::new()),
+        };
+        Proxy::find(&["HTTPS_PROXY"], &environment).unwrap()
+    }
+
+    #[test]
+    fn credentials_are_decoded_and_never_shown() {
+        for value in ["http://me:a%40b@p.test:3128/", " me:a@b@p.test:3128"] {
+            let proxy = proxy(value, "");
+            assert_eq!(format!("{proxy:?}"), "the proxy http://p.test:3128 in https_proxy");
+            assert_eq!(authorization(proxy.url().unwrap()).unwrap(), "Basic bWU6YUBi");
+        }
+        for value in ["http://me:123/4@p.test", "me:12#3@p.test", "socks5://me:pw@p.test", "http://", "a b"] {
+            assert_eq!(proxy(value, "").to_string(), "the proxy in https_proxy", "{value}");
+        }
+    }
+
+    #[test]
+    fn exceptions_are_domains_addresses_and_networks() {
+        for (exceptions, target, is_proxied) in [
+            ("", "https://a.test", true),
+            ("b.test, a.test", "https://x.a.test.", false),
+            ("*.a.test", "https://x.a.test", false),
+            ("a.test", "https://xa.test", true),
+            ("a.test:443", "https://a.test", false),
+            ("a.test:443", "http://a.test", true),
+            ("10.0.0.0/8", "http://10.1.2.3:4602", false),
+            ("[fd00::1]", "http://[fd00::1]:4602", false),
+            ("*", "http://10.1.2.3", false),
+        ] {
+            let is_for = proxy("p.test", exceptions).is_for(&target.parse().unwrap());
+            assert_eq!(is_for, is_proxied, "{exceptions} {target}");
+        }
+    }
+}
