@@ -3,6 +3,7 @@
 mod download;
 mod object;
 mod response;
+mod route;
 mod settings;
 mod upload;
 

@@ -15,7 +15,7 @@ use reqwest::Response;
 use reqwest::header::{ETAG, IF_MATCH, RANGE};
 
 use super::object::Object;
-use super::response::{self, in_time, send};
+use super::response::{self, in_time};
 use crate::error::storage::{Failure, StorageError};
 
 /// Chunks that are fetched while the reader is busy. Each has up to 400 kB.
@@ -126,7 +126,7 @@ impl Stream {
         if let Some((Some(etag), _)) = &state.version {
             request = request.header(IF_MATCH, etag);
         }
-        let response = send(request).await?;
+        let response = self.object.send(request).await?;
         let (start, size) = response::extent(&response)?;
         let version = (response::header(&response, ETAG).map(str::to_owned), size);
         if start != position || *state.version.get_or_insert_with(|| version.clone()) != version {

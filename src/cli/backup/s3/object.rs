@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
 use reqwest::header::RANGE;
-use reqwest::{Client, Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, Response};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action};
 
-use super::response::{self, RESPONSE_TIMEOUT_MS, send};
+use super::response::{self, RESPONSE_TIMEOUT_MS};
+use super::route::Route;
 use super::settings;
 use crate::args::S3Args;
 use crate::error::storage::{Failure, StorageError};
@@ -35,7 +36,7 @@ const PAGES_MAX_COUNT: usize = 1_000;
 struct Store {
     bucket: Bucket,
     credentials: Credentials,
-    http: Client,
+    route: Route,
     retry_timeout: Duration,
 }
 
@@ -51,9 +52,9 @@ impl Object {
     pub(in crate::backup) fn new(bucket: &str, key: &str, args: &S3Args) -> Result<Self, StorageError> {
         let bucket = settings::bucket(bucket, args, &settings::of_process)?;
         let credentials = settings::credentials(args, &settings::of_process)?;
-        let http = settings::http_client(&bucket, args, &settings::of_process)?;
+        let route = settings::route(&bucket, args, &settings::of_process)?;
         let retry_timeout = args.timeout.unwrap_or(Duration::from_millis(RETRY_TIMEOUT_MS));
-        Ok(Self { store: Arc::new(Store { bucket, credentials, http, retry_timeout }), key: key.to_owned() })
+        Ok(Self { store: Arc::new(Store { bucket, credentials, route, retry_timeout }), key: key.to_owned() })
     }
 
     pub(in crate::backup) fn url(&self) -> String {
@@ -81,12 +82,17 @@ impl Object {
     /// Signs an action. The caller limits the request's time.
     pub(super) fn sign<'a, A: S3Action<'a>>(&self, action: &A) -> RequestBuilder {
         let method: Method = A::METHOD.to_str().parse().expect("it is an HTTP method");
-        self.store.http.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
+        self.store.route.direct.request(method, action.sign(Duration::from_secs(SIGNATURE_VALID_S)))
     }
 
     /// Signs an action whose request and response are short.
     pub(super) fn request<'a>(&self, action: &impl S3Action<'a>) -> RequestBuilder {
         self.sign(action).timeout(Duration::from_millis(RESPONSE_TIMEOUT_MS))
+    }
+
+    /// Returns the response if it is a success.
+    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
+        response::success(Box::pin(self.store.route.send(request)).await?).await
     }
 
     /// Repeats an attempt while its failure is transient. `verb` says what it does to this object.
@@ -115,7 +121,7 @@ impl Object {
         let (bucket, credentials, key) = self.address();
         let action = bucket.get_object(credentials, key);
         self.retry("look for", || async {
-            match send(self.request(&action).header(RANGE, "bytes=0-0")).await {
+            match self.send(self.request(&action).header(RANGE, "bytes=0-0")).await {
                 // An empty object has no first byte.
                 Ok(_) | Err(Failure::Refused { status: 416, .. }) => Ok(true),
                 Err(failure) if failure.is_absent() => Ok(false),
@@ -129,7 +135,7 @@ impl Object {
         let (bucket, credentials, key) = self.address();
         let action = bucket.delete_object(credentials, key);
         self.retry("delete", || async {
-            match send(self.request(&action)).await {
+            match self.send(self.request(&action)).await {
                 Err(failure) if !failure.is_absent() => Err(failure),
                 _ => Ok(()),
             }
@@ -150,7 +156,8 @@ impl Object {
         let mut next = action.clone();
         for _ in 0..PAGES_MAX_COUNT {
             let fetch = || async {
-                let text = response::document(send(self.request(&next)).await?, "ListBucketResult").await?;
+                let text =
+                    response::document(self.send(self.request(&next)).await?, "ListBucketResult").await?;
                 ListObjectsV2::parse_response(&text).map_err(|error| Failure::Invalid(error.to_string()))
             };
             let page = self.retry("list", fetch).await?;

@@ -1,10 +1,10 @@
-//! Sends one request to a store, and reads its response within limits.
+//! Reads the response of a store within limits.
 
 use std::error::Error;
 use std::time::Duration;
 
 use reqwest::header::{AsHeaderName, CONTENT_LENGTH, CONTENT_RANGE};
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{Response, StatusCode};
 
 use crate::error::storage::Failure;
 
@@ -20,8 +20,7 @@ const MESSAGE_MAX_CHARS: usize = 300;
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 /// Returns the response if it is a success.
-pub(super) async fn send(request: RequestBuilder) -> Result<Response, Failure> {
-    let response = request.send().await.map_err(network)?;
+pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     match status.is_success() {
         true => Ok(response),
@@ -33,7 +32,12 @@ pub(super) async fn send(request: RequestBuilder) -> Result<Response, Failure> {
 pub(super) fn network(error: reqwest::Error) -> Failure {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    Failure::Network(causes.last().expect("the error itself is the first").to_string())
+    let cause = causes.last().expect("the error itself is the first").to_string();
+    // The error of TLS is wrapped in several of `io`, which hide it from `source`.
+    if cause == rustls::Error::from(rustls::CertificateError::UnknownIssuer).to_string() {
+        return Failure::Network(format!("its certificate is not signed by a trusted CA ({cause})"));
+    }
+    Failure::Network(cause)
 }
 
 /// All of a short response.

@@ -2,14 +2,14 @@
 //! metadata service, and opens no connection.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_client::tls::read_authorities;
+use aspen_client::tls::{provider, read_authorities};
 use reqwest::{Client, Url, redirect};
 use rustls::{ClientConfig, RootCertStore};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
+use super::route::Route;
 use crate::args::S3Args;
 use crate::backup::text;
 use crate::error::storage::StorageError;
@@ -128,11 +128,7 @@ fn assemble(value: Variables<'_>) -> Result<Credentials, String> {
     })
 }
 
-pub(super) fn http_client(
-    bucket: &Bucket,
-    args: &S3Args,
-    variable: Variables<'_>,
-) -> Result<Client, StorageError> {
+pub(super) fn route(bucket: &Bucket, args: &S3Args, variable: Variables<'_>) -> Result<Route, StorageError> {
     let mut authorities = RootCertStore::empty();
     if let Some(path) = args.s3_ca_cert.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from)) {
         authorities = read_authorities(&path)?;
@@ -144,15 +140,18 @@ pub(super) fn http_client(
             });
         }
     }
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
-    Client::builder()
-        .tls_backend_preconfigured(tls.with_root_certificates(authorities).with_no_client_auth())
-        .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
-        .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-        // A signature is valid for one host, and the backup goes to no other.
-        .redirect(redirect::Policy::none())
-        .build()
+    let tls = tls.with_root_certificates(authorities).with_no_client_auth();
+    let builder = || {
+        Client::builder()
+            .tls_backend_preconfigured(tls.clone())
+            .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
+            // A signature is valid for one host, and the backup goes to no other.
+            .redirect(redirect::Policy::none())
+    };
+    Route::new(bucket.base_url(), builder, variable)
         .map_err(|error| StorageError::Endpoint { reason: error.to_string() })
 }
 

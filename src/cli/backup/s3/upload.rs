@@ -22,7 +22,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::object::Object;
-use super::response::{self, send};
+use super::response;
 use crate::error::storage::{Failure, StorageError};
 
 /// Size of each part but the last. S3 requires 5 MiB, and some stores require equal sizes.
@@ -148,7 +148,8 @@ impl Upload {
             let action =
                 bucket.complete_multipart_upload(credentials, key, id, self.etags.iter().map(String::as_str));
             let request = object.sign(&action).timeout(Duration::from_millis(PART_TIMEOUT_MS));
-            let response = send(request.header(CONTENT_TYPE, "application/xml").body(action.body())).await?;
+            let response =
+                object.send(request.header(CONTENT_TYPE, "application/xml").body(action.body())).await?;
             response::document(response, "CompleteMultipartUploadResult").await
         };
         match object.retry("complete the upload of", attempt).await {
@@ -174,11 +175,11 @@ impl Upload {
         let (bucket, credentials, key) = object.address();
         let action = bucket.get_object(credentials, key);
         let attempt = || async {
-            let response = match send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await
-            {
-                Err(Failure::Refused { status: 404 | 416, .. }) => return Ok(false),
-                response => response?,
-            };
+            let response =
+                match object.send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await {
+                    Err(Failure::Refused { status: 404 | 416, .. }) => return Ok(false),
+                    response => response?,
+                };
             let is_whole = response::extent(&response)? == (start, self.bytes);
             Ok(is_whole && response::body(response).await? == self.tail)
         };
@@ -194,7 +195,7 @@ impl Upload {
         let (object, Some(id)) = (&self.shared.object, self.shared.id.get()) else { return true };
         let (bucket, credentials, key) = object.address();
         let request = object.sign(&bucket.abort_multipart_upload(credentials, key, id));
-        let aborted = send(request.timeout(Duration::from_millis(ABORT_TIMEOUT_MS))).await;
+        let aborted = object.send(request.timeout(Duration::from_millis(ABORT_TIMEOUT_MS))).await;
         aborted.err().is_none_or(|failure| failure.is_absent())
     }
 }
@@ -204,7 +205,7 @@ impl Shared {
         let (bucket, credentials, key) = self.object.address();
         let action = bucket.create_multipart_upload(credentials, key);
         let attempt = || async {
-            let response = send(self.object.request(&action).header(CONTENT_LENGTH, 0)).await?;
+            let response = self.object.send(self.object.request(&action).header(CONTENT_LENGTH, 0)).await?;
             let text = response::document(response, "InitiateMultipartUploadResult").await?;
             let created = CreateMultipartUpload::parse_response(&text);
             Ok(created.map_err(|error| Failure::Invalid(error.to_string()))?.upload_id().to_owned())
@@ -223,7 +224,7 @@ impl Shared {
         action.headers_mut().insert(CONTENT_MD5, digest.as_str());
         let attempt = || async {
             let request = self.object.sign(&action).timeout(Duration::from_millis(PART_TIMEOUT_MS));
-            let response = send(request.header(CONTENT_MD5, &digest).body(part.clone())).await?;
+            let response = self.object.send(request.header(CONTENT_MD5, &digest).body(part.clone())).await?;
             let etag = response::header(&response, ETAG).map(str::to_owned);
             etag.ok_or_else(|| Failure::Invalid("it has no ETag".to_owned()))
         };
