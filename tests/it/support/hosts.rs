@@ -270,7 +270,8 @@ impl Host {
         std::thread::scope(|scope| scope.spawn(there).join().expect("what is done on the host succeeds"))
     }
 
-    fn launcher(&self) -> [&str; 4] {
+    /// The words that run a program on this host.
+    pub fn launcher(&self) -> [&str; 4] {
         ["ip", "netns", "exec", self.namespace.name()]
     }
 

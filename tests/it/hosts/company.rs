@@ -1,0 +1,148 @@
+//! Private CAs, proxies, names and small MTUs: what works, and what a failure is blamed on.
+
+mod servers;
+
+use std::path::Path;
+use std::process::Command;
+
+use self::servers::{CREDENTIALS, PASSWORD, serve_proxy, serve_store, serve_tls};
+use crate::support::hosts::{Host, Hosts};
+use crate::support::node::Node;
+use crate::support::{eventually, wait_until};
+
+fn ip(host: &Host, words: &str) {
+    assert!(host.within(|| Command::new("ip").args(words.split(' ')).status()).unwrap().success());
+}
+
+/// Returns whether the command succeeded, and all its output.
+fn aspen(host: &Host, words: &str, variables: &[(&str, &str)]) -> (bool, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    command.args(words.split(' ')).env_clear().envs(variables.iter().copied());
+    let output = host.within(|| command.output()).unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn join_ticket(host: &Host, node: &Node) -> String {
+    await_log(node, "leads in term");
+    let (_, output) = aspen(host, &format!("--addr {} ticket new", node.http()), &[]);
+    output.lines().next().unwrap().to_owned()
+}
+
+fn await_log(node: &Node, text: &str) {
+    wait_until(&format!("node {} logs '{text}'", node.id), || node.log().contains(text));
+}
+
+/// The messages of the doctor's findings about connections.
+async fn causes(node: &Node) -> String {
+    let findings = node.client().diagnose().await.map(|diagnosis| diagnosis.findings).unwrap_or_default();
+    findings.into_iter().filter(|it| it.code == "connection_fails").map(|it| it.message).collect()
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_is_reached_with_the_systems_names_cas_and_proxy() {
+    let Some(hosts) = Hosts::make(1, "a_relay_is_reached_with_the_systems_names_cas_and_proxy") else {
+        return;
+    };
+    let (host, dir) = (&hosts[0], hosts.dir());
+    let (ca, names) = (dir.path().join("ca.pem"), dir.path().join("hosts"));
+    let front = serve_tls(host, &ca, "127.0.0.1:4602".parse().unwrap());
+    let proxy = serve_proxy(host, front);
+    let relay = format!("--iroh-relay=https://company.test:{}", front.port());
+    let node = |id| host.node(id, dir.path(), &["--iroh-paths=relay", &relay]).without_id();
+
+    println!("phase: a node with a hosts file of its own, in which the relay is missing at first");
+    std::fs::write(&names, "").unwrap();
+    // `ip netns exec` gives each process its own mounts.
+    let mount = ["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#, text(&names)];
+    let mut first = node(1)
+        .with_launcher(&[host.launcher(), mount].concat())
+        .with_flags(["--serve-relay=127.0.0.1:4602", "--bootstrap=auto"])
+        .with_env("SSL_CERT_FILE", text(&ca));
+    first.start();
+    eventually("the name is blamed", async || causes(&first).await.contains("company.test does not resolve"))
+        .await;
+    std::fs::write(&names, "127.0.0.1 company.test\n").unwrap();
+    eventually("the name resolves", async || causes(&first).await.is_empty()).await;
+
+    println!("phase: nodes that only the proxy leads to the relay");
+    let ticket = join_ticket(host, &first);
+    let joiner = |id, password: &str| {
+        node(id)
+            .with_flags(["--join", &ticket])
+            .with_env("HTTPS_PROXY", &format!("http://me:{password}@{proxy}"))
+    };
+    let welcome = joiner(2, PASSWORD).with_env("SSL_CERT_FILE", text(&ca));
+    let mut joiners = [
+        (welcome.with_env("ASPEN_LOG_FILTER", "info,iroh_relay=debug"), "admitted to cluster"),
+        (joiner(3, PASSWORD), "signed by a CA that this machine does not trust"),
+        (joiner(4, &format!("not{PASSWORD}")), "in HTTPS_PROXY (status 407"),
+    ];
+    joiners.iter_mut().for_each(|(node, _)| node.spawn());
+    await_log(&first, "node 2 was added as a learner");
+    for (node, expected) in &joiners {
+        await_log(node, expected);
+        assert!(!node.log().contains(PASSWORD) && !node.log().contains(CREDENTIALS), "{}", node.log());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_is_reached_through_a_proxy_or_around_a_useless_one() {
+    let Some(hosts) = Hosts::make(1, "a_store_is_reached_through_a_proxy_or_around_a_useless_one") else {
+        return;
+    };
+    let (host, dir) = (&hosts[0], hosts.dir());
+    let store = serve_tls(host, &dir.path().join("ca.pem"), serve_store(host));
+    let proxy = serve_proxy(host, store);
+    let (right, wrong) = (format!("me:{PASSWORD}@{proxy}"), format!("you:{PASSWORD}@{proxy}"));
+    for (name, proxy, exceptions, failure) in [
+        ("company.test", right.as_str(), "", None),
+        ("company.test", &right, ".test", Some("failed to lookup")),
+        ("company.test", &wrong, "", Some("in https_proxy (")),
+        ("127.0.0.1", "127.0.0.1:1", "", None),
+        ("127.0.0.1", "socks5://127.0.0.1:1", "", None),
+    ] {
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "key"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_ENDPOINT_URL", &format!("https://{name}:{}", store.port())),
+            ("SSL_CERT_DIR", text(dir.path())),
+            ("https_proxy", proxy),
+            ("no_proxy", exceptions),
+        ];
+        let (is_done, output) = aspen(host, "--timeout 1s backup --list s3://bucket/", &variables);
+        assert!(failure.map_or(is_done, |text| output.contains(text)), "{proxy}: {output}");
+        assert!(!output.contains(PASSWORD), "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_mtu_at_either_end_and_a_missing_ip_version_are_named() {
+    let Some(hosts) = Hosts::make(3, "a_small_mtu_at_either_end_and_a_missing_ip_version_are_named") else {
+        return;
+    };
+    let dir = hosts.dir();
+    ip(&hosts[0], "link set eth0 mtu 1200");
+    ip(&hosts[2], "-4 address flush eth0");
+    let mut first = hosts[0].node(1, dir.path(), &["--bootstrap=auto"]);
+    first.start();
+    let mut second = hosts[1].node(2, dir.path(), &["--peer", &first.endpoint()]);
+    second.start();
+    let mut joiner = hosts[2].node(3, dir.path(), &["--join", &join_ticket(&hosts[0], &first)]).without_id();
+    joiner.spawn();
+    let (is_added, output) =
+        aspen(&hosts[0], &format!("--addr {} peer add {}", first.http(), second.endpoint()), &[]);
+    assert!(is_added, "{output}");
+
+    await_log(&joiner, "is an IPv4 address, and this machine has none");
+    await_log(&second, "answers only small packets");
+    eventually("the MTU is blamed", async || causes(&first).await.contains("an MTU of 1200 bytes")).await;
+
+    println!("phase: a node that is merely down has no cause");
+    second.kill();
+    ip(&hosts[0], "link set eth0 mtu 1500");
+    eventually("nothing is blamed", async || causes(&first).await.is_empty()).await;
+}
