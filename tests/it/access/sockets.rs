@@ -17,7 +17,7 @@ fn every_port_needs_the_token_and_the_socket_only_for_administration() {
     let dir = temporary.path();
     let (socket, token, extra, metrics) =
         (dir.join("socket"), dir.join("token"), free_tcp_port(), free_tcp_port());
-    write_secret(&token, "secret");
+    write_secret(&token, "a-token-of-enough-bytes");
     let mut node = Node::new(1, dir, &[]).with_flags([
         format!("--http-token-file={}", token.display()),
         format!("--extra-http-addrs={extra}"),
@@ -26,7 +26,7 @@ fn every_port_needs_the_token_and_the_socket_only_for_administration() {
         format!("--unix-socket-group={}", rustix::process::getegid().as_raw()),
     ]);
     node.start();
-    wait_until("the node serves", || put(extra, "secret", "a") == 200);
+    wait_until("the node serves", || put(extra, "a-token-of-enough-bytes", "a") == 200);
     assert_eq!(put(extra, "", "a"), 401);
     assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o660);
     let exit_code = |words: &[&str]| {

@@ -153,10 +153,10 @@ fn routes_take_their_methods() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, dir.path(), &[]);
     node.start_serving();
-    // No route takes OPTIONS, so nothing is run, and the refusal names the methods of the route.
+    // No route takes TRACE, so nothing is run, and the refusal names the methods of the route.
     assert_each("route", |line| {
         let (method, path) = line.split_once(' ').unwrap();
-        let answer = request(node.http(), "OPTIONS", &path.replace(['{', '}'], ""), "", b"");
+        let answer = request(node.http(), "TRACE", &path.replace(['{', '}'], ""), "", b"");
         let allowed =
             answer.head.lines().find_map(|header| header.strip_prefix("allow: ")).unwrap_or_default();
         answer.status == 405 && allowed.split(',').any(|allowed| allowed.trim().eq_ignore_ascii_case(method))
