@@ -40,6 +40,7 @@ mod key;
 mod keys;
 mod layers;
 mod listen_addr;
+mod listen_urls;
 mod offline;
 mod peer;
 mod print;

@@ -5,7 +5,6 @@
 //! merely down has none.
 
 mod path;
-pub mod report;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};

@@ -18,6 +18,7 @@
 pub mod address_book;
 pub mod bootstrap;
 pub mod cause;
+pub mod cause_report;
 pub mod connection;
 pub mod crypto_provider;
 pub mod discovery;

@@ -2,5 +2,4 @@
 //! `variables` reports the environment. The flags that a node accepts are in `etcd_flags`.
 
 pub mod advice;
-pub(super) mod listen_urls;
 pub(super) mod variables;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use clap::Args;
 
 use super::Config;
-use super::etcd::listen_urls::ListenUrls;
+use super::listen_urls::ListenUrls;
 
 /// History that stands for etcd's "never compact": the most that `kv.history_revisions` allows.
 const ALL_REVISIONS: &str = "1000000000";

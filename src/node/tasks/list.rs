@@ -15,7 +15,7 @@ use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_raft::service::reconfiguration::window;
 use aspen_raft::service::{Services, compactor, timers};
 use aspen_store::corruption::what_to_do;
-use aspen_transport::cause::report::{CONNECTION_FAILS, report_causes};
+use aspen_transport::cause_report::{CONNECTION_FAILS, report_causes};
 use aspen_transport::connection::left_on_relay::move_off_relay;
 use aspen_transport::connection::standby;
 use aspen_transport::discovery::announce::Announcer;

@@ -9,8 +9,10 @@ use aspen_transport::outbound::proxy::Proxy;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode, Url};
 
 use super::response::network;
-use super::settings::Variables;
 use crate::error::storage::Failure;
+
+/// Looks up an environment variable.
+pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(super) struct Route {
     pub(super) direct: Client,

@@ -9,7 +9,7 @@ use reqwest::{Client, Url, redirect};
 use rustls::{ClientConfig, RootCertStore};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
-use super::route::Route;
+use super::route::{Route, Variables};
 use crate::args::S3Args;
 use crate::backup::text;
 use crate::error::storage::StorageError;
@@ -23,9 +23,6 @@ const DEFAULT_REGION: &str = "us-east-1";
 const KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
-
-/// Looks up an environment variable.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The variables of this process. An empty one counts as unset.
 pub(in crate::backup) fn of_process(name: &str) -> Option<String> {

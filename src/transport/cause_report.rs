@@ -7,7 +7,7 @@ use aspen_model::{Finding, NodeId, Severity};
 use futures::future::{BoxFuture, join_all};
 use iroh::Watcher;
 
-use super::Cause;
+use crate::cause::Cause;
 use crate::discovery::announce::Announcer;
 use crate::endpoint::reach::{self, Relay};
 use crate::{Dialer, NodeEndpoint};
