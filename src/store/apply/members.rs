@@ -238,7 +238,7 @@ impl Applier<'_> {
                 incarnation,
                 starts,
                 supports,
-                wants_vote: false,
+                wants_vote: self.take_pending(&public_key)?.is_some_and(|pending| pending.wants_vote),
                 is_member,
                 ticket: None,
                 since_ms: 0,
@@ -246,6 +246,19 @@ impl Applier<'_> {
         };
         self.put_node(node_id, &admitted);
         Ok(())
+    }
+
+    /// Removes the admission that a member's key has under another ID. A delayed application of the machine's previous
+    /// process leaves one, if it displaces the member's own admission just before the member is added.
+    fn take_pending(&mut self, key: &PublicKey) -> Result<Option<Admitted>, StateError> {
+        if admissions::cluster_version(self.tables)? < ClusterVersion::FOURTH {
+            return Ok(None);
+        }
+        let mut nodes = admissions::nodes(self.tables)?.into_iter();
+        Ok(nodes.find(|(_, it)| it.public_key == *key && !it.is_member).map(|(node_id, pending)| {
+            self.tables.remove(Table::Admissions, &admissions::node_key(node_id));
+            pending
+        }))
     }
 
     /// A member that came in since the leader decided to raise the version may not support it.

@@ -102,6 +102,25 @@ fn a_ticket_that_is_revoked_lets_nobody_in_and_whoever_came_in_stays() {
 }
 
 #[test]
+fn a_learner_whose_admission_was_displaced_gets_its_vote_from_version_4_on() {
+    for version in [3, 4] {
+        let mut tables = TableWriter::default();
+        become_members(&mut tables, 1, &[(1, 1)], &[]);
+        run(&mut tables, Admission::record(vec![member(1, 1, 1, 1, 4)]), 0).unwrap();
+        run(&mut tables, Admission::raise_version(ClusterVersion(version)), 0).unwrap();
+        issue(&mut tables, 1, 0, 2).unwrap();
+        for id in [2, 3] {
+            let joiner = Joiner { supports: ClusterVersion::FOURTH, ..joiner(2, id) };
+            assert_eq!(redeem(&mut tables, 1, 1, joiner), Ok(id));
+        }
+        become_members(&mut tables, 2, &[(1, 1)], &[(2, 2)]);
+        run(&mut tables, Admission::record(vec![member(2, 2, 2, 1, 4)]), 2).unwrap();
+        assert_eq!(admissions::node(&tables, NodeId(2)).unwrap().unwrap().wants_vote, version == 4);
+        assert_eq!(admissions::node(&tables, NodeId(3)).unwrap().is_none(), version == 4);
+    }
+}
+
+#[test]
 fn no_client_lets_anybody_in() {
     assert_eq!(Request::new(Admission::record(Vec::new())).validate(), Err(KvError::NotForClients));
 }
