@@ -73,6 +73,16 @@ with subtest("all stop at the same moment, and none waits for its turn or is kil
         machine.fail("systemctl is-active aspen-ready")
         machine.fail(f"journalctl _SYSTEMD_INVOCATION_ID={run} | grep 'the restart waits'")
 
+with subtest("a node that cannot start pauses before its restart, and holds up no job"):
+    override = "/run/systemd/system/aspen.service.d/failing.conf"
+    lines = "[Service] ExecStartPre=/missing RestartSec=1h RestartMaxDelaySec=2h"
+    node3.succeed(f"mkdir -p $(dirname {override})", f"echo '{lines}' | tr ' ' '\\n' >{override}")
+    node3.succeed("systemctl daemon-reload", "systemctl start --no-block aspen")
+    wait(node3, "systemctl show -P SubState aspen | grep -x auto-restart && ! systemctl list-jobs | grep aspen")
+    node3.fail("systemctl start aspen-ready")
+    assert unit_property(node3, "aspen", "NRestarts") == "0"
+    node3.succeed("systemctl stop aspen", f"rm {override}", "systemctl daemon-reload")
+
 with subtest("they start again as the same members, and become ready"):
     run_everywhere_at_once("systemctl start aspen")
     wait_until_all_are_ready()
