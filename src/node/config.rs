@@ -53,8 +53,8 @@ mod users;
 mod validate;
 
 pub use aspen_api::client_url::{AllowedHost, ClientUrl, ParseAllowedHostError, ParseClientUrlError};
-pub use aspen_transport::endpoint::networks::{Network, Networks};
 use aspen_transport::endpoint::reach::{Paths, Relay};
+pub use aspen_transport::interfaces::networks::{Network, Networks};
 pub use aspen_transport::secret_file;
 pub use client::ClientSetting;
 pub use client_sockets::{ExtraAddr, SocketMode};

@@ -31,7 +31,7 @@ use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 
 use self::host_names::HostName;
-use crate::endpoint::networks::Networks;
+use crate::interfaces::networks::Networks;
 use crate::ticket::node::endpoint_addr;
 use crate::wire::members::Members;
 use crate::wire::messages::PEER_ADDRESSES_MAX_COUNT;

@@ -6,18 +6,16 @@
 
 mod path;
 
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 
-use aspen_model::NodeInfo;
 use futures::future::{BoxFuture, join_all};
-use iroh::{Endpoint, RelayUrl};
+use iroh::Endpoint;
 use rustls::CertificateError;
 
 use self::path::{Obstacle, probe};
 use crate::interfaces;
-use crate::outbound::Outbound;
-use crate::outbound::proxy::Proxy;
 
 /// Why a connection fails. The text stays the same for as long as the cause does, so that it is logged once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +62,7 @@ impl Cause {
         Self { observation: format!("the certificate of {host} {problem}"), action }
     }
 
-    pub(crate) fn proxy(target: &str, proxy: &Proxy, of_proxy: &str, of_direct: &str) -> Self {
+    pub(crate) fn proxy(target: &str, proxy: &dyn Display, of_proxy: &str, of_direct: &str) -> Self {
         Self {
             observation: format!(
                 "{target} is not reachable through {proxy} ({of_proxy}), nor directly ({of_direct})"
@@ -115,33 +113,6 @@ pub(crate) fn append(failure: String, causes: &[Cause]) -> String {
     causes
         .iter()
         .fold(failure, |text, Cause { observation, action }| format!("{text}; {observation}: {action}"))
-}
-
-/// Why a dial to a node has failed. It probes only the addresses that were `dialed`, for less than a second.
-pub(crate) fn find<'a>(
-    endpoint: &'a Endpoint,
-    outbound: &'a Outbound,
-    node: &'a NodeInfo,
-    dialed: &'a [SocketAddr],
-) -> BoxFuture<'a, Vec<Cause>> {
-    Box::pin(async move {
-        let relay = node.relay_url.as_ref().and_then(|url| url.parse::<RelayUrl>().ok());
-        let mut causes = Vec::new();
-        if let Some(relay) = relay.filter(|_| outbound.has_relays) {
-            causes = outbound.causes_of(&relay);
-            // With a relay that works, the node would answer whatever is wrong with the direct paths.
-            if causes.is_empty() {
-                return causes;
-            }
-        } else if node.addresses.is_empty() {
-            causes.push(Cause {
-                observation: "no address of it is known, and the two share no relay".to_owned(),
-                action: "check that its machine has an address, and use its current ticket or set iroh_relay on both",
-            });
-        }
-        causes.extend(of_paths(endpoint, &node.addresses, dialed).await);
-        causes
-    })
 }
 
 /// Why none of a node's addresses has answered.

@@ -5,7 +5,7 @@ mod announced;
 mod candidates;
 mod congestion;
 mod mdns;
-pub mod networks;
+pub mod netwatch;
 pub(crate) mod observed;
 mod own_addresses;
 mod packet_filter;
@@ -34,13 +34,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
 use self::candidates::Connections;
-use self::networks::Networks;
 use self::observed::ObservedAddresses;
 use self::participation::Participation;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
-use crate::cause::{self, Cause, bind_advice};
+use crate::cause::{Cause, bind_advice};
+use crate::interfaces::networks::Networks;
 use crate::outbound::Outbound;
 use crate::outbound::failures::Failures;
 use crate::relay_mux::RelayMux;
@@ -138,7 +138,7 @@ impl NodeEndpoint {
         Box::pin(async move {
             crypto_provider::choose_provider();
             let reach = settings.reach;
-            let outbound = Outbound::of(&reach.relay).await.map_err(BindError::Relays)?;
+            let outbound = reach.relay.outbound().await.map_err(BindError::Relays)?;
             let (mut for_iroh, mut relays, mut following_relays) = (reach.clone(), None, None);
             if let Relay::Url(own) = &reach.relay
                 && RelayMux::is_for(own)
@@ -251,7 +251,7 @@ impl NodeEndpoint {
 
     /// Why a dial to a node has failed.
     pub(crate) async fn causes_of(&self, info: &NodeInfo) -> Vec<Cause> {
-        cause::find(&self.iroh, &self.outbound, info, &self.dialable(info).addresses).await
+        self.outbound.causes_of_dial(&self.iroh, info, &self.dialable(info).addresses).await
     }
 
     /// This node, and other members, up to a number.

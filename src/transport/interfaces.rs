@@ -6,7 +6,7 @@
 
 mod kind;
 mod netlink;
-pub mod netwatch;
+pub mod networks;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::{Arc, OnceLock};

@@ -8,16 +8,20 @@
 
 pub(crate) mod failures;
 mod gateway;
+pub(crate) mod lookup;
 pub mod proxy;
 mod resolver;
 mod trust;
 mod upstream;
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aspen_model::NodeInfo;
+use futures::future::BoxFuture;
 use iroh::endpoint::Builder;
-use iroh::{NetReportConfig, RelayUrl, SecretKey};
+use iroh::{Endpoint, NetReportConfig, RelayUrl, SecretKey};
 use iroh_relay::client::ClientBuilder;
 
 use self::failures::{Failures, Step};
@@ -26,9 +30,7 @@ use self::proxy::Proxy;
 use self::resolver::SystemResolver;
 use self::trust::SystemTrust;
 use self::upstream::Upstream;
-use crate::cause::Cause;
-use crate::endpoint::reach::Relay;
-use crate::relay_mux::RelayMux;
+use crate::cause::{Cause, of_paths};
 
 /// One endpoint's way to its relays. Clones share it, and one of them must live as long as the endpoint.
 #[derive(Clone, Debug)]
@@ -41,14 +43,6 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// For a node with this setting.
-    pub(crate) async fn of(relay: &Relay) -> io::Result<Self> {
-        match relay {
-            Relay::Disabled => Ok(Self::without_relays()),
-            Relay::N0 | Relay::Url(_) => Self::with_relays().await,
-        }
-    }
-
     pub(crate) fn without_relays() -> Self {
         let failures = Failures::default();
         let resolver = SystemResolver::new(failures.clone());
@@ -69,7 +63,7 @@ impl Outbound {
     }
 
     /// The part that iroh itself needs. Behind a multiplexer its only relay is on loopback, so it gets no proxy.
-    pub(crate) fn behind(&self, mux: Option<&RelayMux>) -> Self {
+    pub(crate) fn behind<Mux>(&self, mux: Option<&Mux>) -> Self {
         Self { gateway: self.gateway.clone().filter(|_| mux.is_none()), ..self.clone() }
     }
 
@@ -93,6 +87,33 @@ impl Outbound {
             self.failures.note(host, Step::Name, Cause::unless_routed(host, &[ip]));
         }
         self.failures.of(host)
+    }
+
+    /// Why a dial to a node has failed. It probes only the addresses that were `dialed`, for less than a second.
+    pub(crate) fn causes_of_dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        node: &'a NodeInfo,
+        dialed: &'a [SocketAddr],
+    ) -> BoxFuture<'a, Vec<Cause>> {
+        Box::pin(async move {
+            let relay = node.relay_url.as_ref().and_then(|url| url.parse::<RelayUrl>().ok());
+            let mut causes = Vec::new();
+            if let Some(relay) = relay.filter(|_| self.has_relays) {
+                causes = self.causes_of(&relay);
+                // With a relay that works, the node would answer whatever is wrong with the direct paths.
+                if causes.is_empty() {
+                    return causes;
+                }
+            } else if node.addresses.is_empty() {
+                causes.push(Cause {
+                observation: "no address of it is known, and the two share no relay".to_owned(),
+                action: "check that its machine has an address, and use its current ticket or set iroh_relay on both",
+            });
+            }
+            causes.extend(of_paths(endpoint, &node.addresses, dialed).await);
+            causes
+        })
     }
 
     /// A client of one relay.

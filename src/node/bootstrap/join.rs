@@ -20,9 +20,9 @@ use aspen_store::state::StateReader;
 use aspen_store::wal::{DiskLog, LOG_DIR, OpenLogError};
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::join::{self, JoinError, JoinRequest, Welcomed};
-use aspen_transport::endpoint::networks::Networks;
 use aspen_transport::endpoint::reach::Reach;
 use aspen_transport::endpoint::relay_pass::RelayPass;
+use aspen_transport::interfaces::networks::Networks;
 use aspen_transport::ticket::join::{JoinTicket, ParseJoinTicketError};
 
 use crate::config::Config;

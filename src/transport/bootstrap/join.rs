@@ -236,7 +236,7 @@ pub fn redeem<'a>(
     Box::pin(async move {
         let failed = |reason: String| JoinError::NotYet(format!("no iroh endpoint: {reason}"));
         let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
-        let outbound = Outbound::of(&reach.relay).await.map_err(|error| failed(error.to_string()))?;
+        let outbound = reach.relay.outbound().await.map_err(|error| failed(error.to_string()))?;
         let builder = reach.builder(secret_key, &outbound).map_err(failed)?;
         let endpoint = builder.bind().await.map_err(|error| failed(format!("{error:#}")))?;
         let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
@@ -271,7 +271,7 @@ async fn ask_in_turn(
             }
             Err(NoAnswer::Unreached(reason)) => {
                 let reason =
-                    cause::append(reason, &cause::find(endpoint, outbound, info, &dialed.addresses).await);
+                    cause::append(reason, &outbound.causes_of_dial(endpoint, info, &dialed.addresses).await);
                 failure = JoinError::NotYet(format!("node {node_id} does not answer: {reason}"));
             }
             Err(NoAnswer::Failed(reason)) => {

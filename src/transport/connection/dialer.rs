@@ -22,7 +22,7 @@ use super::call::{CallError, Callee, call};
 use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
 use super::hello::{Hellos, OpenedStorage};
-use super::links::{ConnectionClass, DIAL_AGAIN, Links, PeerConnection, REMOVED, close, lock};
+use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close, lock};
 use super::peer_metrics;
 use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
@@ -31,7 +31,7 @@ use crate::endpoint::observed::observe;
 use crate::endpoint::participation::STOPPED;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::messages::REFUSED;
-use crate::wire::messages::{self, Refusal};
+use crate::wire::messages::{self, DIAL_AGAIN, Refusal};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
 
 /// Time without an answer after which the members are asked for a node's address. A dial in one network takes

@@ -14,10 +14,7 @@ use super::errors::{Failures, LinkError};
 use crate::endpoint::allowlist::STRANGER;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
-use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT};
-
-/// The code that a connection is closed with which is to be opened again.
-pub(crate) const DIAL_AGAIN: u32 = 409;
+use crate::wire::messages::{ALPN_ACTOR, ALPN_AGENT, ALPN_RAFT, ALPN_SNAPSHOT, DIAL_AGAIN};
 
 /// What the connections of a removed node are closed with.
 pub(super) const REMOVED: &[u8] = b"removed from the cluster";

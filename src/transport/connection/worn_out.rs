@@ -11,8 +11,9 @@ use iroh::endpoint::{Connection, Side};
 
 use super::dialer::Dialer;
 use super::errors::LinkError;
-use super::links::{ConnectionClass, DIAL_AGAIN, close};
+use super::links::{ConnectionClass, close};
 use crate::endpoint::quic::PATHS_MAX_COUNT;
+use crate::wire::messages::DIAL_AGAIN;
 
 /// Lost IDs at which a connection is replaced. The rest is for its open paths and for one more failure.
 const LOST_PATH_IDS_MAX_COUNT: u64 = PATHS_MAX_COUNT as u64 / 2;

@@ -7,12 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aspen_model::PublicKey;
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -20,6 +19,7 @@ use crate::address_book::host_names::HostName;
 use crate::cause::Cause;
 use crate::connection::dialer::Dialer;
 use crate::outbound::failures::Step;
+use crate::outbound::lookup::{Lookup, start};
 
 /// Time after which a lookup counts as failed. A late answer is still used.
 const LOOKUP_TIMEOUT_MS: u64 = 5_000;
@@ -29,8 +29,6 @@ const RETRY_MIN_MS: u64 = 1_000;
 
 /// Longest pause between two lookups for a lost peer. Records of dynamic DNS are cached for longer.
 const RETRY_MAX_MS: u64 = 8_000;
-
-pub(crate) type Lookup = oneshot::Receiver<io::Result<Vec<SocketAddr>>>;
 
 /// Keeps the addresses of all host names in the address book. It never ends.
 pub fn resolve_host_names(dialer: Dialer) -> BoxFuture<'static, ()> {
@@ -103,14 +101,6 @@ fn in_dial_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses.dedup();
     let (v4, v6) = addresses.split_at(addresses.partition_point(SocketAddr::is_ipv4));
     (0..addresses.len()).flat_map(|index| [v4.get(index), v6.get(index)]).flatten().copied().collect()
-}
-
-pub(crate) fn start(HostName { host, port }: HostName) -> io::Result<Lookup> {
-    let (answer, lookup) = oneshot::channel();
-    std::thread::Builder::new().name("aspen-resolve".to_owned()).spawn(move || {
-        answer.send((host, port).to_socket_addrs().map(Iterator::collect)).ok();
-    })?;
-    Ok(lookup)
 }
 
 #[cfg(test)]

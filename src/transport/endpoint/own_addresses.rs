@@ -15,11 +15,11 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::candidates::{self, Connections, local_ip};
-use super::networks::{Networks, Rules};
 use super::observed::Seen;
-use super::{announced, packet_filter};
-use crate::connection::links::DIAL_AGAIN;
-use crate::interfaces::{self, Address, Kind, is_private, netwatch};
+use super::{announced, netwatch, packet_filter};
+use crate::interfaces::networks::{Networks, Rules};
+use crate::interfaces::{self, Address, Kind, is_private};
+use crate::wire::messages::DIAL_AGAIN;
 
 /// Pause between two checks of the connections' paths. It adds to the time that a connection stays on a relay.
 const CHECK_INTERVAL_MS: u64 = 1_000;

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 use socket2::{SockFilter, Type};
 
-use super::networks::Rules;
+use crate::interfaces::networks::Rules;
 use crate::open_sockets;
 
 /// A filter returns the number of bytes to keep.

@@ -26,6 +26,16 @@ pub enum Relay {
     Url(RelayUrl),
 }
 
+impl Relay {
+    /// The way to these relays.
+    pub(crate) async fn outbound(&self) -> std::io::Result<Outbound> {
+        match self {
+            Self::Disabled => Ok(Outbound::without_relays()),
+            Self::N0 | Self::Url(_) => Outbound::with_relays().await,
+        }
+    }
+}
+
 /// Text that names no relay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not 'disabled', 'n0' or the http(s) URL of a relay")]

@@ -14,9 +14,9 @@ use n0_error::AnyError;
 use tokio::time::timeout;
 
 use super::failures::{Failures, STALLED_AFTER_MS, Step};
+use super::lookup;
 use crate::address_book::host_names::HostName;
 use crate::cause::Cause;
-use crate::discovery::dns;
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<IpAddr>, String>>>;
 
@@ -89,7 +89,7 @@ impl SystemResolver {
 
 fn start(host: &str) -> Lookup {
     let name = HostName { host: host.to_owned(), port: 0 };
-    let lookup = async { dns::start(name)?.await.map_err(std::io::Error::other)? };
+    let lookup = async { lookup::start(name)?.await.map_err(std::io::Error::other)? };
     let ips = |found: std::io::Result<Vec<SocketAddr>>| match found {
         Ok(addresses) => Ok(addresses.iter().map(SocketAddr::ip).collect()),
         Err(error) => Err(error.to_string()),

@@ -105,7 +105,7 @@ impl Member {
             return dialed;
         }
         let tried = endpoint.dialable(&peer.info).addresses;
-        let causes = cause::find(&endpoint.iroh, &endpoint.outbound, &peer.info, &tried).await;
+        let causes = endpoint.outbound.causes_of_dial(&endpoint.iroh, &peer.info, &tried).await;
         Err(Trouble::Closed(cause::append(Trouble::Silent.to_string(), &causes)))
     }
 

@@ -348,5 +348,8 @@ pub(crate) struct InstallSnapshot {
 /// The code that a refused connection is closed with.
 pub const REFUSED: u32 = 403;
 
+/// The code that a connection is closed with which is to be opened again.
+pub(crate) const DIAL_AGAIN: u32 = 409;
+
 /// Addresses of one node that others remember.
 pub const PEER_ADDRESSES_MAX_COUNT: usize = 16;

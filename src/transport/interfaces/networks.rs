@@ -71,7 +71,7 @@ pub struct Networks {
 }
 
 impl Networks {
-    pub(super) fn resolve(&self, addresses: &[Address]) -> Rules {
+    pub(crate) fn resolve(&self, addresses: &[Address]) -> Rules {
         let resolve = |list: &[Network]| -> Vec<IpNet> {
             list.iter().flat_map(|network| network.resolve(addresses)).collect()
         };
@@ -99,17 +99,17 @@ impl Networks {
 
 /// [`Networks`], with the present addresses in place of each interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rules {
-    pub(super) allowed: Option<Vec<IpNet>>,
-    pub(super) denied: Vec<IpNet>,
+pub(crate) struct Rules {
+    pub(crate) allowed: Option<Vec<IpNet>>,
+    pub(crate) denied: Vec<IpNet>,
 }
 
 impl Rules {
-    pub(super) fn denies(&self, ip: IpAddr) -> bool {
+    pub(crate) fn denies(&self, ip: IpAddr) -> bool {
         self.denied.iter().any(|net| net.contains(&ip))
     }
 
-    pub(super) fn permits(&self, local: IpAddr) -> bool {
+    pub(crate) fn permits(&self, local: IpAddr) -> bool {
         !self.denies(local)
             && self.allowed.as_ref().is_none_or(|nets| nets.iter().any(|net| net.contains(&local)))
     }

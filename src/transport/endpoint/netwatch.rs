@@ -15,9 +15,9 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use socket2::Domain;
 
-use crate::endpoint::reach::Relay;
-use crate::open_sockets;
+use super::reach::Relay;
 use crate::relay_mux::RelayMux;
+use crate::{interfaces, open_sockets};
 
 /// The stack of the thread that runs the node: that of a main thread.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
@@ -36,7 +36,7 @@ pub fn hide_interfaces<T: Send>(relay: &Relay, node: impl FnOnce() -> T + Send) 
         Relay::Url(_) | Relay::Disabled => {}
     }
     // That thread must not inherit the restriction.
-    super::subscribe();
+    interfaces::subscribe();
     let restricted = || {
         if let Err(error) = deny_netlink() {
             tracing::info!(
