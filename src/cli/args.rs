@@ -7,6 +7,8 @@ mod cluster;
 pub(crate) mod duration;
 mod keys;
 mod member_ref;
+mod moment;
+mod restore;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,13 +23,14 @@ pub use self::access::{AddClientArgs, ClientCommand, ConnectArgs};
 pub use self::backup::{BackupArgs, S3Args, SourceArgs};
 pub use self::bench::BenchArgs;
 pub use self::cluster::{
-    ImportArgs, MemberCommand, NodeCommand, PeerCommand, RestoreArgs, RestoreUsers, TicketCommand, UiArgs,
-    UpgradeCommand,
+    ImportArgs, MemberCommand, NodeCommand, PeerCommand, TicketCommand, UiArgs, UpgradeCommand,
 };
 pub use self::keys::{
-    DelArgs, ElectArgs, GetArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
+    DelArgs, ElectArgs, GetArgs, HistoryArgs, LeaseCommand, LockArgs, PutArgs, RangeArgs, TxnArgs, WatchArgs,
 };
 pub use self::member_ref::MemberRef;
+pub use self::moment::Moment;
+pub use self::restore::{RestoreArgs, RestoreUsers};
 use crate::local_node::{DEFAULT_ADDR, LocalNode};
 
 /// Command-line client for Aspen, a replicated key-value store.
@@ -178,6 +181,11 @@ pub enum Command {
         after_help = "Examples:\n  aspen range --prefix config/\n  aspen range --from a --to c --limit 10 --keys-only"
     )]
     Range(RangeArgs),
+    /// List the past changes of a key or a prefix with their times, the oldest first
+    #[command(
+        after_help = "Examples:\n  aspen history greeting\n  aspen history --prefix config/ --since 10m"
+    )]
+    History(HistoryArgs),
     /// Run a transaction: compare keys, then atomically apply the success or the failure operations
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
@@ -240,7 +248,7 @@ pub enum Command {
     /// Save a backup to a file, to S3 or to standard output, or verify or list backups
     #[command(after_help = BACKUP_HELP)]
     Backup(BackupArgs),
-    /// Atomically replace all keys with those of a backup
+    /// Replace all keys with those of a backup, or put one prefix back from a backup or the history
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
     /// Copy the keys, revisions, leases and roles of a running etcd, then mirror its changes until interrupted
@@ -290,6 +298,7 @@ during the download, and gets its final name only once it is complete and synced
 Examples:
   aspen backup monday.aspen
   aspen backup --check monday.aspen
+  aspen backup --follow /mnt/backup/aspen/ --keep 7
   aspen backup s3://backups/aspen/ --s3-endpoint https://s3.example.com --recipients-file age.txt --keep 30
   aspen backup --list s3://backups/aspen/ --s3-endpoint https://s3.example.com";
 
@@ -299,9 +308,15 @@ replaces its keys in one step. The revision jumps past any that this cluster or 
 reached. Reads and watches at an older revision fail as compacted. An etcd snapshot keeps its revisions if the
 cluster is new. The cluster's own users, roles and clients always stay, and authentication is never disabled.
 
+With --prefix, only those keys are restored, by ordinary writes that watchers see. Other keys and the history stay.
+It is atomic if the changes fit into one write; otherwise it says so, and can be repeated. Keys whose lease has ended
+are left out. A key that a client writes meanwhile is kept, and with --replace the exit code is then 1.
+
 Examples:
   aspen restore monday.aspen
-  aspen restore monday.aspen --replace";
+  aspen restore monday.aspen --replace
+  aspen restore --prefix config/ --at 10m --dry-run
+  aspen restore monday.aspen --prefix config/";
 
 const IMPORT_HELP: &str = "\
 The cluster at --addr must be empty. It receives all keys in one step, and then every later change. A new cluster
@@ -310,7 +325,8 @@ To switch over, stop the applications, interrupt this command, and then start th
 
 Examples:
   aspen import http://old:2379
-  aspen import http://old:2379 --source-user root --source-password-file root.password";
+  aspen import http://old:2379 --source-user root --source-password-file root.password
+  aspen import https://old:2379 --source-ca-cert ca.crt --source-cert client.crt --source-cert-key client.key";
 
 const BENCH_HELP: &str = "\
 The benchmark writes keys under --key-prefix and does not delete them. Each client has one request in flight.

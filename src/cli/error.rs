@@ -1,5 +1,6 @@
 //! How a command ends, and which exit code that is. Scripts rely on the codes: they must stay stable.
 
+pub(crate) mod chain;
 pub(crate) mod connect;
 pub(crate) mod storage;
 
@@ -16,6 +17,7 @@ use aspen_model::{ClusterId, KvError, NodeId, key_count};
 use aspen_store::backup::BackupError;
 use bytesize::ByteSize;
 
+use self::chain::ChainError;
 use self::connect::ConnectError;
 use self::storage::StorageError;
 use crate::hints::quoted;
@@ -74,6 +76,8 @@ pub(super) enum CliError {
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Storage(#[from] StorageError),
+    #[error(transparent)]
+    Chain(#[from] ChainError),
     /// A key or value out of bounds.
     #[error(transparent)]
     Limit(#[from] KvError),
@@ -132,6 +136,20 @@ pub(super) enum CliError {
     WouldReplace { keys: u64, revision: u64, backup_keys: u64 },
     #[error("{} changed while it was being read; nothing was restored", path.display())]
     FileChanged { path: PathBuf },
+    #[error("an empty prefix matches every key, so it cannot be used with --replace; nothing was changed")]
+    ReplaceOfEmptyPrefix,
+    #[error("no key had the prefix '{prefix}' at revision {revision}; nothing was changed")]
+    NothingToRestore { prefix: String, revision: u64 },
+    #[error("{0}; nothing was changed")]
+    HistoryGone(Box<ClientError>),
+    #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
+    TooLargeToRestore { count: u64, key: String },
+    #[error("the restore stopped after {done} of {planned} changes: {source}")]
+    PartlyRestored { done: u64, planned: usize, revision: u64, source: Box<CliError> },
+    #[error("it was interrupted, and one more write may take effect")]
+    WritesInterrupted,
+    #[error("clients keep creating and deleting its keys or their leases")]
+    PrefixBusy,
     #[error("the restore was interrupted; nothing was changed")]
     Interrupted,
     #[error("the import was interrupted; nothing was changed")]
@@ -152,7 +170,9 @@ pub(super) enum CliError {
     #[error("lost the lock or leadership '{name}': {source}")]
     Lost { name: String, source: Box<ClientError> },
     #[error("cannot import from {url}: {reason}")]
-    OldStore { url: String, reason: String },
+    OldStore { url: String, reason: String, action: &'static str },
+    #[error(transparent)]
+    SourceTlsFile(aspen_client::tls::TlsFileError),
     #[error("imported {url} up to its revision {revision}, but later changes may be missing: {source}")]
     Behind { url: String, revision: u64, source: Box<CliError> },
     #[error("cannot import the key that begins with {start}: {source}")]
@@ -186,7 +206,10 @@ impl CliError {
             Self::Client(_) => Exit::Refused,
             Self::Connect(error) => error.exit(),
             Self::Storage(error) => error.exit(),
-            Self::NoSuchKey { .. } => Exit::NotFound,
+            Self::NoSuchKey { .. } | Self::NothingToRestore { .. } => Exit::NotFound,
+            Self::HistoryGone(_) | Self::TooLargeToRestore { .. } | Self::PrefixBusy => Exit::Refused,
+            Self::PartlyRestored { source, .. } => source.exit(),
+            Self::WritesInterrupted => Exit::OutcomeUnknown,
             Self::Lost { .. } | Self::OldStore { .. } => Exit::Unavailable,
             Self::Behind { source, .. } => source.exit(),
             Self::NotEmpty | Self::SameCluster { .. } | Self::UnknownMember { .. } => Exit::Refused,
@@ -234,6 +257,7 @@ impl CliError {
             Self::Build(BuildError::Tls(_)) => ("bad_tls_file", "check --ca-cert, --cert and --cert-key"),
             Self::Connect(error) => error.code_and_action(),
             Self::Storage(error) => error.code_and_action(),
+            Self::Chain(error) => return error.body(),
             Self::Token(_) => ("bad_token", TOKEN_ACTION),
             Self::EmptyPrefix => ("empty_prefix", "to delete every key, run `aspen del --all`"),
             Self::NoSuchKey { .. } => ("no_such_key", "list the existing keys with `aspen range`"),
@@ -275,7 +299,7 @@ impl CliError {
             ),
             Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
             Self::WouldReplace { .. } => {
-                ("not_empty", "back up the cluster first, then repeat the command with --replace")
+                ("not_empty", "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead")
             }
             Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
             Self::Program { .. } => {
@@ -285,10 +309,10 @@ impl CliError {
                 "lost",
                 "check with `aspen status` that the cluster is reachable and serving, then try again",
             ),
-            Self::OldStore { .. } => (
-                "old_store",
-                "check that the source serves clients at that URL, and pass --source-user and --source-password-file if it has authentication enabled",
-            ),
+            Self::OldStore { action, .. } => ("old_store", *action),
+            Self::SourceTlsFile(_) => {
+                ("bad_tls_file", "check --source-ca-cert, --source-cert and --source-cert-key")
+            }
             Self::Uncopyable { source, .. } => (
                 source.code(),
                 "change or delete that key in the source, and try again with an empty cluster",
@@ -306,7 +330,7 @@ impl CliError {
             }
             Self::Behind { .. } => (
                 "behind",
-                "if the source is at a higher revision, stop the applications that write to it, empty this cluster, and try again",
+                "if the source has changed since that revision, import it again into a new cluster; one that was only emptied may not keep the revisions",
             ),
             Self::NotEmpty => (
                 "not_empty",
@@ -315,6 +339,30 @@ impl CliError {
             Self::SameCluster { .. } => {
                 ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
             }
+            Self::ReplaceOfEmptyPrefix => (
+                "empty_prefix",
+                "name a prefix, or omit --replace to bring back only the missing keys",
+            ),
+            Self::NothingToRestore { .. } => {
+                ("no_such_key", "check the prefix, or choose a time, revision or backup from before the deletion")
+            }
+            Self::HistoryGone(_) => (
+                "compacted",
+                "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
+            ),
+            Self::TooLargeToRestore { .. } => {
+                ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
+            }
+            Self::PartlyRestored { revision, source, .. } => {
+                let cause = source.body();
+                let action = format!(
+                    "{}. To finish the restore, repeat the command, with --rev {revision} in place of any --at",
+                    cause.action
+                );
+                return ErrorBody { message: self.to_string(), action, ..cause };
+            }
+            Self::WritesInterrupted => ("outcome_unknown", "add --dry-run to see which keys still differ"),
+            Self::PrefixBusy => ("busy_prefix", "stop the applications that write to the prefix"),
             Self::Interrupted => ("interrupted", "repeat the command to restart the restore"),
             Self::ImportInterrupted => ("interrupted", "repeat the command to restart the import"),
             Self::CatalogUnsupported { .. } => (

@@ -2,18 +2,22 @@
 //!
 //! The file is read twice: once to know that it is whole before a byte is sent, and once to send it. What
 //! is sent is staged, and counts only when all of it is there and the cluster has compared the sums.
+//! With `--prefix`, [`prefix`] puts some keys back instead.
 
 mod plan;
+mod prefix;
 
 use std::path::Path;
 
 use aspen_client::{ClientError, KvClient};
+use aspen_model::clock::now_ms;
 use aspen_model::json::RestoreReplyForm;
-use aspen_model::{RestoreId, RestoreStep, key_count};
+use aspen_model::{RestoreId, RestoreStep, Revision, key_count};
 use aspen_store::backup::{BackupHeader, Decoded};
 
 use self::plan::Plan;
 use super::args::RestoreArgs;
+use super::backup::chain::{self, Target};
 use super::backup::{BackupReader, KeyBar, Source, Whole, check_file};
 use super::catalog::{self, give_up};
 use super::error::{CliError, Exit};
@@ -25,13 +29,39 @@ pub(super) async fn run(
     json: bool,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let Some(path) = args.file.clone() else {
-        return abort(client, terminal, json).await;
-    };
-    if !json {
-        super::backup::warn_of_exposed_secrets(terminal, &path, &args.source);
+    let source = args.file.as_ref().map(|path| open(terminal, json, path, &args)).transpose()?;
+    match (args.prefix.clone().map(super::kv::bytes), source) {
+        (Some(prefix), source) => Box::pin(prefix::run(client, terminal, json, prefix, source, &args)).await,
+        (None, Some(source)) => replace_all(client, terminal, json, source, args).await,
+        (None, None) => abort(client, terminal, json).await,
     }
-    let source = Source::new(&path, &args.source)?;
+}
+
+/// Opens a backup, or a chain as of `--at` or `--rev`.
+fn open(
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    path: &Path,
+    args: &RestoreArgs,
+) -> Result<Source, CliError> {
+    if !json {
+        super::backup::warn_of_exposed_secrets(terminal, path, &args.source);
+    }
+    let target = match (args.at, args.rev) {
+        (Some(at), _) => Target::Time(at.ms(now_ms())),
+        (None, Some(revision)) => Target::Revision(Revision(revision)),
+        (None, None) => Target::End,
+    };
+    chain::open(terminal, path, &args.source, target)
+}
+
+async fn replace_all(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    source: Source,
+    args: RestoreArgs,
+) -> Result<Exit, CliError> {
     let whole = check_file(terminal, &source)?;
     let id = begin(client, terminal, &whole, args.replace).await?;
     let staged = tokio::select! {
@@ -54,7 +84,7 @@ pub(super) async fn run(
             return Err(error.into());
         }
     };
-    print(terminal, json, &path, &whole, &reply)?;
+    print(terminal, json, source.path(), &whole, &reply)?;
     plan.explain(terminal, reply.report.as_ref());
     Ok(Exit::Done)
 }

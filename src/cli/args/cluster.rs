@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use aspen_client::Address;
 use aspen_model::{TicketId, limits};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
-use super::backup::{SourceArgs, backup_file};
 use super::duration::ticket_ttl_s;
 use super::member_ref::MemberRef;
 
@@ -25,42 +24,10 @@ pub enum UpgradeCommand {
     Finalize,
 }
 
-/// Arguments of `aspen restore`.
-#[derive(Debug, Args)]
-pub struct RestoreArgs {
-    /// The backup or etcd snapshot: a file, or s3://BUCKET/KEY
-    #[arg(required_unless_present = "abort", value_parser = backup_file())]
-    pub file: Option<PathBuf>,
-    /// Replace the cluster's existing keys; without this flag, the cluster must be empty
-    #[arg(long)]
-    pub replace: bool,
-    /// What to do with the backup's users, roles and clients [default: skip for a backup of this cluster, otherwise add]
-    #[arg(long, value_name = "ACTION")]
-    pub users: Option<RestoreUsers>,
-    /// Jump past the revision of an etcd snapshot instead of continuing it; needed if etcd took writes after the snapshot
-    #[arg(long)]
-    pub bump_revision: bool,
-    /// Discard the data that an interrupted restore has uploaded
-    #[arg(long, conflicts_with_all = ["file", "replace", "users", "bump_revision"])]
-    pub abort: bool,
-    /// How to read the backup.
-    #[command(flatten)]
-    pub source: SourceArgs,
-}
-
-/// What a restore does with the users, roles and clients of a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum RestoreUsers {
-    /// Add those whose names are free, and enable authentication if the backup has it enabled
-    Add,
-    /// Restore only keys and leases
-    Skip,
-}
-
 /// Arguments of `aspen import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// Client URL of the source etcd; https:// uses --ca-cert, --cert and --cert-key
+    /// Client URL of the source etcd, at which it serves gRPC
     #[arg(value_name = "http://HOST:PORT")]
     pub old: Address,
     /// Exit after the initial copy; the copied leases then expire unless applications renew them
@@ -72,6 +39,15 @@ pub struct ImportArgs {
     /// File that contains the password of --source-user
     #[arg(long, value_name = "FILE", requires = "source_user")]
     pub source_password_file: Option<PathBuf>,
+    /// PEM file with the CA certificates of the source [default: --ca-cert]
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub source_ca_cert: Option<PathBuf>,
+    /// PEM file with a client certificate for the source [default: --cert]
+    #[arg(long, value_name = "FILE", value_parser = super::home_path())]
+    pub source_cert: Option<PathBuf>,
+    /// PEM file with the private key of --source-cert [default: the file of --source-cert]
+    #[arg(long, value_name = "FILE", requires = "source_cert", value_parser = super::home_path())]
+    pub source_cert_key: Option<PathBuf>,
 }
 
 /// A command about tickets.

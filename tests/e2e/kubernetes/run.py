@@ -81,6 +81,27 @@ def kill_leader_while_scaling(cluster: Aspen, plane: ControlPlane) -> None:
     cluster.start([leader])
 
 
+def undo_delete(cluster: Aspen, plane: ControlPlane, kind: str) -> None:
+    def objects() -> dict[str, tuple[str, dict]]:
+        items = plane.read(f"{kind}?labelSelector=undo")["items"]
+        return {item["metadata"]["name"]: (item["metadata"]["uid"], item["data"]) for item in items}
+
+    host, names = plane.host, [f"undo-{number}" for number in range(5)]
+    for name in names:
+        plane.create(kind, name, metadata={"name": name, "labels": {"undo": "yes"}}, data={name: "a2VwdA=="})
+    before, revision = objects(), max(map(int, plane.versions(kind).values()))
+    watch = host.start(kind, f"kubectl -n shop get {kind} --selector undo --watch --output-watch-events --no-headers")
+    wait_for("the watch's first lines", watch.lines)
+    host.run(f"kubectl -n shop delete {kind} --selector undo")
+    assert not objects()
+    plane.create(kind, "after-the-delete")
+    host.run(f"aspen --addr {cluster.urls()} restore --prefix /registry/{kind}/shop/ --rev {revision}")
+    events = [[event, name] for event in ("ADDED", "DELETED", "ADDED") for name in names]
+    wait_for("the watch to show them again", lambda: [line.split()[:2] for line in watch.lines()] == events)
+    assert objects() == before
+    host.run(f"kubectl -n shop label {kind} undo-0 after-the-delete writable=yes")
+
+
 def play() -> None:
     host = Host(os.getpid())
     with phase("the API server and the controller manager start on three nodes"):
@@ -99,6 +120,10 @@ def play() -> None:
         host.run("kubectl -n shop label configmap late changed=yes")
         refused = host.attempt("kubectl replace --filename -", outdated)
         assert "(Conflict)" in refused.stderr, refused
+    with phase("deleted ConfigMaps and Secrets are restored, and `get --watch` sees them"):
+        undo_delete(cluster, plane, "configmaps")
+        # Unlike ConfigMaps here, they pass through the API server's cache.
+        undo_delete(cluster, plane, "secrets")
     with phase("a deployment grows and `get --watch` goes on while the leader is killed"):
         plane.create("events", "brief", involvedObject={"namespace": "shop"})
         kill_leader_while_scaling(cluster, plane)

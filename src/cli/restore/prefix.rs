@@ -1,0 +1,112 @@
+//! `aspen restore --prefix`: puts the keys of one prefix back with ordinary writes, from a backup or from the history.
+//!
+//! # Invariants
+//! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a
+//!   compaction cannot stop a restore halfway.
+//! - A value that a client writes after the comparison has begun is never overwritten or deleted.
+//! - No lease is granted, and no key is written without the lease that it had.
+
+mod comparison;
+mod keys;
+mod leases;
+mod report;
+mod spool;
+mod writer;
+
+use aspen_client::KvClient;
+use aspen_model::{KeyRange, Revision};
+use bytes::Bytes;
+
+use self::comparison::{Action, Comparison};
+use self::keys::{BackupKeys, ClusterKeys, OldKeys};
+use self::report::Report;
+use self::spool::Spool;
+use self::writer::Writer;
+use crate::args::RestoreArgs;
+use crate::backup::Source;
+use crate::error::{CliError, Exit};
+use crate::history;
+use crate::output::{Terminal, readable};
+
+/// Restores a prefix from `source`, or from the history if there is none.
+pub(super) async fn run(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    prefix: Bytes,
+    source: Option<Source>,
+    args: &RestoreArgs,
+) -> Result<Exit, CliError> {
+    // An unset shell variable must not roll back the whole store.
+    if prefix.is_empty() && args.replace {
+        return Err(CliError::ReplaceOfEmptyPrefix);
+    }
+    let range = KeyRange::prefix(prefix.clone());
+    let (old, source_revision) = open(client, terminal, source.as_ref(), range.clone(), args).await?;
+    let current = ClusterKeys::open(client, range, None).await?;
+    let mut report = Report::new(json, source_revision, current.first_revision());
+    let mut comparison = Comparison::new(client, old, current, args);
+    let mut spool = Spool::default();
+    while let Some(change) = comparison.next().await? {
+        if args.dry_run {
+            report.list(terminal, &change)?;
+        } else if change.action.writes() {
+            spool.push(&change)?;
+        } else {
+            report.count(change.action);
+        }
+    }
+    if comparison.finish() == 0 && !report.has_listed() && spool.size().changes == 0 {
+        return Err(CliError::NothingToRestore { prefix: readable(&prefix), revision: source_revision.0 });
+    }
+    if args.dry_run {
+        return report.print_preview(terminal).map(|()| Exit::Done);
+    }
+    let too_large = write(client, terminal, spool, &mut report).await?;
+    let printed = report.print(terminal);
+    match too_large {
+        Some(key) => Err(CliError::TooLargeToRestore { count: report.count_of(Action::TooLarge), key }),
+        // Without --replace, a key that exists is to be kept anyway.
+        None if args.replace && report.count_of(Action::Conflict) > 0 => Ok(Exit::NotFound),
+        None => printed.map(|()| Exit::Done),
+    }
+}
+
+/// Returns the keys to restore, and their revision.
+async fn open<'c>(
+    client: &'c KvClient,
+    terminal: &mut Terminal<'_>,
+    source: Option<&Source>,
+    range: KeyRange,
+    args: &RestoreArgs,
+) -> Result<(OldKeys<'c>, Revision), CliError> {
+    let Some(source) = source else {
+        let revision = history::revision(client, args.rev, args.at).await?;
+        let revision = revision.expect("--prefix requires a file, --at or --rev");
+        return Ok((OldKeys::History(ClusterKeys::open(client, range, Some(revision)).await?), revision));
+    };
+    let (keys, revision) = BackupKeys::open(source, range)?;
+    for warning in source.converted().iter().flat_map(|converted| &converted.warnings) {
+        terminal.note(&format!("warning: {warning}"));
+    }
+    Ok((OldKeys::Backup(Box::new(keys)), revision))
+}
+
+/// Writes all changes, and returns the first key that is too large for the cluster. An error says how far it came.
+async fn write(
+    client: &KvClient,
+    terminal: &mut Terminal<'_>,
+    spool: Spool,
+    report: &mut Report,
+) -> Result<Option<String>, CliError> {
+    let planned = spool.size().changes;
+    let writer = Writer::new(client, spool, report)?;
+    let cause = tokio::select! {
+        written = writer.run(terminal) => match written {
+            Ok(too_large) => return Ok(too_large),
+            Err(error) => error,
+        },
+        _ = tokio::signal::ctrl_c() => CliError::WritesInterrupted,
+    };
+    Err(report.failure(planned, cause))
+}

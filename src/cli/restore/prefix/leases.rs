@@ -1,0 +1,63 @@
+//! Finds out which leases still exist. The answers can be outdated, but the cluster refuses a put with an ended lease.
+
+use std::collections::{HashMap, HashSet};
+
+use aspen_client::{ClientError, KvClient};
+
+/// Answers about single leases that are remembered; about 2 MiB.
+const ANSWERS_MAX_COUNT: usize = 100_000;
+
+pub(super) enum Leases {
+    /// No key with a lease has come yet.
+    Unknown,
+    /// All leases of the cluster, which limits their number.
+    Listed(HashSet<u64>),
+    /// Each lease is queried by itself.
+    Queried(HashMap<u64, bool>),
+}
+
+impl Leases {
+    pub(super) fn queried() -> Self {
+        Self::Queried(HashMap::new())
+    }
+
+    /// Whether a key's lease has ended. A key without a lease has 0.
+    pub(super) async fn has_ended(&mut self, client: &KvClient, lease: i64) -> Result<bool, ClientError> {
+        let lease = lease.cast_unsigned();
+        loop {
+            match self {
+                _ if lease == 0 => return Ok(false),
+                Self::Unknown => *self = Self::list(client).await?,
+                Self::Listed(existing) => return Ok(!existing.contains(&lease)),
+                Self::Queried(answers) => {
+                    if let Some(has_ended) = answers.get(&lease) {
+                        return Ok(*has_ended);
+                    }
+                    if answers.len() == ANSWERS_MAX_COUNT {
+                        answers.clear();
+                    }
+                    answers.insert(lease, query(client, lease).await?);
+                }
+            }
+        }
+    }
+
+    async fn list(client: &KvClient) -> Result<Self, ClientError> {
+        match client.leases().await {
+            Ok(leases) => Ok(Self::Listed(leases.into_iter().collect())),
+            // The list needs permission to read the keys of all leases.
+            Err(error) if error.code() == "permission_denied" => Ok(Self::queried()),
+            Err(error) if error.code() == "unsupported_by_backend" => Ok(Self::Listed(HashSet::new())),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether one lease has ended.
+async fn query(client: &KvClient, lease: u64) -> Result<bool, ClientError> {
+    match client.lease(lease).await {
+        Ok(_) => Ok(false),
+        Err(error) if error.code() == "lease_not_found" => Ok(true),
+        Err(error) => Err(error),
+    }
+}

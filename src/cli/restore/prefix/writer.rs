@@ -1,0 +1,205 @@
+//! Writes the changes in transactions that compare each key's revision with the one that the comparison saw.
+//!
+//! A client does not know the limits of a node. So all changes are first sent as one transaction if any node could accept
+//! that, and the transactions get smaller with each refusal.
+
+use std::collections::VecDeque;
+
+use aspen_client::{ClientError, KvClient};
+use aspen_model::compare::{CompareResult, TargetUnion};
+use aspen_model::limits::RequestLimits;
+use aspen_model::response_op::Response;
+use aspen_model::{
+    Compare, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+};
+
+use super::comparison::{Action, Change};
+use super::leases::Leases;
+use super::report::Report;
+use super::spool::{Size, Spool, SpoolReader};
+use crate::backup::KeyBar;
+use crate::error::CliError;
+use crate::output::{Terminal, cell};
+
+/// Failures in a row whose cause had gone when it was looked for, such as a key that was created and deleted again.
+const UNEXPLAINED_FAILURES_MAX_COUNT: usize = 20;
+
+/// The refusals that a smaller transaction may avoid. Cluster version 1 has fixed limits.
+const SIZE_CODES: [&str; 7] = [
+    "too_many_ops",
+    "request_too_large",
+    "body_too_large",
+    "key_too_large",
+    "value_too_large",
+    "reads_too_much",
+    "cluster_version",
+];
+
+pub(super) struct Writer<'a> {
+    client: &'a KvClient,
+    report: &'a mut Report,
+    spool: SpoolReader,
+    /// Changes that were read from the spool, and are still to be written.
+    pending: VecDeque<Change>,
+    planned: usize,
+    limits: RequestLimits,
+    unexplained_failures: usize,
+    first_too_large: Option<String>,
+    /// Present once it is known that the restore takes several writes.
+    bar: Option<KeyBar>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(client: &'a KvClient, spool: Spool, report: &'a mut Report) -> Result<Self, CliError> {
+        let size = spool.size();
+        Ok(Self {
+            client,
+            report,
+            spool: spool.into_reader()?,
+            pending: VecDeque::new(),
+            planned: size.changes,
+            limits: if size.fits(RequestLimits::CEILING) {
+                RequestLimits::CEILING
+            } else {
+                RequestLimits::default()
+            },
+            unexplained_failures: 0,
+            first_too_large: None,
+            bar: None,
+        })
+    }
+
+    /// Returns the first key that was left out because it is too large.
+    pub(super) async fn run(mut self, terminal: &mut Terminal<'_>) -> Result<Option<String>, CliError> {
+        loop {
+            let batch = self.next_batch()?;
+            if batch.is_empty() {
+                return Ok(self.first_too_large);
+            }
+            if !self.pending.is_empty() && self.bar.is_none() {
+                self.report.announce_several_writes(terminal, self.planned);
+                self.bar.insert(KeyBar::new("restore")).begin(self.planned as u64);
+            }
+            for change in self.send(batch).await?.into_iter().rev() {
+                self.pending.push_front(change);
+            }
+        }
+    }
+
+    /// The changes that fit into the next transaction, but at least one. If more remain, `pending` is not empty.
+    fn next_batch(&mut self) -> Result<Vec<Change>, CliError> {
+        let (mut batch, mut size) = (Vec::new(), Size::default());
+        loop {
+            if self.pending.is_empty() {
+                self.pending.extend(self.spool.pop()?);
+            }
+            let Some(next) = self.pending.front() else { return Ok(batch) };
+            size = size.with(next);
+            if !batch.is_empty() && !size.fits(self.limits) {
+                return Ok(batch);
+            }
+            batch.extend(self.pending.pop_front());
+        }
+    }
+
+    /// Sends one transaction, and returns the changes that must be sent again.
+    async fn send(&mut self, batch: Vec<Change>) -> Result<Vec<Change>, CliError> {
+        let (compare, success) = batch.iter().map(|change| (guard(change), operation(change))).unzip();
+        match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
+            Ok(reply) if reply.succeeded() => {
+                self.report.wrote_at(reply.revision.into());
+                batch.iter().for_each(|change| self.settle(change.action));
+                Ok(Vec::new())
+            }
+            Ok(_) => {
+                let changed = self.find_changed(&batch).await?;
+                self.leave_out(batch, &changed, Action::Conflict)
+            }
+            Err(error) if error.is_outcome_unknown() => Err(error.into()),
+            Err(error) if error.code() == "lease_not_found" => {
+                let ended = self.find_ended(&batch).await?;
+                self.leave_out(batch, &ended, Action::LeaseEnded)
+            }
+            Err(error) if SIZE_CODES.contains(&error.code()) => {
+                if let [only] = &batch[..] {
+                    self.first_too_large.get_or_insert_with(|| cell(&only.key));
+                    return self.leave_out(batch, &[true], Action::TooLarge);
+                }
+                self.lower_limits(batch.iter().fold(Size::default(), Size::with), &error);
+                Ok(batch)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Says for each change whether its key was written since it was compared.
+    async fn find_changed(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
+        let read = |change: &Change| {
+            RangeRequest { keys_only: true, ..RangeRequest::get(change.key.clone()) }.into()
+        };
+        let reads = TxnRequest { success: batch.iter().map(read).collect(), ..TxnRequest::default() };
+        let reply = self.client.txn(reads).await?;
+        let has_changed = |(change, op): (&Change, &ResponseOp)| {
+            let Some(Response::ResponseRange(range)) = &op.response else { return false };
+            range.kvs.first().map_or(0, |kv| kv.mod_revision) != change.seen_revision
+        };
+        Ok(batch.iter().zip(reply.responses()).map(has_changed).collect())
+    }
+
+    /// Says for each change whether its lease has ended.
+    async fn find_ended(&self, batch: &[Change]) -> Result<Vec<bool>, ClientError> {
+        let (mut leases, mut ended) = (Leases::queried(), Vec::new());
+        for change in batch {
+            ended.push(leases.has_ended(self.client, change.lease).await?);
+        }
+        Ok(ended)
+    }
+
+    /// Counts the marked changes under `reason`, and returns the others.
+    fn leave_out(
+        &mut self,
+        mut batch: Vec<Change>,
+        marks: &[bool],
+        reason: Action,
+    ) -> Result<Vec<Change>, CliError> {
+        self.unexplained_failures += 1;
+        marks.iter().filter(|is_marked| **is_marked).for_each(|_| self.settle(reason));
+        if self.unexplained_failures >= UNEXPLAINED_FAILURES_MAX_COUNT {
+            return Err(CliError::PrefixBusy);
+        }
+        let mut marks = marks.iter();
+        batch.retain(|_| marks.next() != Some(&true));
+        Ok(batch)
+    }
+
+    fn settle(&mut self, action: Action) {
+        self.unexplained_failures = 0;
+        self.report.count(action);
+        if let Some(bar) = &self.bar {
+            bar.advance(1);
+        }
+    }
+
+    /// Afterwards a transaction of the refused size does not fit.
+    fn lower_limits(&mut self, refused: Size, error: &ClientError) {
+        if !refused.fits(RequestLimits::default()) {
+            self.limits = RequestLimits::default();
+        } else if error.code() == "too_many_ops" {
+            self.limits.txn_ops_max_count = refused.changes / 2;
+        } else {
+            self.limits.request_max_bytes = refused.bytes / 2;
+        }
+    }
+}
+
+fn guard(change: &Change) -> Compare {
+    Compare::new(change.key.clone(), CompareResult::Equal, TargetUnion::ModRevision(change.seen_revision))
+}
+
+fn operation(change: &Change) -> RequestOp {
+    let key = change.key.clone();
+    match change.action {
+        Action::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
+        _ => PutRequest { lease: change.lease, ..PutRequest::new(key, change.value.clone()) }.into(),
+    }
+}
