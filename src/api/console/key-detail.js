@@ -2,8 +2,8 @@
 //
 // Every write compares the revision that the person has seen, so it never replaces somebody else's change unnoticed.
 
-import { escaped, toHex, toText } from "./bytes.js";
-import { confirm, form } from "./dialogs.js";
+import { escaped, preview, toHex, toText } from "./bytes.js";
+import { ask, confirm, form } from "./dialogs.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { keyHistory } from "./key-history.js";
@@ -21,7 +21,10 @@ export function keyDetail(key, signal, onClose) {
   let loaded;
   let knownRevision = 0;
   const editor = valueEditor();
-  const versions = keyHistory((value) => confirmDiscard(() => editor.set((loaded = value))));
+  const versions = keyHistory(key, signal, {
+    onLoad: (value) => confirmDiscard(() => editor.set((loaded = value))),
+    onRestore: (version) => askToRestore(key, version, current),
+  });
   const [facts, conflict] = [h("div", {}, muted("Loading…")), h("div")];
   const deleteButton = button("Delete", () => askToDelete(current), { class: "danger", disabled: true });
 
@@ -30,7 +33,7 @@ export function keyDetail(key, signal, onClose) {
     [current, knownRevision] = [kv, revision];
     deleteButton.disabled = !kv;
     update(facts, kv ? factList(kv) : notice("warn", "This key does not exist.", "Saving creates it."));
-    if (kv) versions.add(kv);
+    versions.setCurrent(kv);
     if (kv && editor.holds(kv.value)) keepMine();
     else if (editor.holds(base?.value ?? "")) takeTheirs();
     else update(conflict, kv?.mod_revision !== base?.mod_revision && conflictNotice(kv, takeTheirs, keepMine));
@@ -98,4 +101,19 @@ function askToDelete(kv) {
     if (!(await deleteIfUnchanged(kv))) throw new Error("The key has changed, so it was not deleted. Review its new value first.");
     toast("Deleted");
   });
+}
+
+/** The version comes back with its own lease, so a key that was meant to expire never becomes permanent. */
+function askToRestore(key, { mod_revision, value, lease }, seen) {
+  async function restore() {
+    const isRestored = await putIfUnchanged(key, seen, value, lease).catch((error) => {
+      if (error.code !== "lease_not_found") throw error;
+      throw new Error("The lease of this version has ended, so it was not restored. To keep its value anyway, load and save it.");
+    });
+    if (!isRestored) throw new Error("The key has changed, so it was not restored. Review its new value first.");
+    toast("Restored");
+  }
+  const effect = [code(escaped(key)), ` will get its value of revision ${count(mod_revision)}, `, code(preview(value))];
+  if (seen) confirm("Replace the current value?", [effect, ", in place of ", code(preview(seen.value)), "."], "Replace", restore);
+  else ask("Restore this key?", h("p", {}, effect, "."), "Restore", restore);
 }

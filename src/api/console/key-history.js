@@ -3,18 +3,21 @@
 import { preview } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { count } from "./format.js";
-import { readKey } from "./store.js";
+import { readDeleted, readKey } from "./store.js";
 import { badge, button, cardTitle, code, muted, problem, rowButton } from "./widgets.js";
 
 /** Versions that are loaded at a time. Each takes a request. */
 const STEP_COUNT = 10;
 
-/** `onLoad` gets the value of a version that the person wants in the editor. */
-export function keyHistory(onLoad) {
+/** `onLoad` gets the value of a version that the person wants in the editor, and `onRestore` a version to put back. */
+export function keyHistory(key, signal, { onLoad, onRestore }) {
   const view = h("div", { class: "history" });
+  const findButton = () => button("Find the deleted value", findDeleted);
   let versions = [];
   let wanted = STEP_COUNT;
   let failure = null;
+  // Undefined for an absent key.
+  let current;
 
   async function loadOlder() {
     failure = null;
@@ -33,12 +36,36 @@ export function keyHistory(onLoad) {
 
   function add(kv) {
     const [newest] = versions;
-    if (kv.mod_revision === newest?.mod_revision) return;
+    if (kv.mod_revision === newest?.mod_revision) return draw();
     const isSuccessor = kv.create_revision === newest?.create_revision && kv.version === newest.version + 1;
     versions = isSuccessor ? [kv, ...versions].slice(0, wanted) : [kv];
     if (versions.length === wanted) failure = null;
     draw();
     if (!isSuccessor) loadOlder();
+  }
+
+  function setCurrent(kv) {
+    current = kv;
+    if (kv) add(kv);
+    else if (versions.length) draw();
+    else drawWithoutVersions(findButton());
+  }
+
+  // The search can read the whole history, so it runs only on request.
+  async function findDeleted() {
+    drawWithoutVersions(muted("Searching…"));
+    const missing = muted("The history has no value of this key. A backup may have one.");
+    try {
+      const kv = await readDeleted(key, signal);
+      if (kv && !versions.length) add(kv);
+      else drawWithoutVersions(missing);
+    } catch (error) {
+      drawWithoutVersions(error.code === "compacted" ? missing : [problem(error), findButton()]);
+    }
+  }
+
+  function drawWithoutVersions(content) {
+    if (!versions.length) update(view, cardTitle("History"), h("footer", {}, content));
   }
 
   function showMore() {
@@ -47,8 +74,10 @@ export function keyHistory(onLoad) {
   }
 
   function draw() {
-    const entry = ({ version, mod_revision, value }) => h("li", {},
+    const entry = ({ version, mod_revision, value, lease }) => h("li", {},
       badge(`v${version}`), h("div", {}, code(preview(value))), h("small", {}, muted(`rev. ${count(mod_revision)}`)),
+      mod_revision !== current?.mod_revision &&
+        rowButton("Restore", `version ${version}`, () => onRestore({ mod_revision, value, lease })),
       rowButton("Load", `version ${version}`, () => onLoad(value)));
     const isCompacted = failure?.code === "compacted";
     update(view, cardTitle("History"), h("ul", { class: "events" }, versions.map(entry)),
@@ -56,5 +85,5 @@ export function keyHistory(onLoad) {
       versions.at(-1).version > 1 &&
         h("footer", {}, isCompacted ? muted("Older versions were compacted.") : button("Show older versions", showMore)));
   }
-  return { view, add };
+  return { view, setCurrent };
 }

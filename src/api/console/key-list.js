@@ -4,7 +4,7 @@ import { escaped, preview } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { count, plural, time } from "./format.js";
 import { follow, readPrefix } from "./store.js";
-import { aspenCommand, badge, button, card, cardTitle, code, empty, muted, pager, problem } from "./widgets.js";
+import { aspenCommand, badge, button, card, cardTitle, code, empty, keyLink, muted, pager, problem } from "./widgets.js";
 
 const PAGE_MAX_KEYS = 50;
 const FEED_MAX_COUNT = 12;
@@ -160,5 +160,5 @@ const feedEntry = (change) =>
 const changeEntry = ({ key, kv, revision, at }) =>
   h("li", {},
     kv ? badge("put", "good") : badge("delete", "bad"),
-    h("div", {}, code(escaped(key)), kv && h("code", { class: "muted" }, preview(kv.value))),
+    h("div", {}, kv ? code(escaped(key)) : keyLink(key), kv && h("code", { class: "muted" }, preview(kv.value))),
     h("small", { title: `Revision ${count(revision)}` }, muted(time(at))));

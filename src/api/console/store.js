@@ -23,6 +23,18 @@ async function read(query) {
 
 export const readKey = (key, revision) => read({ get: { key: btoa(key) }, revision });
 
+/** The version of a key before its last deletion. It is undefined if the history has no deletion. */
+export async function readDeleted(key, signal) {
+  let deletion, resume;
+  do {
+    signal.throwIfAborted();
+    const { changes, next } = await post("/history", { encoding, key: btoa(key), keys_only: true, resume });
+    deletion = changes.findLast(({ type }) => type === "delete") ?? deletion;
+    resume = next;
+  } while (resume);
+  return deletion && (await readKey(key, deletion.revision - 1)).kvs[0];
+}
+
 /** Reads the keys with a prefix from `start` on. The other options are `limit` and `keys_only`. */
 export function readPrefix(prefix, { start = prefix, ...options }) {
   const end = prefixEnd(prefix);

@@ -145,13 +145,57 @@ def keyboard_is_enough(person, node, *_):
     assert node.get("typed") == b"older"
 
 
+def deleted_key_is_restored(person, node, other, _):
+    node.put("undone", "first")
+    node.put("undone", "second")
+    person.open(node.url, "#keys?prefix=undone")
+    person.see("undone second", ".keys")
+    node.call("/write", {"delete": {"key": "undone"}})
+    person.see("delete undone", ".events")
+    person.click("undone")
+    person.click("Find the deleted value")
+    person.see_match("v2 second .* v1 first", ".history")
+    person.photograph("deleted")
+    person.click("Restore version 2")
+    person.answer("Restore")
+    person.see_value("second")
+    assert node.get("undone") == b"second"
+
+    other.put("undone", "wrong")
+    person.see_value("wrong")
+    person.click("Restore version 1")
+    person.see("in place of wrong", "dialog")
+    other.put("undone", "newer")
+    person.click("Replace")
+    person.see("has changed, so it was not restored", "dialog")
+    person.answer("Cancel")
+    person.see_value("newer")
+    person.click("Restore version 1")
+    person.answer("Replace")
+    person.see_value("second")
+
+    lease = node.call("/leases", {"ttl_s": 600})["lease"]
+    node.put("undone", "leased", lease=lease)
+    person.see_value("leased")
+    node.call(f"/leases/{lease}", method="DELETE")
+    person.click("Restore version 5")
+    person.click("Restore")
+    person.see("lease of this version has ended", "dialog")
+    person.answer("Cancel")
+    assert node.get("undone") is None
+
+    person.open(node.url, "#keys?key=never-written")
+    person.click("Find the deleted value")
+    person.see("The history has no value of this key")
+
+
 def history_ends_at_the_compaction(person, node, *_):
     revisions = [node.put("counter", f"#{version}") for version in range(1, 16)]
     node.call("/write", {"compact": {"revision": revisions[2]}})
     person.open(node.url, "#keys?prefix=counter&key=counter")
     person.see("v6 #6", ".history")
     person.click("Show older versions")
-    person.see_match(r"v3 #3 rev\. \d+ Load Older versions were compacted", ".history")
+    person.see_match(r"v3 #3 rev\. \d+ Restore Load Older versions were compacted", ".history")
 
 
 def hundred_thousand_keys_are_paged(person, node, *_):

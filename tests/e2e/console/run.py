@@ -22,6 +22,7 @@ SCENARIOS = [
     (keys.conflicting_edit_overwrites_nothing, None),
     (keys.binary_and_hostile_keys_stay_data, None),
     (keys.keyboard_is_enough, None),
+    (keys.deleted_key_is_restored, "status of 404"),
     (keys.history_ends_at_the_compaction, "status of 410"),
     (leases.large_lease_ids_stay_exact, None),
     (leases.locks_and_elections_show_their_queues, None),
