@@ -4,9 +4,12 @@
 //! - A backup has its final name only if all of it was checked and is stored.
 //! - Only then is it reported to the cluster, and only then are older ones deleted.
 
+pub(crate) mod chain;
 mod destination;
 mod encryption;
 mod exposed;
+pub(super) mod follow;
+mod list;
 mod location;
 mod partial;
 mod retention;
@@ -20,8 +23,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aspen_client::{BackupBody, KvClient};
 use aspen_model::clock::now_ms;
-use aspen_model::{BackupTotals, ClusterId, key_count};
+use aspen_model::{BackupTotals, ClusterId, Revision, key_count};
 use aspen_store::backup::{BackupDecoder, BackupError, BackupHeader, Decoded};
+use bytes::Bytes;
 use bytesize::ByteSize;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -30,11 +34,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::destination::{Destination, Output};
 use self::encryption::{Encryption, Recipients};
 pub(super) use self::exposed::warn_of_exposed_secrets;
+pub(super) use self::list::list;
 use self::retention::Name;
 pub(super) use self::source::{Source, read_error};
 use super::args::BackupArgs;
 use super::error::storage::StorageError;
 use super::error::{CliError, Exit};
+use super::history;
 use super::output::Terminal;
 
 /// Bytes of a backup that are read from its file at a time.
@@ -99,10 +105,11 @@ pub(super) async fn run(
     args: BackupArgs,
 ) -> Result<Exit, CliError> {
     let recipients = Recipients::read(&args.recipient, &args.recipients_file)?;
+    let at = history::revision(client, args.rev, args.at).await?;
     if args.file.as_os_str() == "-" {
         return match args.keep {
             Some(_) => Err(StorageError::KeepWithoutDirectory { path: args.file }.into()),
-            None => pipe(client, terminal, json, &recipients).await,
+            None => pipe(client, terminal, json, &recipients, at).await,
         };
     }
     let destination = Destination::new(&args.file, &args.source.s3)?;
@@ -110,6 +117,10 @@ pub(super) async fn run(
         return Err(StorageError::KeepWithoutDirectory { path: args.file }.into());
     }
     let (destination, body) = match destination.is_directory() {
+        true if at.is_some() => {
+            let reason = "with a generated name, an earlier state would count as the newest backup";
+            return Err(StorageError::Location { path: args.file, reason }.into());
+        }
         true => {
             retention::remove_abandoned(&destination).await;
             let body = client.backup().await?;
@@ -127,7 +138,7 @@ pub(super) async fn run(
     };
     let mut stop = Box::pin(interruption(&destination));
     let stored = tokio::select! {
-        stored = store(client, body, &recipients, &mut output) => stored,
+        stored = store(client, body, at, &recipients, &mut output) => stored,
         error = &mut stop => Err(error),
     };
     let whole = match stored {
@@ -147,6 +158,10 @@ pub(super) async fn run(
         false => terminal.line(&format!("{}: {}", path.display(), whole.describe())),
     };
     let printed = printed.and_then(|()| terminal.flush());
+    // An earlier state must not silence the alert for missing backups.
+    if at.is_some() {
+        return printed.map(|()| Exit::Done);
+    }
     let cluster_id = whole.header.origin.cluster_id;
     let deleted = tokio::select! {
         deleted = follow_up(client, terminal, &destination, cluster_id, args.keep) => deleted?,
@@ -164,12 +179,13 @@ async fn pipe(
     terminal: &mut Terminal<'_>,
     json: bool,
     recipients: &Recipients,
+    at: Option<Revision>,
 ) -> Result<Exit, CliError> {
     if terminal.is_interactive {
         return Err(CliError::BackupToTerminal);
     }
     let write = async |bytes: &[u8]| terminal.stdout.write_all(bytes).map_err(CliError::BackupCutOff);
-    let whole = download(client.backup().await?, recipients, write).await?;
+    let whole = download(history::backup(client, at).await?, recipients, write).await?;
     terminal.stdout.flush().map_err(CliError::BackupCutOff)?;
     if json {
         writeln!(terminal.stderr, "{}", serde_json::json!(whole.form(Path::new("-")))).ok();
@@ -184,12 +200,14 @@ async fn interruption(destination: &Destination) -> CliError {
     if let Destination::File(_) = destination {
         return std::future::pending().await;
     }
-    match (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) {
-        (Ok(mut terminate), Ok(mut interrupt)) => tokio::select! {
-            _ = terminate.recv() => StorageError::Interrupted.into(),
-            _ = interrupt.recv() => StorageError::Interrupted.into(),
-        },
-        (Err(error), _) | (_, Err(error)) => error.into(),
+    stop_signal().await.map_or_else(CliError::from, |()| StorageError::Interrupted.into())
+}
+
+async fn stop_signal() -> std::io::Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
     }
 }
 
@@ -197,12 +215,13 @@ async fn interruption(destination: &Destination) -> CliError {
 async fn store(
     client: &KvClient,
     body: Option<BackupBody>,
+    at: Option<Revision>,
     recipients: &Recipients,
     output: &mut Output,
 ) -> Result<Whole, CliError> {
     let body = match body {
         Some(body) => body,
-        None => client.backup().await?,
+        None => history::backup(client, at).await?,
     };
     let whole = download(body, recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
     output.keep().await?;
@@ -211,6 +230,16 @@ async fn store(
 
 /// Checks, encrypts and writes what the node sends.
 async fn download(
+    body: BackupBody,
+    recipients: &Recipients,
+    write: impl AsyncFnMut(&[u8]) -> Result<(), CliError>,
+) -> Result<Whole, CliError> {
+    download_after(Bytes::new(), body, recipients, write).await
+}
+
+/// The same for a response from which `front` was read already.
+async fn download_after(
+    front: Bytes,
     mut body: BackupBody,
     recipients: &Recipients,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), CliError>,
@@ -219,9 +248,11 @@ async fn download(
     let bad = |source| CliError::BadTransfer { address: address.clone(), source };
     let (mut check, mut encryption) = (Check::default(), Encryption::begin(recipients)?);
     let bar = KeyBar::new("backup");
-    while let Some(piece) = body.next_piece().await? {
+    let mut next = Some(front);
+    while let Some(piece) = next {
         check.take(&piece, &bar).map_err(bad)?;
         write(&encryption.convert(piece)).await?;
+        next = body.next_piece().await?;
     }
     let whole = check.finish().map_err(bad)?;
     write(&encryption.finish()).await?;
@@ -236,50 +267,32 @@ async fn follow_up(
     cluster_id: Option<ClusterId>,
     keep: Option<u32>,
 ) -> Result<usize, CliError> {
-    let path = stored.path();
-    let location = match stored {
-        Destination::File(_) => std::path::absolute(&path).unwrap_or(path),
-        Destination::Object(_) => path,
-    };
-    if let Err(error) = client.report_stored_backup(&location.to_string_lossy()).await {
-        terminal.note(&format!("the backup is stored, but the cluster's metrics may not show it: {error}"));
+    if let Some(warning) = report(client, stored).await {
+        terminal.note(&warning);
     }
     let (Some(keep), Some(cluster_id)) = (keep, cluster_id) else { return Ok(0) };
     let deleted = retention::apply(stored, cluster_id, keep).await;
     Ok(deleted.map_err(|source| StorageError::Retention(Box::new(source)))?)
 }
 
-/// Lists the backups in a directory, the oldest first.
-pub(super) async fn list(
-    terminal: &mut Terminal<'_>,
-    json: bool,
-    args: &BackupArgs,
-) -> Result<Exit, CliError> {
-    let directory = Destination::new(&args.file, &args.source.s3)?.into_directory();
-    let backups = retention::list(&directory).await?;
-    let path = |name: &Name| directory.join(&name.text).path();
-    if json {
-        let form = |(name, bytes): &(Name, u64)| {
-            let cluster_id = name.cluster_id.map(|id| id.to_string());
-            serde_json::json!({ "file": path(name).to_string_lossy(), "cluster_id": cluster_id, "bytes": bytes })
-        };
-        terminal.json(&backups.iter().map(form).collect::<Vec<_>>())?;
-    } else if backups.is_empty() {
-        terminal
-            .note(&format!("there are no backups with generated names in {}", directory.path().display()));
-    } else {
-        let row = |(name, bytes): &(Name, u64)| {
-            vec![path(name).display().to_string(), ByteSize(*bytes).to_string()]
-        };
-        terminal.table(&["BACKUP", "SIZE"], backups.iter().map(row))?;
-    }
-    Ok(Exit::Done)
+/// Reports a stored backup to the cluster, and returns a warning if that fails.
+async fn report(client: &KvClient, stored: &Destination) -> Option<String> {
+    let path = stored.path();
+    let location = match stored {
+        Destination::File(_) => std::path::absolute(&path).unwrap_or(path),
+        Destination::Object(_) => path,
+    };
+    let error = client.report_stored_backup(&location.to_string_lossy()).await.err()?;
+    Some(format!("the backup is stored, but the cluster's metrics may not show it: {error}"))
 }
 
 /// Checks a backup and says what it is one of.
 pub(super) fn check(terminal: &mut Terminal<'_>, json: bool, args: &BackupArgs) -> Result<Exit, CliError> {
     let path = &args.file;
-    let whole = check_file(terminal, &Source::new(path, &args.source)?)?;
+    if chain::is_chain(path) {
+        return chain::check(terminal, json, path, &args.source);
+    }
+    let whole = check_file(terminal, &Source::new(path, &args.source)?.read_once())?;
     if json {
         terminal.json(&whole.form(path))?;
         return Ok(Exit::Done);

@@ -17,6 +17,7 @@ mod error;
 mod etcd_snapshot;
 mod etcdctl;
 mod hints;
+mod history;
 mod import;
 mod kv;
 mod lease;
@@ -52,9 +53,8 @@ use self::error::CliError;
 use self::hints::Reach;
 use self::outage::Outage;
 use aspen_bench::http::HttpNodes;
-use aspen_client::tls::Connector;
 use aspen_client::token::HttpToken;
-use aspen_client::{BuildError, KnownClusters, KvClient};
+use aspen_client::{KnownClusters, KvClient};
 
 /// Runs one command and says how it went.
 pub fn run(
@@ -147,6 +147,7 @@ async fn dispatch(
         Command::Put(args) => kv::put(client, terminal, json, args).await,
         Command::Del(args) => kv::del(client, terminal, json, args).await,
         Command::Range(args) => kv::range(client, terminal, json, &reach, args).await,
+        Command::History(args) => history::run(client, terminal, json, args).await,
         Command::Txn(args) => kv::txn(client, terminal, json, args).await,
         Command::Compact { revision } => kv::compact(client, terminal, json, revision).await,
         Command::Watch(args) => watch::watch(client, terminal, json, outage, args).await,
@@ -171,13 +172,13 @@ async fn dispatch(
         },
         Command::Ticket { command } => tickets::ticket(client, terminal, json, command).await,
         Command::Backup(args) if args.check => backup::check(terminal, json, &args),
+        Command::Backup(args) if args.follow => {
+            Box::pin(backup::follow::run(client, terminal, json, &args)).await
+        }
         Command::Backup(args) if args.list => Box::pin(backup::list(terminal, json, &args)).await,
         Command::Backup(args) => Box::pin(backup::run(client, terminal, json, args)).await,
         Command::Restore(args) => restore::run(client, terminal, json, args).await,
-        Command::Import(args) => {
-            let source = Connector::new(&globals.tls_files(), std::slice::from_ref(&args.old));
-            import::import(client, source.map_err(BuildError::from)?, terminal, args).await
-        }
+        Command::Import(args) => Box::pin(import::import(client, &globals, terminal, args)).await,
         Command::Bench(args) => {
             let token = token_of(&globals)?;
             let nodes = HttpNodes {

@@ -175,7 +175,8 @@ impl Shell {
                     }
                     // These commands succeed after Ctrl-C too, and Ctrl-C must not start the next line.
                     let may_be_interrupted =
-                        matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)));
+                        matches!(command, Some(Command::Lock(_) | Command::Elect(_) | Command::Watch(_)))
+                            || matches!(&command, Some(Command::Backup(args)) if args.follow);
                     if child.wait()?.success() && !may_be_interrupted {
                         continue;
                     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aspen_model::json::{RestoreForm, RestoreReplyForm, StoredBackupForm};
+use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{Reply, RestoreStep, Revision, limits};
 use bytes::Bytes;
@@ -20,6 +20,9 @@ const PIECE_TIMEOUT_MS: u64 = 30_000;
 
 const _: () = assert!(limits::BACKUP_PIECE_TIMEOUT_MS < PIECE_TIMEOUT_MS);
 
+/// Time to report the progress of a chain. A node answers that from memory, and the next report follows in seconds.
+const PROGRESS_TIMEOUT_MS: u64 = 1_500;
+
 /// A backup that comes in, as the node has it; whether it is whole is for a decoder to say.
 #[derive(Debug)]
 pub struct BackupBody {
@@ -33,8 +36,21 @@ impl KvClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupBody, ClientError> {
+        self.open_backup("/backup?format=3").await
+    }
+
+    /// Begins to take a backup of the keys of an earlier revision. It has the present leases, users and roles, and lacks
+    /// the keys whose lease has ended.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn backup_at(&self, revision: Revision) -> Result<BackupBody, ClientError> {
+        self.open_backup(&format!("/backup/at?revision={revision}")).await
+    }
+
+    async fn open_backup(&self, path: &str) -> Result<BackupBody, ClientError> {
         let deadline = Deadline::after(self.inner.timeout);
-        let call = Call::new(Method::GET, "/backup?format=3", Bytes::new(), Repeat::Freely, deadline);
+        let call = Call::new(Method::GET, path.to_owned(), Bytes::new(), Repeat::Freely, deadline);
         let (address, body) = self.inner.http.open(&call).await?;
         Ok(BackupBody { address, body })
     }
@@ -47,6 +63,28 @@ impl KvClient {
         let deadline = Deadline::after(self.inner.timeout);
         let body = to_json(&StoredBackupForm { location: location.to_owned() });
         let call = Call::new(Method::POST, "/backup/stored", body, Repeat::Freely, deadline);
+        self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
+    }
+
+    /// Reads the leases, users, roles and clients, unless they still have the checksum `known`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn backup_catalog(&self, known: Option<u32>) -> Result<CatalogForm, ClientError> {
+        let query = known.map(|known| format!("?known={known}")).unwrap_or_default();
+        let (path, deadline) = (format!("/backup/catalog{query}"), Deadline::after(self.inner.timeout));
+        self.inner.http.call(&Call::new(Method::GET, path, Bytes::new(), Repeat::Freely, deadline)).await
+    }
+
+    /// Reports that a backup chain has every write that is older than `behind`, for the metrics of one node.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn report_backup_chain(&self, behind: Duration) -> Result<(), ClientError> {
+        let deadline = Deadline::after(Duration::from_millis(PROGRESS_TIMEOUT_MS));
+        let body =
+            to_json(&ChainProgressForm { behind_ms: behind.as_millis().try_into().unwrap_or(u32::MAX) });
+        let call = Call::new(Method::POST, "/backup/progress", body, Repeat::Freely, deadline);
         self.inner.http.call::<IgnoredAny>(&call).await.map(drop)
     }
 

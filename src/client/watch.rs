@@ -97,6 +97,11 @@ impl Watch {
         self.has_begun
     }
 
+    /// The revision up to which all changes have been returned. It also advances while no watched key changes.
+    pub fn revision(&self) -> Option<Revision> {
+        self.seen
+    }
+
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
     ///
     /// # Errors

@@ -8,6 +8,7 @@
 mod access;
 mod cluster;
 mod error;
+mod history;
 mod lease;
 mod read;
 mod restore;
@@ -29,11 +30,16 @@ pub use cluster::{
     ReplaceMemberForm, RevokedForm, TicketsForm, TransferLeaderForm,
 };
 pub use error::{ErrorBody, ErrorForm};
+pub use history::{
+    ChangeKind, HistoryForm, HistoryPosition, HistoryQuery, HistoryReplyForm, PastChangeForm, RevisionAtForm,
+    RevisionTimesForm, TimeSpan,
+};
 pub use lease::{ChangeForm, ChangesForm, GrantForm, LeaseForm, LeaseLeftForm, LeasesForm, WatchForm};
 pub use read::{Consistency, GetForm, KeyValueForm, RangeForm, ReadForm, ReadReplyForm};
 pub use restore::{
-    AbortRestoreForm, BeginRestoreForm, CommitRestoreForm, RaiseRevisionForm, RestoreCatalogForm,
-    RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm, RestoreReportForm, StoredBackupForm,
+    AbortRestoreForm, BeginRestoreForm, CatalogForm, ChainProgressForm, CommitRestoreForm, RaiseRevisionForm,
+    RestoreCatalogForm, RestoreChunkForm, RestoreForm, RestoreMirrorForm, RestoreReplyForm,
+    RestoreReportForm, StoredBackupForm,
 };
 pub use write::{
     CompactForm, CompareForm, CompareOp, CompareWith, DeleteRangeForm, OpForm, PrefixForm, PutForm,

@@ -6,13 +6,17 @@
 //! the state open, and it is read piece by piece, never as a whole.
 
 mod catalog;
+pub(crate) mod changes;
 mod format;
+mod past;
 pub(crate) mod stream;
 mod writer;
 
+pub(crate) use self::catalog::form as catalog_form;
 #[cfg(test)]
 pub(crate) use self::catalog::of as catalog;
 pub use self::catalog::to_format_2;
+pub use self::changes::{ChainId, ChangeError, ChangeReader, ChangeRow, ChangeWriter, Position};
 pub use self::stream::BackupPieces;
 pub(crate) use self::stream::growing;
 pub use crate::format::legacy_backup::{is_old_chunk, to_format_1};
@@ -22,5 +26,6 @@ pub use format::{
     BackupDecoder, BackupError, BackupHeader, BackupRow, Decoded, VERSION, etcd_padding, rows_of,
 };
 pub(crate) use format::{RowLimits, take_rows};
+pub(crate) use past::write_at;
 pub(crate) use writer::write;
 pub use writer::{BackupWriter, ChunkSteps};

@@ -42,6 +42,8 @@ fn other_users_of_the_machine_read_and_write_keys_and_administer_nothing() {
 
     let operations = [
         ("/backup", None),
+        ("/backup/catalog", None),
+        ("/backup/progress", Some(json!({ "behind_ms": 0 }))),
         ("/backup/stored", Some(json!({ "location": "nowhere" }))),
         ("/tickets", Some(json!({}))),
         ("/restore", Some(json!({ "abort": {} }))),

@@ -1,18 +1,20 @@
 //! Backups out, and back in.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use aspen_model::json::{RestoreForm, RestoreReplyForm, StoredBackupForm};
+use aspen_model::json::{CatalogForm, ChainProgressForm, RestoreForm, RestoreReplyForm, StoredBackupForm};
 use aspen_model::restore_step::Step;
 use aspen_model::{
-    AuthError, BackupCatalog, BackupOrigin, KvError, Request, RestoreMirror, WriteReply, key_count, limits,
+    AuthError, BackupCatalog, BackupOrigin, KvError, Request, RestoreMirror, Revision, WriteReply, key_count,
+    limits,
 };
+use aspen_raft::backend::BackupStream;
 use aspen_store::backup::{VERSION, is_old_chunk, to_format_1, to_format_2};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use data_encoding::BASE64;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -45,21 +47,48 @@ pub(crate) async fn backup(
     if !(1..=VERSION).contains(&format) {
         return Err(ApiError::OutOfBounds { name: "format", given: format.into(), max: VERSION.into() });
     }
-    let status = shared.api.cluster.status();
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let origin = BackupOrigin {
-        cluster_id: status.cluster_id,
-        node_id: status.node_id,
-        created_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
-    };
-    let pieces = audit.run("backup", "", shared.api.kv.backup(origin)).await?;
+    let pieces = audit.run("backup", "", shared.api.kv.backup(origin(&shared))).await?;
     let pieces = match format {
         1 => pieces.map_ok(to_format_2()).map_ok(to_format_1()).boxed(),
         2 => pieces.map_ok(to_format_2()).boxed(),
         _ => pieces,
     };
-    let revoked = shared.revocation(&sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
-    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked))))
+    Ok(send(&shared, &sender, pieces))
+}
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct At {
+    revision: NonZeroU64,
+}
+
+/// Sends a backup of an earlier revision. It has its own route, because older nodes ignore unknown parameters of `/backup`.
+pub(crate) async fn backup_at(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    audit: Audit,
+    Asked(At { revision }): Asked<At>,
+) -> Result<Response, ApiError> {
+    let kv = &shared.service_for("backups of earlier revisions")?.kv;
+    let begun = kv.backup_at(origin(&shared), Revision(revision.get()));
+    let pieces = audit.run("backup", &format!("of revision {revision}"), begun).await?;
+    Ok(send(&shared, &sender, pieces))
+}
+
+fn origin(shared: &Shared) -> BackupOrigin {
+    let status = shared.api.cluster.status();
+    BackupOrigin {
+        cluster_id: status.cluster_id,
+        node_id: status.node_id,
+        created_ms: shared.api.access.now_ms(),
+    }
+}
+
+/// Streams a backup until it ends, or its receiver is revoked.
+fn send(shared: &Shared, sender: &Credentials, pieces: BackupStream) -> Response {
+    let revoked = shared.revocation(sender).map(|()| std::io::Error::other(AuthError::NotAdmitted));
+    ([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(until(pieces, revoked)))
+        .into_response()
 }
 
 /// Records that a backup has reached its destination, which only its receiver can know.
@@ -70,6 +99,33 @@ pub(crate) async fn stored(
 ) -> Result<Json<StoredBackupForm>, ApiError> {
     audit.note_backup(shared.service_for("backups")?, &body.value.location).await?;
     Ok(Json(body.value))
+}
+
+#[derive(serde::Deserialize)]
+pub(crate) struct CatalogQuery {
+    /// The checksum of the catalog that the client has.
+    known: Option<u32>,
+}
+
+/// Sends what a backup chain cannot take from a watch. A chain asks every few seconds, which would displace all other audit
+/// records, so only its first request is recorded.
+pub(crate) async fn catalog(
+    State(shared): State<Arc<Shared>>,
+    audit: Audit,
+    Asked(CatalogQuery { known }): Asked<CatalogQuery>,
+) -> Result<Json<CatalogForm>, ApiError> {
+    let read = shared.service_for("backups")?.kv.catalog(known);
+    Ok(Json(match known {
+        Some(_) => read.await?,
+        None => audit.run("backup catalog", "", read).await?,
+    }))
+}
+
+/// Shows in this node's metrics how recent a backup chain is. It is not replicated, so an idle cluster writes nothing.
+pub(crate) async fn progress(body: JsonBody<ChainProgressForm>) -> Json<ChainProgressForm> {
+    let time_ms = aspen_model::clock::now_ms().saturating_sub(body.value.behind_ms.into());
+    metrics::gauge!("aspen_backup_chain_timestamp_seconds").set(time_ms as f64 / 1e3);
+    Json(body.value)
 }
 
 /// Does one step of a restore.

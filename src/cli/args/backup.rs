@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser};
+use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
 
 use super::home_path;
@@ -22,12 +22,26 @@ pub struct BackupArgs {
     /// Verify an existing backup, without contacting a node
     #[arg(long)]
     pub check: bool,
-    /// List the backups with generated names in a directory, without contacting a node
+    /// List the chains and the backups with generated names in a directory, without contacting a node
     #[arg(long, conflicts_with = "check")]
     pub list: bool,
-    /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain
+    /// Keep running, and add the changes to a backup chain in the directory every few seconds
+    #[arg(long, conflicts_with_all = ["check", "list", "force", "identity", "at", "rev"])]
+    pub follow: bool,
+    /// With --follow, start a new chain with a full backup this often [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = super::duration::chain_length)]
+    #[arg(requires = "follow", conflicts_with_all = ["check", "list", "force", "at", "rev"])]
+    pub full_every: Option<Duration>,
+    /// Once the backup is stored, delete this cluster's older backups in the directory, so that COUNT remain. With
+    /// --follow, it counts chains
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["check", "list"], value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// Back up the keys of this revision
+    #[arg(long, value_name = "REVISION", conflicts_with_all = ["check", "list", "keep"], value_parser = value_parser!(u64).range(1..))]
+    pub rev: Option<u64>,
+    /// Back up the keys as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["check", "list", "keep", "rev"])]
+    pub at: Option<super::moment::Moment>,
     /// Encrypt to this age public key; may be repeated
     #[arg(long, value_name = "KEY", conflicts_with_all = ["check", "list", "identity"])]
     pub recipient: Vec<String>,
@@ -72,15 +86,4 @@ pub struct S3Args {
     /// The global `--timeout`.
     #[arg(from_global)]
     pub timeout: Option<Duration>,
-}
-
-/// A file by its name. A backup is read twice for a restore, which no pipe can be.
-pub(super) fn backup_file() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
-        if path.as_os_str() == "-" {
-            Err("expected a file name: a backup cannot be read from a pipe")
-        } else {
-            Ok(path)
-        }
-    })
 }

@@ -64,3 +64,10 @@ pub(super) fn ticket_ttl_s(text: &str) -> Result<u64, String> {
         format!("expected a duration such as 90s, 30m, 1h or 7d, of at most {} days", max / DAY_S)
     })
 }
+
+/// A chain of a week has up to 200,000 files.
+pub(super) fn chain_length(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(7 * DAY_S);
+    let length = parse(text).filter(|length| allowed.contains(length));
+    length.ok_or_else(|| "expected a duration such as 6h or 1d, from 1s to 7d".to_owned())
+}

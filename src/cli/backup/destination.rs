@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::location::Location;
 use super::partial::Partial;
 use super::s3::{Object, Upload};
@@ -72,13 +74,30 @@ impl Destination {
         }
     }
 
+    pub(super) async fn exists(&self) -> Result<bool, StorageError> {
+        match self {
+            Self::File(path) => Ok(path.exists()),
+            Self::Object(object) => object.exists().await,
+        }
+    }
+
+    /// Stores a file that is in memory, under a generated name.
+    pub(super) async fn put(&self, content: Bytes) -> Result<(), CliError> {
+        if let Self::Object(object) = self {
+            return Ok(object.put(content).await?);
+        }
+        let mut output = self.create_unchecked()?;
+        output.write(&content).await?;
+        output.keep().await
+    }
+
     /// Begins a backup, unless one has this name.
     pub(super) async fn create(&self) -> Result<Output, CliError> {
-        let exists = match self {
-            Self::File(path) => path.exists(),
-            Self::Object(object) => object.exists().await?,
-        };
-        if exists { Err(CliError::FileExists { path: self.path() }) } else { self.output(false) }
+        if self.exists().await? {
+            Err(CliError::FileExists { path: self.path() })
+        } else {
+            self.output(false)
+        }
     }
 
     /// Begins a backup under a name that is known to be new.
@@ -157,7 +176,13 @@ impl Output {
             Self::File { path, may_replace: false, .. } if path.exists() => {
                 Err(CliError::FileExists { path: path.clone() })
             }
-            Self::File { path, partial, .. } => partial.take().expect(OPEN).keep(path),
+            Self::File { path, partial, .. } => {
+                // A chain is written on this thread while a large backup is synced.
+                let (partial, path) = (partial.take().expect(OPEN), path.clone());
+                tokio::task::spawn_blocking(move || partial.keep(&path))
+                    .await
+                    .expect("syncing does not panic")
+            }
             Self::Object(upload) => Ok(upload.complete().await?),
         }
     }

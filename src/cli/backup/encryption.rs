@@ -1,6 +1,7 @@
 //! Encrypts backups to age recipients, and decrypts them. No error quotes a key, because it may be a secret one.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -8,6 +9,7 @@ use std::rc::Rc;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient};
 use bytes::Bytes;
+use md5::{Digest, Md5};
 
 use super::text;
 use crate::error::storage::StorageError;
@@ -27,7 +29,10 @@ const HEADER_END: &[u8] = b"\n--- ";
 const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// The public keys that a backup is encrypted to. Without any, it is not encrypted.
-pub(super) struct Recipients(Vec<Box<dyn Recipient>>);
+pub(super) struct Recipients(Vec<PublicKey>);
+
+/// A recipient, and its text.
+type PublicKey = (Box<dyn Recipient>, String);
 
 impl Recipients {
     pub(super) fn read(keys: &[String], files: &[PathBuf]) -> Result<Self, StorageError> {
@@ -49,14 +54,21 @@ impl Recipients {
     pub(super) fn any(&self) -> bool {
         !self.0.is_empty()
     }
+
+    /// A number that shows whether the keys were changed, whatever their order. It is in names, so it must stay stable.
+    pub(super) fn digest(&self) -> u64 {
+        let keys: BTreeSet<_> = self.0.iter().map(|(_, text)| text.to_ascii_lowercase()).collect();
+        let digest = Md5::digest(String::from_iter(keys));
+        u64::from_be_bytes(*digest.first_chunk().expect("an MD5 has 16 bytes"))
+    }
 }
 
 #[expect(deprecated, reason = "X25519 is the kind of key that `age-keygen` makes by default")]
-fn recipient(key: &str) -> Result<Box<dyn Recipient>, &'static str> {
+fn recipient(key: &str) -> Result<PublicKey, &'static str> {
     if let Ok(recipient) = key.parse::<age::x25519::Recipient>() {
-        Ok(Box::new(recipient))
+        Ok((Box::new(recipient), key.to_owned()))
     } else if let Ok(recipient) = key.parse::<age::pq::Recipient>() {
-        Ok(Box::new(recipient))
+        Ok((Box::new(recipient), key.to_owned()))
     } else if key.starts_with(SECRET_PREFIX) {
         Err("it is a secret key")
     } else {
@@ -122,11 +134,13 @@ impl Encryption {
             return Err(invalid(format!("there are more than {RECIPIENTS_MAX_COUNT}")));
         }
         let encryptor =
-            Encryptor::with_recipients(recipients.iter().map(Box::as_ref)).map_err(|error| match error {
-                EncryptError::IncompatibleRecipients { .. } => {
-                    invalid("post-quantum keys cannot be mixed with others".to_owned())
+            Encryptor::with_recipients(recipients.iter().map(|(key, _)| key.as_ref())).map_err(|error| {
+                match error {
+                    EncryptError::IncompatibleRecipients { .. } => {
+                        invalid("post-quantum keys cannot be mixed with others".to_owned())
+                    }
+                    error => invalid(error.to_string()),
                 }
-                error => invalid(error.to_string()),
             })?;
         Ok(Self { writer: Some(encryptor.wrap_output(ciphertext.clone()).expect(IN_MEMORY)), ciphertext })
     }

@@ -16,6 +16,7 @@ use aspen_store::backup::{BackupDecoder, Decoded};
 use chrono::{DateTime, NaiveDateTime};
 use futures::{StreamExt, stream};
 
+use super::chain;
 use super::destination::Destination;
 use super::partial::{self, PARTIAL};
 use crate::error::storage::StorageError;
@@ -89,11 +90,14 @@ fn cluster_in_header(path: &Path) -> Option<ClusterId> {
 pub(super) async fn remove_abandoned(directory: &Destination) {
     let Destination::File(path) = directory else { return };
     let remove = |name: &str, _| {
-        if name.strip_suffix(PARTIAL).and_then(Name::parse).is_some() {
+        if name.strip_suffix(PARTIAL).is_some_and(|name| Name::parse(name).is_some() || chain::is_name(name))
+        {
             partial::remove_if_abandoned(&path.join(name)).ok();
         }
     };
-    directory.list(PREFIX, remove).await.ok();
+    for prefix in [PREFIX, chain::PREFIX] {
+        directory.list(prefix, remove).await.ok();
+    }
 }
 
 /// Deletes backups that are older than `stored`, so that `keep` remain with it. Returns how many were deleted.
@@ -106,7 +110,15 @@ pub(super) async fn apply(
     let new = Name::parse(&name).expect("the new backup has a generated name");
     let names = list(&directory).await?.into_iter().map(|(name, _)| name);
     let expired = expired(names, &new, cluster_id, keep);
-    let deletes = stream::iter(&expired).map(|name| directory.join(&name.text).delete());
+    delete(&directory, expired.iter().map(|name| name.text.clone())).await.map(|()| expired.len())
+}
+
+/// Deletes files in a directory, a few at a time.
+pub(super) async fn delete(
+    directory: &Destination,
+    names: impl Iterator<Item = String>,
+) -> Result<(), StorageError> {
+    let deletes = stream::iter(names).map(|name| directory.join(&name).delete());
     let mut deletes = deletes.buffer_unordered(DELETES_MAX_COUNT);
     // One backup that is locked against deletion must not keep all others.
     let mut refusal = None;
@@ -114,10 +126,11 @@ pub(super) async fn apply(
         match deleted {
             Err(error) if error.failure().is_some_and(|failure| failure.is_transient()) => return Err(error),
             Err(error) => refusal = refusal.or(Some(error)),
-            Ok(()) => {}
+            // A local file is deleted without a wait, and a chain is written on the same thread.
+            Ok(()) => tokio::task::yield_now().await,
         }
     }
-    refusal.map_or(Ok(expired.len()), Err)
+    refusal.map_or(Ok(()), Err)
 }
 
 /// The backups to delete, out of all in a directory in their order.

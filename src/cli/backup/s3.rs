@@ -2,7 +2,9 @@
 
 mod download;
 mod object;
+mod put;
 mod response;
+mod retry;
 mod route;
 mod settings;
 mod upload;

@@ -13,6 +13,8 @@ pub(crate) enum StorageError {
     Location { path: PathBuf, reason: &'static str },
     #[error("--keep needs a directory, but {} does not end with /", path.display())]
     KeepWithoutDirectory { path: PathBuf },
+    #[error("--follow needs a directory, but {} is none", path.display())]
+    FollowWithoutDirectory { path: PathBuf },
     #[error("{} is a directory, not a backup", path.display())]
     Directory { path: PathBuf },
     #[error("the node did not name its cluster, so the backup cannot be given a name")]
@@ -29,6 +31,10 @@ pub(crate) enum StorageError {
     OtherEncryption { path: PathBuf },
     #[error("{} is corrupt or incomplete: {reason}", path.display())]
     Corrupt { path: PathBuf, reason: String },
+    #[error("{} is a zip archive with {reason}, which aspen does not read", path.display())]
+    Archive { path: PathBuf, reason: &'static str },
+    #[error("cannot read a backup from {}: {reason}", path.display())]
+    NoInput { path: PathBuf, reason: &'static str },
     #[error("no S3 store is named")]
     NoEndpoint,
     #[error("invalid S3 endpoint or region: {reason}")]
@@ -60,8 +66,14 @@ pub(crate) enum StorageError {
 pub(crate) enum Failure {
     #[error("{0}")]
     Network(String),
+    #[error("{proxy} answers with status {status}")]
+    Proxy { proxy: String, status: reqwest::StatusCode },
     #[error("invalid response: {0}")]
     Invalid(String),
+    #[error("the response ended before its result")]
+    CutShort,
+    #[error("the store has confirmed the upload, but does not show the object")]
+    NotVisible,
     #[error("status {status}{}", details(code, message))]
     Refused { status: u16, code: String, message: String },
 }
@@ -74,7 +86,8 @@ impl Failure {
     /// Whether the same request may succeed later. An error with status 200 arose after the response had begun.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::Network(_) => true,
+            Self::Network(_) | Self::CutShort | Self::NotVisible => true,
+            Self::Proxy { status, .. } => matches!(status.as_u16(), 408 | 429 | 500..),
             Self::Invalid(_) => false,
             Self::Refused { status, code, .. } => {
                 matches!(status, 200 | 408 | 429 | 500 | 502..=504)
@@ -90,6 +103,9 @@ impl Failure {
 
     fn action(&self) -> &'static str {
         match self {
+            Self::Proxy { .. } => {
+                "check the proxy's credentials and that it permits the store, or add the store to NO_PROXY"
+            }
             Self::Refused { code, .. } if code == "RequestTimeTooSkewed" => "correct this machine's clock",
             Self::Refused { code, .. } if code == "NoSuchBucket" => "check the bucket's name, or create it",
             Self::Refused { code, .. } if code == "NoSuchKey" => {
@@ -97,6 +113,12 @@ impl Failure {
             }
             Self::Refused { status: 401 | 403, .. } => {
                 "check the S3 credentials and their permissions, the region, and this machine's clock"
+            }
+            Self::Refused { status: 301 | 307, .. } => {
+                "pass the bucket's region with --s3-region, or its endpoint with --s3-endpoint"
+            }
+            Self::NotVisible => {
+                "check the store, and verify the backup with `aspen backup --check` if it appears"
             }
             Self::Refused { status: 412, .. } => "try again when no process is replacing the object",
             _ => "check --s3-endpoint, --s3-region and --s3-ca-cert, and that the store is healthy",
@@ -127,6 +149,9 @@ impl StorageError {
     pub(crate) fn code_and_action(&self) -> (&'static str, &'static str) {
         match self {
             Self::Location { .. } => ("bad_location", "pass a file, or s3://BUCKET/KEY"),
+            Self::FollowWithoutDirectory { .. } => {
+                ("bad_location", "pass a directory, or s3://BUCKET/DIRECTORY/")
+            }
             Self::KeepWithoutDirectory { .. } => {
                 ("bad_location", "end it with /, so that the backups get generated names")
             }
@@ -145,6 +170,10 @@ impl StorageError {
             Self::OtherEncryption { .. } => ("bad_identity", "decrypt it with `age --decrypt` first"),
             Self::Corrupt { .. } => {
                 ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
+            }
+            Self::Archive { .. } => ("bad_backup", "unzip it, and pass the backup or the snapshot itself"),
+            Self::NoInput { .. } => {
+                ("bad_input", "pass a file, or check the program that writes to the pipe")
             }
             Self::NoEndpoint | Self::Endpoint { .. } => {
                 ("bad_s3_settings", "pass --s3-endpoint https://HOST, or only --s3-region for Amazon S3")

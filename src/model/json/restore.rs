@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{Encoding, FormError, WriteReplyForm};
 use crate::reply::Outcome;
 use crate::restore_step::Step;
-use crate::{BackupTotals, Reply, RestoreId, RestoreMirror, RestoreReport, RestoreStep, Revision, signed};
+use crate::{
+    BackupCatalog, BackupTotals, Reply, RestoreId, RestoreMirror, RestoreReport, RestoreStep, Revision,
+    signed,
+};
 
 /// `POST /backup/stored`: a backup that has reached its destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +18,39 @@ use crate::{BackupTotals, Reply, RestoreId, RestoreMirror, RestoreReport, Restor
 pub struct StoredBackupForm {
     /// Where it is, for the audit log.
     pub location: String,
+}
+
+/// `POST /backup/progress`: how recent a backup chain is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChainProgressForm {
+    /// The chain has every write that is older than this. It is a duration, so the sender's clock does not matter.
+    pub behind_ms: u32,
+}
+
+/// `GET /backup/catalog`: the leases, users, roles and clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogForm {
+    /// The CRC32C of the encoded catalog.
+    pub checksum: u32,
+    /// The message `BackupCatalog` in base64, unless the request has named this checksum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<String>,
+}
+
+impl CatalogForm {
+    /// The reply to a client that has the catalog with the checksum `known`.
+    pub fn new(encoded: &[u8], checksum: u32, known: Option<u32>) -> Self {
+        Self { checksum, catalog: (known != Some(checksum)).then(|| BASE64.encode(encoded)) }
+    }
+
+    /// The catalog, if it has changed.
+    ///
+    /// # Errors
+    /// If it cannot be decoded.
+    pub fn into_catalog(self) -> Result<Option<BackupCatalog>, FormError> {
+        self.catalog.map(|text| decode(text, "catalog")).transpose()
+    }
 }
 
 /// Exactly one step.

@@ -118,6 +118,10 @@ const NODE: &[Metric] = &[
         "aspen_backup_last_success_timestamp_seconds",
         "Unix time at which a backup of the cluster was last stored at its destination; 0 if none is recorded",
     ),
+    gauge(
+        "aspen_backup_chain_timestamp_seconds",
+        "Unix time up to which a backup chain has all writes, as last reported to this node; 0 if none has reported since its start",
+    ),
     gauge("aspen_cluster_version", "Cluster version, which determines the requests that the cluster accepts"),
     gauge("aspen_cluster_version_supported", "Newest cluster version that this node's binary supports"),
 ];

@@ -8,7 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{BackupOrigin, KvError, limits};
+use aspen_model::json::CatalogForm;
+use aspen_model::{BackupOrigin, KvError, Revision, limits};
 use aspen_store::backup::BackupPieces;
 use aspen_store::etcd_snapshot::Export;
 use aspen_store::runtime;
@@ -43,9 +44,26 @@ impl Backups {
         self.run(move |reader| reader.measure_backup(origin), self.replica.reader.backup(origin)).await
     }
 
+    pub(super) async fn begin_at(
+        &self,
+        origin: BackupOrigin,
+        revision: Revision,
+    ) -> Result<BackupStream, KvError> {
+        self.state.catch_up().await?;
+        self.replica.reader.ensure_readable(revision)?;
+        let write = self.replica.reader.backup_at(origin, revision);
+        self.run(move |reader| reader.measure_backup_at(origin, revision), write).await
+    }
+
     pub(super) async fn begin_export(&self, export: Export) -> Result<BackupStream, KvError> {
         let write = self.replica.reader.export(export.clone());
         self.run(move |reader| reader.measure_export(&export), write).await
+    }
+
+    pub(super) async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, KvError> {
+        let until = deadline();
+        self.state.await_linearizable(until).await?;
+        self.replica.read_in_time(until, self.replica.reader.catalog(known)).await?.map_err(super::unreadable)
     }
 
     /// Awaits `write` once the state is recent enough, and the disk has space for what `measure` returns.

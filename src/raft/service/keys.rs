@@ -4,13 +4,14 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_model::json::CatalogForm;
 use aspen_model::reply::Outcome;
 use aspen_model::request::Op;
 use aspen_model::request_op::Request as OneOf;
 use aspen_model::response_op::Response;
 use aspen_model::{
-    BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Staleness,
-    TxnRequest, WriteReply, limits,
+    BackupOrigin, ClusterVersion, KvError, RangeRequest, ReadReply, Reply, ReplyShare, Request, Revision,
+    Staleness, TxnRequest, WriteReply, limits,
 };
 use aspen_store::etcd_snapshot::Export;
 use aspen_store::state::query::{self, FIRST_STEP_MAX_BYTES, Query};
@@ -57,6 +58,25 @@ impl KvService {
     /// Those of a backup.
     pub async fn etcd_snapshot(&self, export: Export) -> Result<BackupStream, KvError> {
         self.backups.begin_export(export).await
+    }
+
+    /// Begins a [backup](KeyValueStore::backup) of the keys of an earlier revision.
+    ///
+    /// # Errors
+    /// Those of a backup, [`KvError::Compacted`] and [`KvError::FutureRevision`].
+    pub async fn backup_at(&self, origin: BackupOrigin, revision: Revision) -> Result<BackupStream, KvError> {
+        self.backups.begin_at(origin, revision).await
+    }
+
+    /// Reads the leases, users, roles and clients linearizably. They are left out if they have the checksum `known`.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub fn catalog(
+        &self,
+        known: Option<u32>,
+    ) -> futures::future::BoxFuture<'_, Result<CatalogForm, KvError>> {
+        Box::pin(self.backups.catalog(known))
     }
 
     pub(super) fn new(

@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 
+use aspen_model::json::CatalogForm;
 use aspen_model::{BackupCatalog, BackupLease};
 use bytes::Bytes;
 use prost::Message;
@@ -19,7 +20,7 @@ use crate::mvcc::{auth, encoding};
 
 /// Longest catalog. It is held in memory. The most leases that a cluster can have take a third of it, and the rest is
 /// enough for 100,000 users.
-const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
+pub(super) const CATALOG_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 /// The catalog of a state. A lease that is ending comes with its remaining keys, not with the catalog.
 pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
@@ -39,6 +40,12 @@ pub(crate) fn of(tables: &Tables) -> Result<BackupCatalog, StateError> {
         clients: auth::all_clients(tables)?,
         auth_enabled: Head::load(tables)?.auth.is_enabled,
     })
+}
+
+/// The catalog of a state, for a client that has the one with the checksum `known`.
+pub(crate) fn form(tables: &Tables, known: Option<u32>) -> Result<CatalogForm, StateError> {
+    let encoded = of(tables)?.encode_to_vec();
+    Ok(CatalogForm::new(&encoded, crc32c::crc32c(&encoded), known))
 }
 
 pub(super) fn write(out: &mut impl Write, catalog: &BackupCatalog) -> io::Result<()> {

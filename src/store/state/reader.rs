@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use aspen_model::json::CatalogForm;
 use aspen_model::{
     Admitted, AuditRecord, BackupOrigin, ClusterVersion, KeyRange, KeyValue, KvError, NodeId,
     OutstandingTicket, PublicKey, RangeRequest, RangeResponse, Revision, SecretHash, limits,
@@ -27,7 +28,7 @@ use crate::etcd_snapshot::Export;
 use crate::format::blocks::BlockError;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
-use crate::mvcc::head::AuthMark;
+use crate::mvcc::head::{AuthMark, Revisions};
 use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
 use crate::mvcc::{admissions, audit, read};
@@ -272,6 +273,14 @@ impl StateReader {
         self.state.look_in_task(Turn::Last, read).await
     }
 
+    /// The leases, users, roles and clients, unless they have the checksum `known`. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn catalog(&self, known: Option<u32>) -> Result<CatalogForm, StateError> {
+        self.state.look_in_task(Turn::Last, move |tables, _| crate::backup::catalog_form(tables, known)).await
+    }
+
     /// A stream of watches, which has none yet.
     pub fn watch(&self) -> WatchStream {
         WatchStream::new(self.watched.clone())
@@ -349,6 +358,33 @@ impl StateReader {
     /// Where the state cannot be read.
     pub fn measure_backup(&self, origin: BackupOrigin) -> io::Result<u64> {
         self.state.measure_backup(origin)
+    }
+
+    /// Refuses a revision that the newest applied state cannot read.
+    ///
+    /// # Errors
+    /// [`KvError::Compacted`] and [`KvError::FutureRevision`].
+    pub fn ensure_readable(&self, revision: Revision) -> Result<(), KvError> {
+        Revisions { current: self.revision(), compacted: self.compacted_revision() }.ensure_readable(revision)
+    }
+
+    /// [`Self::backup`] of the keys of an earlier revision. Its stream fails if that cannot be read.
+    ///
+    /// # Errors
+    /// Those of [`Self::backup`].
+    pub async fn backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<BackupPieces> {
+        let state = self.state.clone();
+        let (write, pieces) = runtime::blocking(move || state.begin_backup_at(origin, revision)).await??;
+        tokio::spawn(runtime::blocking(write));
+        Ok(pieces)
+    }
+
+    /// [`Self::measure_backup`] for that revision.
+    ///
+    /// # Errors
+    /// If the state or the revision cannot be read.
+    pub fn measure_backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<u64> {
+        self.state.measure_backup_at(origin, revision)
     }
 
     /// [`Self::backup`] in the format of etcd's database.

@@ -71,6 +71,12 @@ def keys_and_leases(api):
     api("POST /leases/{id}/renew", id=lease)
     api("DELETE /leases/{id}", id=lease)
     api("GET /readable-prefixes")
+    page = api("POST /history", {"key": "a", "limit": 1})
+    assert api("POST /history", {"key": "a", "resume": page["next"]})["changes"][-1]["type"] == "delete"
+    earliest_ms = api("GET /revision", query={"at_ms": 0}, status=410)["error"]["details"]["earliest_ms"]
+    api("GET /revision", query={"at_ms": earliest_ms + 2000})
+    api("GET /revision-times", query={"from": first})
+    assert api("GET /backup/at", query={"revision": first}).startswith(b"ASPENBAK")
 
     api("POST /write", {"put": {"key": "Yg==", "value": "/w=="}, "encoding": "base64"})
     api("POST /read", {"get": {"key": "b"}}, status=406)
@@ -119,6 +125,8 @@ def clients(api):
 def backup(api):
     assert api("GET /backup", query={"format": 2}).startswith(b"ASPENBAK")
     api("POST /backup/stored", {"location": "/mnt/backup/monday.aspen"})
+    assert "catalog" not in api("GET /backup/catalog", query={"known": api("GET /backup/catalog")["checksum"]})
+    api("POST /backup/progress", {"behind_ms": 3000})
     restore = str(uuid.UUID(int=2))
     api("POST /restore", {"begin": {"id": restore, "revision": 1}}, status=409)
     api("POST /restore", {"begin": {"id": restore, "revision": 1, "replace": True}})

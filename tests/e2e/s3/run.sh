@@ -3,6 +3,7 @@
 #
 #   tests/e2e/s3/run.sh               runs the test
 #   tests/e2e/s3/run.sh --large MIB   backs up that much data through a store that stalls, and checks the command's memory
+#   tests/e2e/s3/run.sh --follow      destroys a cluster under load, and restores it from its chains as of 20 times
 #   tests/e2e/s3/run.sh --check       only finds out whether it can run here
 #   tests/e2e/s3/run.sh --prepare     only installs what it needs
 #
@@ -29,8 +30,8 @@ find_seaweedfs() {
   command -v weed >/dev/null
 }
 
-if [[ ! $* =~ ^(|--check|--prepare|--large\ [0-9]+)$ ]]; then
-  echo "usage: tests/e2e/s3/run.sh [--large MIB | --check | --prepare]" >&2
+if [[ ! $* =~ ^(|--check|--prepare|--follow|--large\ [0-9]+)$ ]]; then
+  echo "usage: tests/e2e/s3/run.sh [--large MIB | --follow | --check | --prepare]" >&2
   exit 2
 fi
 needed=(python3:python3 ip:iproute2 unshare:util-linux openssl:openssl age:age)
@@ -39,4 +40,8 @@ require isolated true
 find_seaweedfs || cannot "it needs weed, or micromamba to install SeaweedFS"
 exit_if_setup_only "$@"
 
-run_scenario tests/e2e/s3/run.py "$@"
+if [[ $* == --follow ]]; then
+  run_scenario tests/e2e/s3/follow.py
+else
+  run_scenario tests/e2e/s3/run.py "$@"
+fi

@@ -1,0 +1,109 @@
+//! The changes that a watch has delivered and that are not stored yet.
+//!
+//! # Invariants
+//! - It holds whole revisions in their order, and at most one revision more than `PENDING_MAX_BYTES`.
+//! - Every wait can be cancelled without losing a change.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use aspen_client::{Changes, ClientError, KvClient, Watch};
+use aspen_model::{Event, KeyRange, Revision};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// Changes in memory at which a file is written early. The cluster's history holds the rest meanwhile.
+const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
+
+/// Time for the watch to deliver changes that the cluster is known to have. If none arrives, its member is probably cut
+/// off, and the watch moves to the one that answered last.
+const STALL_MIN_MS: u64 = 1_000;
+
+/// The time doubles up to this while nothing arrives, because one revision can delete a million keys.
+const STALL_MAX_MS: u64 = 512_000;
+
+pub(super) struct Pending {
+    pub(super) changes: Changes,
+    pub(super) received: Instant,
+    bytes: usize,
+}
+
+pub(super) struct Feed {
+    client: KvClient,
+    watch: Option<Watch>,
+    /// All changes up to this revision have arrived.
+    seen: Revision,
+    pending: VecDeque<Pending>,
+    bytes: usize,
+    stall_ms: u64,
+    /// Why the watch has ended. The changes before that are still to be stored.
+    pub(super) failure: Option<ClientError>,
+}
+
+impl Feed {
+    pub(super) fn after(client: &KvClient, seen: Revision) -> Self {
+        let (client, pending) = (client.clone(), VecDeque::new());
+        Self { client, watch: None, seen, pending, bytes: 0, stall_ms: STALL_MIN_MS, failure: None }
+    }
+
+    pub(super) fn seen(&self) -> Revision {
+        self.seen
+    }
+
+    fn accepts(&self) -> bool {
+        self.failure.is_none() && self.bytes < PENDING_MAX_BYTES
+    }
+
+    /// Receives changes until the deadline, or until it cannot take more.
+    pub(super) async fn gather(&mut self, deadline: Instant) {
+        self.receive(Revision(u64::MAX), deadline).await;
+    }
+
+    /// The same, but it always returns at the deadline.
+    pub(super) async fn gather_and_wait(&mut self, deadline: Instant) {
+        self.gather(deadline).await;
+        sleep_until(deadline).await;
+    }
+
+    /// Receives the changes up to a revision that the cluster has, or as many as arrive in time.
+    pub(super) async fn reach(&mut self, revision: Revision) {
+        let before = self.seen;
+        self.receive(revision, Instant::now() + Duration::from_millis(self.stall_ms)).await;
+        if self.seen == before && self.seen < revision && self.accepts() {
+            (self.watch, self.stall_ms) = (None, STALL_MAX_MS.min(2 * self.stall_ms));
+        }
+    }
+
+    async fn receive(&mut self, revision: Revision, deadline: Instant) {
+        while self.seen < revision && self.accepts() && Instant::now() < deadline {
+            let watch = self.watch.get_or_insert_with(|| {
+                self.client.watch(&KeyRange::all(), Some(self.seen.next())).expect("all keys can be watched")
+            });
+            let next = timeout_at(deadline, watch.next()).await;
+            if let Some(seen) = watch.revision().filter(|seen| *seen > self.seen) {
+                (self.seen, self.stall_ms) = (seen, STALL_MIN_MS);
+            }
+            match next {
+                Ok(Ok(changes)) => self.push(changes),
+                Ok(Err(error)) => (self.watch, self.failure) = (None, Some(error)),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn push(&mut self, changes: Changes) {
+        let kvs = changes.events.iter().filter_map(|event| event.kv.as_ref());
+        let bytes = kvs.map(|kv| size_of::<Event>() + kv.key.len() + kv.value.len()).sum();
+        self.bytes += bytes;
+        self.pending.push_back(Pending { changes, received: Instant::now(), bytes });
+    }
+
+    pub(super) fn through(&self, revision: Revision) -> impl Iterator<Item = &Pending> {
+        self.pending.iter().take_while(move |pending| pending.changes.revision <= revision)
+    }
+
+    /// Forgets the changes that are stored.
+    pub(super) fn release(&mut self, revision: Revision) {
+        let count = self.through(revision).count();
+        self.bytes -= self.pending.drain(..count).map(|pending| pending.bytes).sum::<usize>();
+    }
+}

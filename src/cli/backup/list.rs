@@ -1,0 +1,75 @@
+//! `aspen backup --list`: the backups and chains in a directory, by their names alone.
+
+use bytesize::ByteSize;
+use chrono::{DateTime, SecondsFormat};
+use serde_json::json;
+
+use super::chain::{self, Chain};
+use super::destination::Destination;
+use super::retention::{self, Name};
+use crate::args::BackupArgs;
+use crate::error::{CliError, Exit};
+use crate::output::Terminal;
+
+/// Lists the backups and then the chains, each the oldest first.
+pub(crate) async fn list(
+    terminal: &mut Terminal<'_>,
+    json: bool,
+    args: &BackupArgs,
+) -> Result<Exit, CliError> {
+    let directory = Destination::new(&args.file, &args.source.s3)?.into_directory();
+    let (backups, chains) = (retention::list(&directory).await?, chain::list(&directory).await?);
+    let path = |name: &str| directory.join(name).path().display().to_string();
+    if json {
+        let backups = backups.iter().map(|(name, bytes)| {
+            let cluster_id = name.cluster_id.map(|id| id.to_string());
+            json!({ "file": path(&name.text), "cluster_id": cluster_id, "bytes": bytes })
+        });
+        let chains = chains.iter().map(|chain| chain_form(chain, &path(&chain::stem(chain.id))));
+        terminal.json(&backups.chain(chains).collect::<Vec<_>>())?;
+        return Ok(Exit::Done);
+    }
+    if !backups.is_empty() {
+        let row = |(name, bytes): &(Name, u64)| vec![path(&name.text), ByteSize(*bytes).to_string()];
+        terminal.table(&["BACKUP", "SIZE"], backups.iter().map(row))?;
+    }
+    if !chains.is_empty() {
+        let rows = chains.iter().map(|chain| chain_row(chain, path(&chain::stem(chain.id))));
+        terminal.table(&["CHAIN", "FROM", "TO", "SIZE"], rows)?;
+    } else if backups.is_empty() {
+        terminal
+            .note(&format!("there are no backups with generated names in {}", directory.path().display()));
+    }
+    Ok(Exit::Done)
+}
+
+fn chain_form(chain: &Chain, path: &str) -> serde_json::Value {
+    let (from, to) = (chain.id.base, chain.end());
+    json!({
+        "file": path,
+        "cluster_id": chain.id.cluster_id.to_string(),
+        "bytes": chain.bytes(),
+        "chain": {
+            "from_revision": from.revision.0,
+            "from_ms": from.time_ms,
+            "to_revision": to.revision.0,
+            "to_ms": to.time_ms,
+            "is_complete": chain.is_complete(),
+        },
+    })
+}
+
+/// The times are rounded inwards, so that `--at` accepts both.
+fn chain_row(chain: &Chain, path: String) -> Vec<String> {
+    let time = |second: u64| {
+        let time = DateTime::from_timestamp(second.cast_signed(), 0).unwrap_or_default();
+        time.to_rfc3339_opts(SecondsFormat::Secs, true)
+    };
+    let (from, to) = (time(chain.id.base.time_ms.div_ceil(1_000)), time(chain.end().time_ms / 1_000));
+    let to = match chain.base {
+        None => "no full backup".to_owned(),
+        Some(_) if chain.is_complete() => to,
+        Some(_) => format!("{to}, then a gap"),
+    };
+    vec![path, from, to, ByteSize(chain.bytes()).to_string()]
+}
