@@ -1,5 +1,6 @@
 #!/bin/sh
 # Takes a backup into $BACKUP_S3_URL, or else into $BACKUP_DIRECTORY, and keeps the latest $BACKUP_KEEP of this cluster.
+# With --follow it keeps chains there instead, and starts a new one after each $BACKUP_FULL_EVERY.
 #
 # It is encrypted to the age public keys in $BACKUP_RECIPIENTS, if there are any. The node is found by ASPEN_ADDR, and
 # the store by AWS_ENDPOINT_URL and AWS_REGION.
@@ -10,7 +11,7 @@ if [ "${1:-}" = --advise ]; then
   case "${EXIT_STATUS:-0}" in
     2 | 4)
       echo 'This service takes no flags. Its settings are services.aspen.backup on NixOS. Elsewhere they are variables' \
-        'such as BACKUP_KEEP and BACKUP_RECIPIENTS (`systemctl edit aspen-backup.service`), and the files' \
+        "such as BACKUP_KEEP and BACKUP_RECIPIENTS (\`systemctl edit ${2:-aspen-backup.service}\`), and the files" \
         'aspen.http-token, aspen-backup.s3-credentials and aspen-backup.s3-ca-cert in /etc/credstore.' >&2
       ;;
     3) echo "If another cluster answered and you intend that, delete $BACKUP_DIRECTORY/.state." >&2 ;;
@@ -37,7 +38,8 @@ case "${BACKUP_S3_URL:-s3://}" in
   *) echo "BACKUP_S3_URL must be s3://BUCKET/DIRECTORY" >&2 && exit 2 ;;
 esac
 
-set -- "${destination%/}/" --keep "$BACKUP_KEEP"
+[ "${1:-}" != --follow ] || set -- --follow --full-every "${BACKUP_FULL_EVERY:-24h}"
+set -- "$@" "${destination%/}/" --keep "$BACKUP_KEEP"
 # systemd splits an unquoted value at its spaces, so commas separate keys too.
 for recipient in $(echo "${BACKUP_RECIPIENTS:-}" | tr , ' '); do
   set -- "$@" --recipient "$recipient"

@@ -1,10 +1,15 @@
-# services.aspen.backup: encryption, and a store away from this machine.
+# services.aspen.backup: its units, chains, encryption, and a store away from this machine.
 { config, lib, ... }:
 let
   inherit (lib) types;
 
   cfg = config.services.aspen;
-  inherit (cfg.backup) recipients s3;
+  inherit (cfg.backup) follow recipients s3;
+  address = import ./address.nix { inherit lib; };
+  capabilities = import ./capabilities.nix {
+    inherit lib;
+    inherit (cfg) package;
+  };
 
   optional =
     type: example: description:
@@ -15,10 +20,50 @@ let
     };
 
   # systemd takes a single percent sign for the beginning of a specifier.
-  ifSet = text: lib.mkIf (text != null) (lib.replaceStrings [ "%" ] [ "%%" ] text);
+  escape = lib.replaceStrings [ "%" ] [ "%%" ];
+  ifSet = text: lib.mkIf (text != null) (escape text);
+  directory = escape cfg.backup.directory;
+  credential = name: file: lib.optional (file != null) "${name}:${file}";
+
+  service = {
+    path = [ cfg.package ];
+    environment = {
+      ASPEN_ADDR = lib.defaultTo (address.ownUrl cfg.settings.http_addr) cfg.backup.url;
+      BACKUP_DIRECTORY = directory;
+      BACKUP_KEEP = toString cfg.backup.keep;
+      BACKUP_RECIPIENTS = lib.mkIf (recipients != [ ]) (lib.concatStringsSep "," recipients);
+      BACKUP_S3_URL = ifSet s3.url;
+      AWS_ENDPOINT_URL = ifSet s3.endpoint;
+      AWS_REGION = ifSet s3.region;
+      ASPEN_S3_VIRTUAL_HOST = lib.mkIf s3.virtualHost "true";
+    };
+    unitConfig.RequiresMountsFor = ''"${directory}"'';
+    serviceConfig = {
+      LoadCredential =
+        credential "http-token" cfg.httpTokenFile
+        ++ credential "ca-cert" cfg.backup.caFile
+        ++ credential "client-cert" cfg.backup.clientCertFile
+        ++ credential "client-key" cfg.backup.clientKeyFile
+        ++ credential "s3-credentials" s3.credentialsFile
+        ++ credential "s3-ca-cert" s3.caFile;
+      ReadWritePaths = ''"${directory}"'';
+    };
+  };
 in
 {
   options.services.aspen.backup = {
+    follow = lib.mkOption {
+      type = types.bool;
+      default = false;
+      description = "Whether backups are continuous, in chains, instead of following {option}`backup.schedule`.";
+    };
+
+    fullEveryHours = lib.mkOption {
+      type = types.ints.between 1 168;
+      default = 24;
+      description = "With {option}`backup.follow`, the hours after which a full backup starts a new chain.";
+    };
+
     recipients = lib.mkOption {
       type = types.listOf (types.strMatching "age1[a-z0-9]+");
       default = [ ];
@@ -71,19 +116,37 @@ in
           s3://BUCKET/DIRECTORY.
         '';
       }
+      {
+        assertion = follow -> capabilities.hasBackupChains;
+        message = ''
+          services.aspen.backup.follow is set, and services.aspen.package has no aspen-backup-follow.service. Disable it,
+          or use Aspen 0.1.3 or later.
+        '';
+      }
     ];
 
-    systemd.services.aspen-backup = {
-      environment = {
-        BACKUP_RECIPIENTS = lib.mkIf (recipients != [ ]) (lib.concatStringsSep "," recipients);
-        BACKUP_S3_URL = ifSet s3.url;
-        AWS_ENDPOINT_URL = ifSet s3.endpoint;
-        AWS_REGION = ifSet s3.region;
-        ASPEN_S3_VIRTUAL_HOST = lib.mkIf s3.virtualHost "true";
-      };
-      serviceConfig.LoadCredential =
-        lib.optional (s3.credentialsFile != null) "s3-credentials:${s3.credentialsFile}"
-        ++ lib.optional (s3.caFile != null) "s3-ca-cert:${s3.caFile}";
+    systemd.services.aspen-backup = service;
+
+    systemd.services.aspen-backup-follow = lib.mkIf follow (
+      lib.recursiveUpdate service {
+        wantedBy = [ "multi-user.target" ];
+        environment.BACKUP_FULL_EVERY = "${toString cfg.backup.fullEveryHours}h";
+      }
+    );
+
+    systemd.timers.aspen-backup = lib.mkIf (!follow) {
+      wantedBy = [ "timers.target" ];
+      # The empty one takes the unit's own schedule back.
+      timerConfig.OnCalendar = [
+        ""
+        cfg.backup.schedule
+      ];
+    };
+
+    systemd.tmpfiles.settings.aspen-backup.${directory}.d = {
+      mode = "0700";
+      user = "root";
+      group = "root";
     };
   };
 }

@@ -7,5 +7,6 @@ in
   # Earlier packages refuse a peer's name, and read their list of members only at the start.
   followsLists = since "0.1.3";
   refreshesSecrets = since "0.1.3";
+  hasBackupChains = since "0.1.3";
   hasReadyUnit = since "0.1.3";
 }

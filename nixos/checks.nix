@@ -105,7 +105,7 @@ in
       ''
         export SYSTEMD_UNIT_PATH=${own.aspen-node}/lib/systemd/system:${pkgs.systemd}/example/systemd/system
         analyze() { ${withRoot} systemd-analyze "$@"; }
-        analyze verify --man=no --recursive-errors=no aspen{,-ready,-connect,-backup}.service aspen-backup.timer
+        analyze verify --man=no --recursive-errors=no aspen{,-ready,-connect,-backup,-backup-follow}.service aspen-backup.timer
         analyze security --offline=true --threshold=15 aspen.service
         analyze security --offline=true --threshold=15 aspen-connect.service
         touch $out

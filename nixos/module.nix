@@ -54,9 +54,6 @@ let
     && cfg.settings.serve_relay == null
     && !cfg.settings.iroh_mdns;
 
-  # A percent sign is doubled, as systemd takes a single one for the beginning of a specifier.
-  backupDirectory = lib.replaceStrings [ "%" ] [ "%%" ] cfg.backup.directory;
-
   # A secret is never taken from the Nix store, which everyone can read.
   secretFile = types.nullOr types.externalPath;
 
@@ -455,7 +452,7 @@ in
         type = types.ints.positive;
         default = 7;
         example = 30;
-        description = "How many backups are kept.";
+        description = "How many backups are kept, or how many chains with {option}`backup.follow`.";
       };
     };
   };
@@ -505,41 +502,6 @@ in
     };
 
     systemd.services.aspen.wantedBy = [ "multi-user.target" ];
-
-    systemd.services.aspen-backup = lib.mkIf cfg.backup.enable {
-      path = [ cfg.package ];
-      environment = {
-        ASPEN_ADDR = lib.defaultTo (address.ownUrl cfg.settings.http_addr) cfg.backup.url;
-        BACKUP_DIRECTORY = backupDirectory;
-        BACKUP_KEEP = toString cfg.backup.keep;
-      };
-      unitConfig.RequiresMountsFor = ''"${backupDirectory}"'';
-      serviceConfig = {
-        LoadCredential =
-          lib.optional (cfg.httpTokenFile != null) "http-token:${cfg.httpTokenFile}"
-          ++ lib.optional (cfg.backup.caFile != null) "ca-cert:${cfg.backup.caFile}"
-          ++ lib.optional (cfg.backup.clientCertFile != null) "client-cert:${cfg.backup.clientCertFile}"
-          ++ lib.optional (cfg.backup.clientKeyFile != null) "client-key:${cfg.backup.clientKeyFile}";
-        ReadWritePaths = ''"${backupDirectory}"'';
-      };
-    };
-
-    systemd.timers.aspen-backup = lib.mkIf cfg.backup.enable {
-      wantedBy = [ "timers.target" ];
-      # The empty one takes the unit's own schedule back.
-      timerConfig.OnCalendar = [
-        ""
-        cfg.backup.schedule
-      ];
-    };
-
-    systemd.tmpfiles.settings.aspen-backup = lib.mkIf cfg.backup.enable {
-      ${backupDirectory}.d = {
-        mode = "0700";
-        user = "root";
-        group = "root";
-      };
-    };
   };
 
   meta.maintainers = [ ];

@@ -38,7 +38,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
   doCheck = false;
 
   postInstall = ''
-    for unit in aspen{,-ready,-connect,-backup}.service aspen-backup.timer; do
+    for unit in aspen{,-ready,-connect,-backup,-backup-follow}.service aspen-backup.timer; do
       install -D --mode=444 ${units}/$unit $out/lib/systemd/system/$unit
     done
     install -D --mode=555 ${./aspen-backup.sh} $out/libexec/aspen-backup
@@ -47,7 +47,7 @@ rustPlatform.buildRustPackage (finalAttrs: {
       --replace-fail /bin/kill ${lib.getExe' util-linux "kill"}
     substituteInPlace $out/lib/systemd/system/aspen-{ready,connect}.service \
       --replace-fail /usr/bin/aspen $out/bin/aspen
-    substituteInPlace $out/lib/systemd/system/aspen-backup.service \
+    substituteInPlace $out/lib/systemd/system/aspen-backup{,-follow}.service \
       --replace-fail /usr/libexec/aspen-backup $out/libexec/aspen-backup
     install -D --mode=444 ${../aspen.example.toml} $out/share/doc/aspen/aspen.example.toml
     install -D --mode=444 ${../docs/reference/configuration.md} $out/share/doc/aspen/docs/reference/configuration.md

@@ -469,6 +469,15 @@ let
       }
     )).systemd.services.aspen-backup;
 
+  withChains = evaluate {
+    backup = {
+      enable = true;
+      follow = true;
+      fullEveryHours = 6;
+      recipients = [ "age1qqq" ];
+    };
+  };
+
   masked =
     system: lib.attrNames (lib.filterAttrs (_: unit: !unit.enable or true) system.systemd.units);
 
@@ -559,6 +568,7 @@ let
         }).environment.etc
       ) [ "aspen/aspen.toml" ];
       "test: disabled parts are masked" = expect (masked (evaluate (withConnect { }))) [
+        "aspen-backup-follow.service"
         "aspen-backup.service"
         "aspen-backup.timer"
         "aspen-ready.service"
@@ -567,9 +577,18 @@ let
       "test: a timer that is started by hand is not masked" =
         expect (masked (evaluateWith { systemd.timers.aspen-backup.wantedBy = [ "timers.target" ]; } good))
           [
+            "aspen-backup-follow.service"
             "aspen-connect.service"
             "aspen-ready.service"
           ];
+      "test: chains replace the timer" = expect (masked withChains) [
+        "aspen-backup.timer"
+        "aspen-connect.service"
+        "aspen-ready.service"
+      ];
+      "test: chains have the settings of backups" =
+        expect withChains.systemd.services.aspen-backup-follow.environment
+          (withChains.systemd.services.aspen-backup.environment // { BACKUP_FULL_EVERY = "6h"; });
       "test: a single node needs no option" = expect (sentences { }) [ ];
       "test: a single node is on loopback" =
         expect (evaluate { }).services.aspen.settings.iroh_addr

@@ -7,15 +7,17 @@ let
 
   # A configuration may also start a unit without its option.
   isWanted = unit: unit.wantedBy or [ ] ++ unit.requiredBy or [ ] != [ ];
-  hasBackups = cfg.enable && cfg.backup.enable || isWanted systemd.timers.aspen-backup or { };
+  hasBackups = cfg.enable && cfg.backup.enable;
+  hasTimer = hasBackups && !cfg.backup.follow || isWanted systemd.timers.aspen-backup or { };
 
   isUsed = {
     "aspen.service" = cfg.enable || isWanted systemd.services.aspen or { };
     "aspen-ready.service" =
       cfg.enable && cfg.ready.enable || isWanted systemd.services.aspen-ready or { };
     "aspen-connect.service" = cfg.connect.enable || isWanted systemd.services.aspen-connect or { };
-    "aspen-backup.service" = hasBackups || isWanted systemd.services.aspen-backup or { };
-    "aspen-backup.timer" = hasBackups;
+    "aspen-backup.service" = hasBackups || hasTimer || isWanted systemd.services.aspen-backup or { };
+    "aspen-backup.timer" = hasTimer;
+    "aspen-backup-follow.service" = isWanted systemd.services.aspen-backup-follow or { };
   };
 in
 {

@@ -220,6 +220,14 @@ groups:
           description: >-
             Read `journalctl -u aspen-backup` on the machine that takes the backups. If none does, see
             docs/operating/backup.md#schedule-backups.
+      - alert: AspenBackupChainBehind
+        # A chain reports to one node at a time, and a restart resets the gauge. After two days the chain counts as abandoned.
+        expr: time() - max by (job) (max_over_time(aspen_backup_chain_timestamp_seconds[2d]) > 0) > 120 < 2 * 86400
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The backup chain of {{ $labels.job }} is {{ $value | humanizeDuration }} behind.
+          description: Read `journalctl -u aspen-backup-follow` on the machine that writes the chain.
 
   - name: aspen-access
     rules:

@@ -45,7 +45,7 @@ def install_deb(host: Machine) -> None:
         host.succeed("apt-get install -y /dist/aspen.deb", "dpkg -i /dist/aspen.deb")
         assert host.succeed("dpkg --verify aspen") == ""
         check_shared_files(host, "/usr/share", "vendor-completions")
-        for unit in ("aspen", "aspen-ready", "aspen-connect", "aspen-backup.timer"):
+        for unit in ("aspen", "aspen-ready", "aspen-connect", "aspen-backup.timer", "aspen-backup-follow"):
             expect(host, f"systemctl show -P UnitFileState {unit}", "disabled")
             host.fail(f"systemctl is-active {unit}")
     with subtest("its node founds no cluster until `aspen init`"):
@@ -55,6 +55,9 @@ def install_deb(host: Machine) -> None:
         host.succeed("systemctl enable --now aspen-ready")
     with subtest("its backup unit writes a backup"):
         host.succeed("systemctl start aspen-backup", "test -s /var/lib/aspen-backup/aspen-*.backup")
+    with subtest("its unit for continuous backups writes a chain"):
+        host.succeed("systemctl enable --now aspen-backup-follow")
+        host.wait_until_succeeds("ls /var/lib/aspen-backup/chain-*.changes", WAIT_S)
     with subtest("an upgrade restarts the node, and keeps settings and data"):
         before = host.succeed("systemctl show -P InvocationID aspen")
         host.succeed(f"echo '# edited' >>{CONFIG}", "dpkg -i /dist/aspen.deb", f"grep -q edited {CONFIG}")
@@ -67,6 +70,7 @@ def remove_deb(host: Machine) -> None:
     with subtest("a removal stops the node and keeps its settings"):
         host.succeed("apt-get remove -y aspen", f"grep -q edited {CONFIG}")
         host.fail("pgrep -x aspen-node", "systemctl is-active aspen-backup.timer", "test -e /usr/bin/aspen")
+        host.fail("systemctl is-active aspen-backup-follow")
     with subtest("a purge keeps data and backups, and a new installation serves the data"):
         expect(host, "dpkg --purge aspen", "/var/lib/private/aspen is kept")
         assert host.succeed("find /etc /usr -name 'aspen*'") == ""
