@@ -39,6 +39,16 @@ pub(crate) enum ApiError {
     OwnSuccessor { node_id: NodeId },
     #[error("{name} must be from 1 to {max}, but is {given}")]
     OutOfBounds { name: &'static str, given: u64, max: u64 },
+    #[error(
+        "the history does not reach back to that time: earlier revisions are compacted, or have no times"
+    )]
+    TimeTooOld { earliest_ms: u64 },
+    #[error("that time is in the future")]
+    FutureTime { now_ms: u64 },
+    #[error(
+        "that time has no certain revision, because the times of revisions {from} to {until} were ahead of the cluster's clock"
+    )]
+    TimesAhead { from: u64, until: u64 },
     #[error("invalid JSON in the request body: {0}")]
     BadJson(#[from] serde_json::Error),
     #[error("cannot read the request body: {reason}")]
@@ -102,6 +112,9 @@ impl ApiError {
             | Self::BadJson(_)
             | Self::BrokenBody { .. } => StatusCode::BAD_REQUEST,
             Self::OwnSuccessor { .. } => StatusCode::CONFLICT,
+            Self::TimeTooOld { .. } => StatusCode::GONE,
+            Self::FutureTime { .. } => StatusCode::BAD_REQUEST,
+            Self::TimesAhead { .. } => StatusCode::CONFLICT,
             Self::BodyTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::WrongContentType { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::UnknownPath { .. } => StatusCode::NOT_FOUND,
@@ -140,6 +153,14 @@ impl ApiError {
                 "pass the ticket of another node. A machine that lost its data and can heal needs no command: the leader removes its old ID, and assigns a new one. `aspen member list` shows whether that has happened, and `aspen doctor` what it waits for",
             ),
             Self::OutOfBounds { .. } => ("bad_request", "send a number in that range"),
+            Self::TimeTooOld { .. } => {
+                ("time_too_old", "use a later time, a revision that `aspen history` lists, or a backup")
+            }
+            Self::FutureTime { .. } => ("future_time", "check the time and its zone"),
+            Self::TimesAhead { .. } => (
+                "times_ahead",
+                "use a revision that `aspen history` lists instead of a time, and check the members' clocks",
+            ),
             Self::BrokenBody { .. } => ("broken_body", "send the request again"),
             Self::BodyTooLarge { .. } => ("body_too_large", "split the request into smaller ones"),
             Self::WrongContentType { .. } => {
@@ -164,7 +185,7 @@ impl ApiError {
             ),
             Self::ForeignHost { .. } => (
                 "not_from_pages",
-                "use the node's IP address or localhost, add the name to allowed_hosts, or set http_token_file on the node and send the token",
+                "use the node's IP address or localhost, add the name to allowed_hosts, or set http_token_file on the node and send the token to its TCP port",
             ),
             Self::NotOperator { .. } => (
                 "not_operator",
@@ -202,6 +223,9 @@ impl ApiError {
             }
             Self::Timeout { waited_ms } => vec![("waited_ms", (*waited_ms).into())],
             Self::OwnSuccessor { node_id } => vec![("node_id", node_id.0.into())],
+            Self::TimeTooOld { earliest_ms } => vec![("earliest_ms", (*earliest_ms).into())],
+            Self::FutureTime { now_ms } => vec![("now_ms", (*now_ms).into())],
+            Self::TimesAhead { from, until } => vec![("from", (*from).into()), ("until", (*until).into())],
             Self::Agent(error) => agent_details(error),
             Self::Form(FormError::Limit { error, .. }) => return ErrorBody::from(error).details,
             _ => Vec::new(),

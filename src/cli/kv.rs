@@ -19,6 +19,7 @@ use super::args::{DelArgs, GetArgs, PutArgs, RangeArgs, TxnArgs};
 use super::error::{CliError, Exit};
 use super::output::{Encoded, Terminal, cell, encoded_kv, read_up_to, readable};
 use crate::hints::{Reach, Words};
+use crate::history;
 
 /// Keys of one request for a page.
 const PAGE_KEYS: u64 = 1_000;
@@ -31,9 +32,10 @@ pub(super) async fn get(
 ) -> Result<Exit, CliError> {
     let key = bytes(args.key);
     let request = RangeRequest { serializable: args.stale, ..RangeRequest::get(key.clone()) };
-    let reply = read(client, request, args.rev.map(Revision)).await?;
+    let at = history::revision(client, args.rev, args.at).await?;
+    let reply = read(client, request, at).await?;
     let Some(kv) = reply.range.kvs.into_iter().next() else {
-        return Err(CliError::NoSuchKey { key: readable(&key), revision: args.rev });
+        return Err(CliError::NoSuchKey { key: readable(&key), revision: at.map(|at| at.0) });
     };
     if json {
         terminal.json(&encoded_kv(&kv)?)?;
@@ -144,7 +146,7 @@ pub(super) async fn range(
     args: RangeArgs,
 ) -> Result<Exit, CliError> {
     let mut listing = Listing { json, keys_only: args.keys_only, printed: 0 };
-    let (mut left, mut at) = (args.limit, args.rev.map(Revision));
+    let (mut left, mut at) = (args.limit, history::revision(client, args.rev, args.at).await?);
     let mut request = RangeRequest {
         serializable: args.stale,
         keys_only: args.keys_only,

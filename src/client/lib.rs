@@ -23,6 +23,7 @@ pub mod cluster_header;
 mod cluster_pin;
 mod codes;
 mod error;
+mod history;
 pub mod home;
 mod known_clusters;
 mod lease;
@@ -39,6 +40,7 @@ pub mod tls;
 pub mod token;
 mod watch;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -118,6 +120,16 @@ pub struct KvClientBuilder {
     timeout: Option<Duration>,
     patience: Option<Patience>,
 }
+
+// The connector's trait objects would remove these two. The builder only stores it, so no panic leaves it half changed.
+impl UnwindSafe for KvClientBuilder {}
+impl RefUnwindSafe for KvClientBuilder {}
+
+// Programs may rely on the auto traits of released types, which a private field can remove.
+const _: () = {
+    const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+    has_auto_traits::<(KvClientBuilder, Address, ParseAddressError, KnownClusters, HttpToken, TlsFiles)>();
+};
 
 /// The outcome of deleting a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -50,6 +50,7 @@ impl ClusterVersion {
     pub const THIRD: Self = Self(3);
 
     /// The version whose state records departures and machines, so that any leader can complete the removal or replacement of a member.
+    /// Its revisions have times.
     pub const FOURTH: Self = Self(4);
 
     /// The newest one that this program supports, and all before it.
@@ -88,6 +89,7 @@ impl Request {
             cuts_ranges,
             renewed_leases,
             nonce,
+            proposed_at_ms,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -99,6 +101,9 @@ impl Request {
             return NEXT;
         }
         let of_op = of_op(op.as_ref());
+        if *proposed_at_ms != 0 {
+            return of_op.max(ClusterVersion::FOURTH);
+        }
         if *nonce != 0 || !renewed_leases.is_empty() {
             return of_op.max(ClusterVersion::THIRD);
         }

@@ -7,9 +7,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use aspen_model::json::{
-    AddLearnerForm, AddPeersForm, ChangeMembershipForm, Encoding, ErrorForm, HealthForm, LeaderForm,
-    LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm, ReadReplyForm, ReplaceMemberForm,
-    RestoreForm, RevokedForm, TicketsForm, TransferLeaderForm, WriteForm, WriteReplyForm,
+    AddLearnerForm, AddPeersForm, ChangeMembershipForm, Encoding, ErrorForm, HealthForm, HistoryForm,
+    LeaderForm, LogFilterForm, NewTicket, NewTicketForm, PeersForm, ReadForm, ReadReplyForm,
+    ReplaceMemberForm, RestoreForm, RevokedForm, TicketsForm, TransferLeaderForm, WriteForm, WriteReplyForm,
 };
 use aspen_model::{
     ClusterOverview, ClusterStatus, KvError, MembershipChanged, NodeReport, PutRequest, RangeRequest,
@@ -43,6 +43,7 @@ pub fn http_body(input: &[u8]) -> bool {
     match kind {
         b'w' => form::<WriteForm>(json).is_some_and(write_form),
         b'r' => form::<ReadForm>(json).is_some_and(read_form),
+        b'Y' => form::<HistoryForm>(json).is_some_and(|form| form.into_query().is_ok()),
         b's' => form::<RestoreForm>(json).is_some_and(restore_form),
         b'l' => form::<AddLearnerForm>(json).is_some(),
         b'm' => form::<ChangeMembershipForm>(json).is_some(),

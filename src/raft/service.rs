@@ -32,6 +32,7 @@ pub mod leases;
 pub mod membership;
 pub mod offload;
 pub mod own_findings;
+pub mod past;
 pub mod reconfiguration;
 pub mod replica;
 pub mod replicated_state;
@@ -123,6 +124,8 @@ pub struct Services {
     pub leader_reads: Arc<LeaderReads>,
     /// Keys, for clients.
     pub kv: Arc<KvService>,
+    /// Past changes and their times, for clients.
+    pub past: past::Past,
     /// Leases, for clients.
     pub leases: Arc<Leases>,
     /// The audit log.
@@ -189,6 +192,7 @@ impl Services {
         let (replies, audit) = (Arc::new(ReplyMemory::default()), AuditLog::new(state.clone()));
         let leader_reads = LeaderReads::start(state.clone());
         let kv = Arc::new(KvService::new(state.clone(), leader_reads.clone(), replies.clone()));
+        let past = past::Past { state: state.clone(), replies: replies.clone() };
         let reads = ServedReads::start(state.clone(), kv.clone());
         let forwarded = ForwardedRequests {
             replica: replica.clone(),
@@ -198,6 +202,7 @@ impl Services {
             reads,
         };
         Self {
+            past,
             leader_reads,
             kv,
             leases: Arc::new(Leases::start(state.clone(), replies)),

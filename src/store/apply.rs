@@ -16,11 +16,11 @@ use aspen_model::request::Op;
 use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply};
 
 use self::lease_clock::LeaseChange;
-use crate::mvcc::audit;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::tables::{Savepoint, TableWriter};
+use crate::mvcc::{audit, times};
 
 mod auth;
 mod budget;
@@ -115,6 +115,10 @@ impl<'t> Applier<'t> {
     /// Applies a request. The inner result is the client's, the same on every replica; the outer one
     /// says that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
+        // The time holds for later requests too, even if this one is refused.
+        if request.proposed_at_ms != 0 {
+            times::advance(self.tables, self.head.revisions, request.proposed_at_ms)?;
+        }
         let auth = self.head.auth;
         let rights_apply = auth.is_enabled || request.is_of_client;
         if rights_apply && request.auth_revision.is_some_and(|seen| seen != auth.revision) {

@@ -15,3 +15,4 @@ pub(crate) mod sessions;
 pub(crate) mod table;
 pub mod tables;
 pub mod tight;
+pub mod times;

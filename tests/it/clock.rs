@@ -24,13 +24,13 @@ const DAY_S: u64 = 24 * HOUR_S;
 const JUMPS_S: [u64; 3] = [25 * HOUR_S, 32 * DAY_S, 400 * DAY_S];
 
 /// The wall clock of all nodes of a test.
-struct Clock {
+pub(crate) struct Clock {
     library: PathBuf,
     file: PathBuf,
 }
 
 impl Clock {
-    fn new(dir: &Path, test: &str) -> Option<Self> {
+    pub(crate) fn new(dir: &Path, test: &str) -> Option<Self> {
         let directories = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
         let mut libraries = directories.map(|directory| directory.path().join("faketime/libfaketimeMT.so.1"));
         let Some(library) = libraries.find(|library| library.exists()) else {
@@ -49,7 +49,7 @@ impl Clock {
         std::fs::rename(new, &self.file).unwrap();
     }
 
-    fn node(&self, id: u64, flags: &[&str]) -> Node {
+    pub(crate) fn node(&self, id: u64, flags: &[&str]) -> Node {
         Node::new(id, self.file.parent().unwrap(), flags)
             .with_env("LD_PRELOAD", self.library.to_str().unwrap())
             .with_env("FAKETIME_TIMESTAMP_FILE", self.file.to_str().unwrap())
@@ -58,7 +58,7 @@ impl Clock {
     }
 
     /// Sets the clock, and waits until a node has seen that.
-    fn jump(&self, ahead_s: u64, node: &Node) {
+    pub(crate) fn jump(&self, ahead_s: u64, node: &Node) {
         println!("phase: the clock is {} hours ahead", ahead_s / HOUR_S);
         self.set(ahead_s);
         let now_s = || node.get("/nodes/1/support-bundle").ok()["collected_at_ms"].as_u64().unwrap() / 1_000;
@@ -76,7 +76,7 @@ fn call(node: &Node, token: &str, method: &str, body: &Value) -> Value {
     post(node.http(), token, &format!("/v3/{method}"), body).ok()
 }
 
-fn log_in(node: &Node, name: &str) -> String {
+pub(crate) fn log_in(node: &Node, name: &str) -> String {
     call(node, "", "auth/authenticate", &json!({"name": name, "password": "p"}))["token"]
         .as_str()
         .unwrap()
@@ -84,7 +84,7 @@ fn log_in(node: &Node, name: &str) -> String {
 }
 
 /// Turns authentication on. The user ann may read and write the keys that begin with `a`.
-fn add_users(node: &Node) {
+pub(crate) fn add_users(node: &Node) {
     let perm = json!({"permType": "READWRITE", "key": text("a"), "range_end": text("b")});
     for (method, body) in [
         ("auth/user/add", json!({"name": "root", "password": "p"})),
@@ -188,6 +188,11 @@ fn a_member_with_a_wrong_clock_shares_tokens_and_tickets_which_still_expire() {
     let of_behind = log_in(&behind, "ann");
     assert_eq!(status(&first, &of_behind), 200);
     Tunnel::open(&dir.path().join("laptop"), &[&ticket(&behind, "/clients", &json!({"name": "laptop"}))]);
+    let audit = first.get("/audit").ok();
+    let records = audit["records"].as_array().unwrap();
+    assert!(records.iter().any(|record| record["node_id"] == 2), "{audit}");
+    let earliest_ms = (since_epoch().as_secs() + 2 * DAY_S) * 1_000;
+    assert!(records.iter().all(|record| record["at_ms"].as_u64().unwrap() > earliest_ms), "{audit}");
 
     clock.jump(3 * DAY_S + JUMPS_S[0], &first);
     behind.get("/doctor").ok();

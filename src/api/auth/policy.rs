@@ -68,6 +68,9 @@ impl Policy {
             "/leases" | "/leases/{id}" if is_get => Self(Users, Read),
             "/read" | "/write" | "/leases" => Self::KEYS,
             "/leases/{id}" | "/leases/{id}/renew" => Self(Users, Change),
+            "/history" => Self(Users, Read),
+            // They name no keys, and every reply shows the revision anyway.
+            "/revision" | "/revision-times" if is_get => Self(Users, Read),
             "/watch" => Self(Users, Diagnosis),
             "/readable-prefixes" if is_get => Self(Users, Diagnosis),
             "/cluster" | "/doctor" | "/nodes/{id}" | "/nodes/{id}/activity" | "/peers" if is_get => {

@@ -120,6 +120,6 @@ async fn read_at_zero(shared: &Shared, request: RangeRequest) -> Result<ReadRepl
     Ok(ReadReply { range: RangeResponse::default(), ..newest })
 }
 
-fn page<F: Serialize>(form: &F, share: ReplyShare) -> Response {
+pub(super) fn page<F: Serialize>(form: &F, share: ReplyShare) -> Response {
     reply_budget::json(serde_json::to_vec(form).expect("a form is JSON"), share)
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::duration::{lease_ttl_s, lock_ttl_s};
+use super::moment::Moment;
 
 /// Arguments of `aspen get`.
 #[derive(Debug, Args)]
@@ -15,6 +16,9 @@ pub struct GetArgs {
     /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
+    /// Read as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["rev", "stale"])]
+    pub at: Option<Moment>,
     /// Serializable read: use the node's local data, which needs no quorum but may be out of date
     #[arg(long)]
     pub stale: bool,
@@ -71,9 +75,31 @@ pub struct RangeArgs {
     /// Read at this revision
     #[arg(long, value_name = "REVISION")]
     pub rev: Option<u64>,
+    /// Read as of the start of this second, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["rev", "stale"])]
+    pub at: Option<Moment>,
     /// Serializable read: use the node's local data, which needs no quorum but may be out of date
     #[arg(long)]
     pub stale: bool,
+}
+
+/// Arguments of `aspen history`.
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// The key, or the prefix
+    pub key: OsString,
+    /// List the changes of all keys with the prefix KEY
+    #[arg(long)]
+    pub prefix: bool,
+    /// Start at this revision (inclusive)
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    pub from: Option<u64>,
+    /// Start at this time, such as 2026-03-01T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with = "from")]
+    pub since: Option<Moment>,
+    /// Leave the values out
+    #[arg(long)]
+    pub keys_only: bool,
 }
 
 /// Arguments of `aspen watch`.

@@ -4,8 +4,7 @@ pub struct Request {
     /// Present where the client may send the request again.
     #[prost(message, optional, tag = "1")]
     pub session: ::core::option::Option<Session>,
-    /// The clock of the member that accepted the request, in milliseconds since 1970. Applying a request looks at no other
-    /// clock.
+    /// The clock of the member that accepted the request, in milliseconds since 1970. Applying a request reads no clock.
     #[prost(uint64, tag = "2")]
     pub accepted_at_ms: u64,
     /// The number of changes of users and roles that the member had seen which let the request through. Absent where nobody's
@@ -36,6 +35,10 @@ pub struct Request {
     /// it has applied it. Zero if it waits for the leader's reply.
     #[prost(fixed64, tag = "31")]
     pub nonce: u64,
+    /// The second in which the leader proposed the request, in milliseconds since 1970. It is the time of all revisions from
+    /// here on. Only the leader sets it, on the first requests of each second.
+    #[prost(uint64, tag = "32")]
+    pub proposed_at_ms: u64,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]

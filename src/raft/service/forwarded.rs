@@ -78,6 +78,10 @@ impl ForwardedRequests {
             return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
         }
         let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
+        // No member could decode an entry that has the field twice.
+        if request.proposed_at_ms != 0 {
+            return Err(refusal("it has a time, which only the leader may set".to_owned()));
+        }
         request.validate().map_err(|error| refusal(error.to_string()))?;
         state.ensure_supported(&request, until).await?;
         Ok((if request.may_delete_many() { deadline_of(&request) } else { until }, request.nonce != 0))

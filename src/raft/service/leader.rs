@@ -3,19 +3,23 @@
 mod disk_admission;
 mod grants;
 mod proposals;
+mod timestamps;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, NodeId, Reply, limits};
-use aspen_store::types::{Applied, Proposal, Vote};
+use aspen_store::types::{Applied, Proposal, TypeConfig, Vote};
 use openraft::LinearizerOption;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::ClientWriteResult;
+use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
 
 use self::disk_admission::DiskAdmission;
 use self::grants::Grants;
 use self::proposals::Proposals;
+use self::timestamps::Timestamps;
 use super::replica::Replica;
 use super::retry::Attempt;
 use super::{REQUEST_RETRY_INTERVAL_MS, stopping};
@@ -27,6 +31,7 @@ pub(super) struct Leader {
     pub(super) replica: Arc<Replica>,
     pub(super) disk_admission: DiskAdmission,
     pub(super) grants: Grants,
+    pub(super) timestamps: Timestamps,
     voters: Voters,
     proposals: Proposals,
 }
@@ -36,7 +41,14 @@ impl Leader {
         let news = replica.freshness.commit_news.clone();
         let proposals = Proposals::start(replica.raft.clone(), replica.reader.clone(), news);
         let disk_admission = DiskAdmission { replica: replica.clone() };
-        Self { replica, disk_admission, grants: Grants::default(), voters, proposals }
+        Self {
+            replica,
+            disk_admission,
+            grants: Grants::default(),
+            timestamps: Timestamps::default(),
+            voters,
+            proposals,
+        }
     }
 
     /// Has a request applied. The answer is its log index and the reply.
@@ -48,7 +60,7 @@ impl Leader {
         };
         let _in_backlog = self.replica.freshness.announced.propose(proposal.0.len());
         let grant = self.grants.register(&proposal).await;
-        match self.proposals.write(proposal, grant).await {
+        match self.write_with_time(proposal, grant).await {
             Some(Ok(written)) => match written.data {
                 Applied::Request(result) => {
                     let index = written.log_id.index();
@@ -77,6 +89,23 @@ impl Leader {
             proposed = self.propose(proposal) => proposed,
             () = deserted => Attempt::Unknown("the leader has lost its quorum".to_owned()),
         }
+    }
+
+    /// Proposes a write, with the current second unless the log has that already.
+    async fn write_with_time(
+        &self,
+        mut proposal: Proposal,
+        grant: Option<OwnedRwLockReadGuard<()>>,
+    ) -> Option<ClientWriteResult<TypeConfig>> {
+        let carried_ms = self.timestamps.due_ms(&self.replica.reader);
+        if let Some(noop) = carried_ms.and_then(|time_ms| timestamps::stamp(&mut proposal, time_ms)) {
+            self.proposals.write_unanswered(noop).await?;
+        }
+        let written = self.proposals.write(proposal, grant).await;
+        if let (Some(time_ms), Some(Ok(_))) = (carried_ms, &written) {
+            self.timestamps.note_applied(time_ms);
+        }
+        written
     }
 
     /// Confirms with a majority that this node leads, and returns the log index that a read must wait for. `asker` is the

@@ -185,6 +185,7 @@ impl LeaseKeeper {
     /// Encodes a request, and reserves disk space for it.
     async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedRoom), String> {
         self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
+        request.proposed_at_ms = self.leader.timestamps.due_ms(&self.replica.reader).unwrap_or(0);
         let proposal = encode_request(&request).map_err(|error| error.to_string())?;
         let room = self.leader.disk_admission.reserve_room(&proposal).await;
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))

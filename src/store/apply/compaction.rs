@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
 use crate::mvcc::encoding::{self, Change, Changed, Previous};
 use crate::mvcc::error::StateError;
-use crate::mvcc::head;
 use crate::mvcc::table::Table;
+use crate::mvcc::{head, times};
 
 /// A change that is compacted, and what goes with it.
 struct ToPurge {
@@ -42,6 +42,7 @@ impl Applier<'_> {
     pub(super) fn compact_and_rewind(&mut self, requested: Revision) -> Result<(), Failure> {
         let (compacted, purged) = (self.head.revisions.compacted, head::load_purged(self.tables)?);
         self.compact(requested)?;
+        times::follow_compaction(self.tables, self.head.revisions)?;
         if purged.is_some_and(|purged| purged.revision == compacted && purged.sub < u32::MAX) {
             head::store_purged(self.tables, last_before(compacted));
         }
@@ -70,7 +71,8 @@ impl Applier<'_> {
         if let Some(last) = changes.last() {
             head::store_purged(self.tables, if more { last.change } else { last_before(compacted) });
         }
-        Ok(HistoryPurgeReply { more })
+        let has_more_times = times::purge(self.tables, compacted, COMPACT_STEP_MAX_RECORDS)?;
+        Ok(HistoryPurgeReply { more: more || has_more_times })
     }
 
     /// The changes of one step, and whether further ones follow up to the compacted revision.

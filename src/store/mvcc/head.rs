@@ -4,7 +4,7 @@
 //! They are read once before a batch of requests and written once behind it, so that how entries are
 //! batched leaves no trace in the tables.
 
-use aspen_model::{BackupTotals, NodeId, RestoreId, RestoreReport, Revision};
+use aspen_model::{BackupTotals, KvError, NodeId, RestoreId, RestoreReport, Revision};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,17 @@ pub(crate) struct Revisions {
     pub(crate) current: Revision,
     /// The oldest revision that can be read.
     pub(crate) compacted: Revision,
+}
+
+impl Revisions {
+    /// Refuses a revision that is compacted or in the future.
+    pub(crate) fn ensure_readable(self, requested: Revision) -> Result<(), KvError> {
+        let Self { current, compacted } = self;
+        if requested > current {
+            return Err(KvError::FutureRevision { requested, current });
+        }
+        if requested < compacted { Err(KvError::Compacted { requested, compacted }) } else { Ok(()) }
+    }
 }
 
 impl Default for Revisions {

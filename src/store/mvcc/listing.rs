@@ -46,11 +46,8 @@ impl<'t> Source<'t> {
     /// The point of the history that a request reads: after the revision that it names, or else the newest.
     pub(crate) fn point_of(&self, request: &RangeRequest) -> Result<Change, KvError> {
         let (current, compacted) = (Revision(self.next.revision.0 - 1), self.compacted);
-        match request.at_revision() {
-            Some(requested) if requested > current => Err(KvError::FutureRevision { requested, current }),
-            Some(requested) if requested < compacted => Err(KvError::Compacted { requested, compacted }),
-            requested => Ok(requested.map_or(self.next, Change::after)),
-        }
+        let Some(requested) = request.at_revision() else { return Ok(self.next) };
+        Revisions { current, compacted }.ensure_readable(requested).map(|()| Change::after(requested))
     }
 }
 

@@ -19,7 +19,7 @@ pub enum Table {
     SessionOrder = 4,
     /// Leases: id -> time to live. Rows live until the lease has ended and all of its keys are deleted.
     Leases = 5,
-    /// Single facts: name -> fact. Rows live as long as the state. The audit log is kept here too.
+    /// Single facts: name -> fact. Rows live as long as the state. The audit log and the times of revisions are kept here too.
     Meta = 6,
     /// The keys of a restore that is under way, as they will stand in [`Self::Keys`].
     StagedKeys = 7,

@@ -24,13 +24,15 @@ const PROBES: [&str; 5] =
     ["/health", "/activity", "/metrics", "/iroh-metrics", "/grpc.health.v1.Health/Check"];
 
 /// What a user without any role may call, beside the probes.
-const FOR_EVERY_USER: [&str; 20] = [
+const FOR_EVERY_USER: [&str; 22] = [
     "GET /cluster",
     "GET /doctor",
     "GET /nodes/{id}",
     "GET /nodes/{id}/activity",
     "GET /peers",
     "GET /readable-prefixes",
+    "GET /revision",
+    "GET /revision-times",
     "GET /leases",
     "POST /leases",
     "GET /leases/{id}",

@@ -36,6 +36,15 @@ impl Proposals {
         Self(sender)
     }
 
+    /// Queues a write ahead of the caller's next one, and does not wait for its answer. Returns none if Raft has stopped.
+    pub(super) async fn write_unanswered(&self, proposal: Proposal) -> Option<()> {
+        let (responder, completed) = ProgressResponder::complete_only();
+        self.0.send((proposal, responder)).await.ok()?;
+        // openraft warns of an answer that has no receiver.
+        tokio::spawn(async move { completed.await.is_ok() });
+        Some(())
+    }
+
     /// Proposes a write and returns Raft's answer; none if Raft stopped without one. `grant` is held until then.
     pub(super) async fn write(
         &self,

@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
-use aspen_model::BackupOrigin;
+use aspen_model::{BackupOrigin, Revision};
 
 use super::Store;
 use super::snapshots::Counted;
@@ -21,6 +21,15 @@ impl Store {
         origin: BackupOrigin,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
         self.begin_copy(move |tables, mut out| backup::write(tables, origin, &mut out))
+    }
+
+    /// The same for the keys of an earlier revision.
+    pub(crate) fn begin_backup_at(
+        self: &Arc<Self>,
+        origin: BackupOrigin,
+        revision: Revision,
+    ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
+        self.begin_copy(move |tables, mut out| backup::write_at(tables, origin, revision, &mut out))
     }
 
     /// The same for a snapshot in etcd's format.
@@ -54,6 +63,15 @@ impl Store {
         self.watched_io(|| {
             let mut out = Counted(0);
             backup::write(&self.tables(), origin, &mut out)?;
+            Ok(out.0)
+        })
+    }
+
+    /// The same for the keys of an earlier revision.
+    pub(crate) fn measure_backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<u64> {
+        self.watched_io(|| {
+            let mut out = Counted(0);
+            backup::write_at(&self.tables(), origin, revision, &mut out)?;
             Ok(out.0)
         })
     }

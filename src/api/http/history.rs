@@ -1,0 +1,83 @@
+//! Past changes, and the times of revisions.
+
+use std::sync::Arc;
+
+use aspen_model::Revision;
+use aspen_model::json::{HistoryForm, HistoryReplyForm, PastChangeForm, RevisionAtForm};
+use aspen_store::mvcc::times::NoRevision;
+use axum::extract::State;
+use axum::response::Response;
+use axum::{Extension, Json};
+use serde::Deserialize;
+
+use super::extract::Asked;
+use super::kv::page;
+use crate::Shared;
+use crate::auth::authenticate::Credentials;
+use crate::error::ApiError;
+use crate::middleware::body::JsonBody;
+use crate::middleware::reply_budget;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct When {
+    at_ms: Option<u64>,
+    ago_ms: Option<u64>,
+}
+
+/// Finds the revision of a time.
+pub(crate) async fn revision(
+    State(shared): State<Arc<Shared>>,
+    Asked(when): Asked<When>,
+) -> Result<Json<RevisionAtForm>, ApiError> {
+    let past = &shared.service_for("times of revisions")?.past;
+    let at_ms = when.at_ms.unwrap_or_else(|| past.now_ms()).saturating_sub(when.ago_ms.unwrap_or(0));
+    past.revision_at(at_ms).await?.map(Json).map_err(|refused| match refused {
+        NoRevision::TooOld { earliest_ms } => ApiError::TimeTooOld { earliest_ms },
+        NoRevision::Future { now_ms } => ApiError::FutureTime { now_ms },
+        NoRevision::TimesAhead { from, until } => ApiError::TimesAhead { from: from.0, until: until.0 },
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Between {
+    from: Option<u64>,
+    to: Option<u64>,
+}
+
+/// Lists the times of revisions.
+pub(crate) async fn times(
+    State(shared): State<Arc<Shared>>,
+    Asked(between): Asked<Between>,
+) -> Result<Response, ApiError> {
+    let (from, to) = (Revision(between.from.unwrap_or(0)), Revision(between.to.unwrap_or(u64::MAX)));
+    let (times, share) = shared.service_for("times of revisions")?.past.times(from, to).await?;
+    Ok(page(&times, share))
+}
+
+/// Lists one page of changes. It needs the same permissions as a read of their keys.
+pub(crate) async fn changes(
+    State(shared): State<Arc<Shared>>,
+    Extension(sender): Extension<Credentials>,
+    body: JsonBody<HistoryForm>,
+) -> Result<Response, ApiError> {
+    let JsonBody { value: form, held: _held } = body;
+    let (encoding, query) = (form.encoding, form.into_query()?);
+    let (mut caller, range) = (shared.caller(&sender)?, query.range.clone());
+    shared.ensure_may_read(&caller, &range)?;
+    let (found, share) = shared.service_for("the history of keys")?.past.history(query).await?;
+    shared.ensure_may_still_read(&mut caller, &range)?;
+    let reply_bytes = found.bytes;
+    let answer = move || {
+        let changes = found.changes.iter().map(|(kv, time_ms)| PastChangeForm::new(kv, *time_ms, encoding));
+        let form = HistoryReplyForm {
+            revision: found.revision.0,
+            compacted_revision: found.compacted.0,
+            changes: changes.collect::<Result<_, _>>()?,
+            next: found.next,
+        };
+        Ok(page(&form, share))
+    };
+    reply_budget::write_out(reply_bytes, answer).await?
+}

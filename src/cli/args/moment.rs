@@ -1,0 +1,76 @@
+//! The argument of `--at`: a time with its zone, or a duration before now.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use aspen_model::clock::whole_second_ms;
+use chrono::DateTime;
+
+use super::duration;
+
+/// A time in the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// Milliseconds since 1970.
+    At(u64),
+    /// So long before now.
+    Ago(Duration),
+}
+
+impl Moment {
+    /// The start of its second, in milliseconds since 1970.
+    pub fn ms(self, now_ms: u64) -> u64 {
+        whole_second_ms(match self {
+            Self::At(time_ms) => time_ms,
+            Self::Ago(ago) => now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        })
+    }
+}
+
+impl FromStr for Moment {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.parse::<f64>().is_ok() {
+            return Err("a number needs a unit, such as 90s or 10m; it is not taken as a revision");
+        }
+        if let Some(ago) = duration::parse(text) {
+            return Ok(Self::Ago(ago));
+        }
+        match parse_time_ms(text) {
+            Some(time_ms) => Ok(Self::At(time_ms)),
+            // A guess could be wrong by hours.
+            None if parse_time_ms(&format!("{text}Z")).is_some() => {
+                Err("the time has no zone: append Z for UTC, or an offset such as +02:00")
+            }
+            None => Err("expected a time such as 2026-03-01T12:00:00Z, or a duration before now such as 10m"),
+        }
+    }
+}
+
+/// Parses RFC 3339, also without seconds, and with an offset as `journalctl` and `git` print it.
+fn parse_time_ms(text: &str) -> Option<u64> {
+    let formats = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
+    let time = formats.iter().find_map(|format| DateTime::parse_from_str(text, format).ok())?;
+    u64::try_from(time.timestamp_millis()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_need_a_zone_and_durations_a_unit() {
+        for text in ["1970-01-01T00:02:00.9Z", "1970-01-01 02:02:00 +0200", "1970-01-01T01:02+01:00", "1m"] {
+            assert_eq!(text.parse().map(|moment: Moment| moment.ms(180_500)), Ok(120_000), "{text}");
+        }
+        for (text, problem) in [
+            ("42", "unit"),
+            ("2026-03-01 12:00", "zone"),
+            ("", "expected"),
+            ("1969-01-01T00:00Z", "expected"),
+        ] {
+            assert!(text.parse::<Moment>().unwrap_err().contains(problem), "{text}");
+        }
+    }
+}

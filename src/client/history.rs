@@ -1,0 +1,65 @@
+//! Past changes, and the times of revisions.
+
+use std::time::Duration;
+
+use aspen_model::Revision;
+use aspen_model::json::{HistoryForm, HistoryReplyForm, RevisionAtForm, RevisionTimesForm};
+use bytes::Bytes;
+use hyper::Method;
+use serde::de::DeserializeOwned;
+
+use super::request::{Call, Deadline, Repeat};
+use super::{ClientError, KvClient, to_json};
+
+impl KvClient {
+    /// The revision that was the newest at the start of a time's second. The time is in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. It needs cluster version 4, and a history that reaches back so far.
+    pub async fn revision_at(&self, time_ms: u64) -> Result<RevisionAtForm, ClientError> {
+        self.read_past(Method::GET, &format!("/revision?at_ms={time_ms}"), Bytes::new()).await
+    }
+
+    /// The same for some time ago, by the cluster's clock.
+    ///
+    /// # Errors
+    /// Those of [`Self::revision_at`].
+    pub async fn revision_ago(&self, ago: Duration) -> Result<RevisionAtForm, ClientError> {
+        // Retries during an election must not move the time towards the present.
+        let began = std::time::Instant::now();
+        let now_ms = self.revision_times(Revision(0), Revision(0)).await?.now_ms;
+        let ago_ms = u64::try_from(ago.saturating_add(began.elapsed()).as_millis()).unwrap_or(u64::MAX);
+        self.revision_at(now_ms.saturating_sub(ago_ms)).await
+    }
+
+    /// One page of the times of the revisions from `from` to `to`, both included.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn revision_times(
+        &self,
+        from: Revision,
+        to: Revision,
+    ) -> Result<RevisionTimesForm, ClientError> {
+        self.read_past(Method::GET, &format!("/revision-times?from={from}&to={to}"), Bytes::new()).await
+    }
+
+    /// One page of the changes of a key or a prefix, the oldest first.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn history(&self, form: &HistoryForm) -> Result<HistoryReplyForm, ClientError> {
+        self.read_past(Method::POST, "/history", to_json(form)).await
+    }
+
+    async fn read_past<R: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<R, ClientError> {
+        let call =
+            Call::new(method, path.to_owned(), body, Repeat::Freely, Deadline::after(self.inner.timeout));
+        self.inner.http.call(&call).await
+    }
+}

@@ -1,0 +1,190 @@
+//! `POST /history`, `GET /revision` and `GET /revision-times`: past changes, and when they were made.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Encoding, FormError, is_false};
+use crate::{KeyRange, KeyValue, Revision};
+
+/// The revision that was the newest at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionAtForm {
+    /// The revision.
+    pub revision: u64,
+    /// The requested time, rounded down to the second, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+/// The revisions of one second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeSpan {
+    /// The first revision.
+    pub first: u64,
+    /// The last revision, which is included.
+    pub last: u64,
+    /// The start of the second, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+/// The times of a range of revisions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionTimesForm {
+    /// In ascending order. Compacted revisions, and those from before cluster version 4, are in none.
+    pub spans: Vec<TimeSpan>,
+    /// Whether the range continues after the last span.
+    pub more: bool,
+    /// The newest revision. It has every write that was acknowledged before `now_ms`.
+    pub revision: u64,
+    /// The cluster's time, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+impl RevisionTimesForm {
+    /// The time of a revision, if a span has it.
+    pub fn time_ms(&self, Revision(revision): Revision) -> Option<u64> {
+        let span = self.spans.get(self.spans.partition_point(|span| span.last < revision))?;
+        (span.first <= revision).then_some(span.time_ms)
+    }
+}
+
+/// A request for one page of changes: exactly one of `key` and `prefix`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HistoryForm {
+    /// One key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Every key with this prefix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// The first revision; the oldest that is kept if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<u64>,
+    /// The last revision; the newest if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<u64>,
+    /// The `next` of the previous page. It overrides `from`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resume: Option<HistoryPosition>,
+    /// The most changes to return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
+    /// Leave the values out.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub keys_only: bool,
+    /// The encoding of keys and values in this request and its reply.
+    #[serde(default, skip_serializing_if = "Encoding::is_default")]
+    pub encoding: Encoding,
+}
+
+/// The position of a change in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryPosition {
+    /// Its revision.
+    pub revision: u64,
+    /// Its number within the revision.
+    pub index: u32,
+}
+
+/// What a [`HistoryForm`] means.
+#[derive(Clone, Debug)]
+pub struct HistoryQuery {
+    /// The keys.
+    pub range: KeyRange,
+    /// The first change; the oldest that is kept if absent.
+    pub from: Option<HistoryPosition>,
+    /// The last revision, which may be in the future.
+    pub to: Revision,
+    /// The most changes to return; at least 1.
+    pub limit: u64,
+    /// Leave the values out.
+    pub keys_only: bool,
+}
+
+impl HistoryForm {
+    /// The query that the form means.
+    ///
+    /// # Errors
+    /// One that names the field at fault.
+    pub fn into_query(self) -> Result<HistoryQuery, FormError> {
+        let Self { key, prefix, from, to, resume, limit, keys_only, encoding } = self;
+        let sent = [("key", key.is_some()), ("prefix", prefix.is_some())];
+        FormError::exactly_one("the request", "key, prefix", &sent)?;
+        if limit == Some(0) {
+            return Err(FormError::field("limit", "is 0: use 1 or more, or omit it"));
+        }
+        let range = match key {
+            Some(key) => KeyRange::key(encoding.key(key, &"key")?),
+            None => KeyRange::prefix(encoding.decode(prefix.unwrap_or_default(), &"prefix")?),
+        };
+        range.validate().map_err(|error| FormError::Limit { field: "prefix".to_owned(), error })?;
+        let from = resume.or(from.map(|revision| HistoryPosition { revision, index: 0 }));
+        let (to, limit) = (Revision(to.unwrap_or(u64::MAX)), limit.unwrap_or(u64::MAX));
+        Ok(HistoryQuery { range, from, to, limit, keys_only })
+    }
+}
+
+/// One page of changes, the oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryReplyForm {
+    /// The newest revision.
+    pub revision: u64,
+    /// The oldest revision that is kept.
+    pub compacted_revision: u64,
+    /// It may be empty although further pages follow.
+    pub changes: Vec<PastChangeForm>,
+    /// Where the next page begins; absent on the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<HistoryPosition>,
+}
+
+/// What a change did to its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeKind {
+    /// It set the key.
+    Put,
+    /// It deleted the key.
+    Delete,
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastChangeForm {
+    /// Its revision.
+    pub revision: u64,
+    /// The start of the second in which it was made, in milliseconds since 1970; absent if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
+    /// What it did.
+    #[serde(rename = "type")]
+    pub kind: ChangeKind,
+    /// The key.
+    pub key: String,
+    /// The value of a put; empty if only keys were asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The lease of a put, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<u64>,
+}
+
+impl PastChangeForm {
+    /// The change that made a key what `kv` says. A deleted key has version 0.
+    ///
+    /// # Errors
+    /// [`FormError::NotUtf8`].
+    pub fn new(kv: &KeyValue, time_ms: Option<u64>, encoding: Encoding) -> Result<Self, FormError> {
+        let (Revision(revision), is_put) = (kv.mod_revision.into(), kv.version != 0);
+        let text = |bytes: &[u8], what: &str| {
+            encoding.encode(bytes, &format_args!("a {what} of revision {revision}"))
+        };
+        Ok(Self {
+            revision,
+            time_ms,
+            kind: if is_put { ChangeKind::Put } else { ChangeKind::Delete },
+            key: text(&kv.key, "key")?,
+            value: is_put.then(|| text(&kv.value, "value")).transpose()?,
+            lease: (kv.lease != 0).then_some(kv.lease.cast_unsigned()),
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Past changes and the times of revisions, for clients. Every answer is linearizable, and comes from this node's state.
+
+use std::sync::Arc;
+
+use aspen_model::clock::whole_second_ms;
+use aspen_model::json::{HistoryQuery, RevisionAtForm, RevisionTimesForm};
+use aspen_model::{ClusterVersion, KvError, ReplyShare, Revision};
+use aspen_store::mvcc::error::StateError;
+use aspen_store::mvcc::times::NoRevision;
+use aspen_store::state::HistoryPage;
+
+use super::replicated_state::ReplicatedState;
+use super::reply_memory::ReplyMemory;
+use super::{deadline, unreadable, upgrade};
+
+/// Spans in one reply: almost three hours of constant writes.
+const SPANS_MAX_COUNT: usize = 10_000;
+
+/// Memory of a span as JSON.
+const SPAN_BYTES: usize = 80;
+
+/// How far a client's clock may be ahead when it asks for the present. A later time is a mistake, such as a wrong zone.
+const CLIENT_AHEAD_MAX_MS: u64 = 5_000;
+
+/// Serves the history of this node's clients.
+#[derive(Clone)]
+pub struct Past {
+    pub(super) state: Arc<ReplicatedState>,
+    pub(super) replies: Arc<ReplyMemory>,
+}
+
+impl Past {
+    /// The cluster's time, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        self.state.replica.reader.clock().now_ms()
+    }
+
+    /// The revision that was the newest at the start of a time's second.
+    ///
+    /// # Errors
+    /// [`KvError::ClusterVersion`] below version 4, and those of a read.
+    pub async fn revision_at(&self, at_ms: u64) -> Result<Result<RevisionAtForm, NoRevision>, KvError> {
+        let (replica, now_ms, time_ms) = (&self.state.replica, self.now_ms(), whole_second_ms(at_ms));
+        self.state.catch_up().await?;
+        upgrade::await_first_version(replica).await;
+        if replica.cluster_version()? < ClusterVersion::FOURTH {
+            return Err(replica.lacks_version(ClusterVersion::FOURTH));
+        }
+        if time_ms.saturating_sub(now_ms) > CLIENT_AHEAD_MAX_MS {
+            return Ok(Err(NoRevision::Future { now_ms }));
+        }
+        let found = self.in_time(replica.reader.revision_at(time_ms)).await?;
+        Ok(found.map(|Revision(revision)| RevisionAtForm { revision, time_ms }))
+    }
+
+    /// The first times of a range of revisions, with the memory that they hold.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn times(
+        &self,
+        from: Revision,
+        to: Revision,
+    ) -> Result<(RevisionTimesForm, ReplyShare), KvError> {
+        let now_ms = self.now_ms();
+        self.state.catch_up().await?;
+        let reserved = self.replies.large.reserve(SPANS_MAX_COUNT * SPAN_BYTES).await?;
+        let read = self.state.replica.reader.time_spans(from, to, SPANS_MAX_COUNT);
+        let (Revision(revision), spans) = self.in_time(read).await?;
+        let more = spans.last().is_some_and(|span| span.last < to.0.min(revision));
+        let share = reserved.keep(spans.len() * SPAN_BYTES);
+        Ok((RevisionTimesForm { spans, more, revision, now_ms }, share))
+    }
+
+    /// One page of changes, with the memory that it holds.
+    ///
+    /// # Errors
+    /// [`KvError::Compacted`], and those of a read.
+    pub async fn history(&self, query: HistoryQuery) -> Result<(HistoryPage, ReplyShare), KvError> {
+        self.state.catch_up().await?;
+        let reserved = self.replies.large.reserve(HistoryPage::MAX_BYTES).await?;
+        let page = self.in_time(self.state.replica.reader.history(query)).await??;
+        let share = reserved.keep(page.bytes);
+        Ok((page, share))
+    }
+
+    async fn in_time<T>(&self, read: impl Future<Output = Result<T, StateError>>) -> Result<T, KvError> {
+        self.state.replica.read_in_time(deadline(), read).await?.map_err(unreadable)
+    }
+}

@@ -1,0 +1,231 @@
+//! The times of revisions, in [`Table::Meta`]: a row for each second in which a key changed.
+//!
+//! The leader's time comes with some requests, and holds for all revisions until the next one comes. With revisions 2 to 4
+//! in second 7, and those from 5 on in second 9, the rows are:
+//!
+//! ```text
+//! "times"                           Newest { first: 5, time_ms: 9000, .. }
+//! "times/" 00 00 00 00 00 00 00 04  (2, 4, 7000)
+//! ```
+//!
+//! # Invariants
+//! - Among the revisions that are not compacted, those without a time come first, and times never decrease.
+//! - There are no rows below cluster version 4.
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::Bound;
+
+use aspen_model::Revision;
+use aspen_model::clock::SECOND_MS;
+use aspen_model::json::TimeSpan;
+use serde::{Deserialize, Serialize};
+
+use super::encoding;
+use super::error::StateError;
+use super::head::{self, Head, Revisions};
+use super::table::Table;
+use super::tables::{TableWriter, Tables};
+
+/// How far a recorded time may be ahead of the clock before one of them counts as wrong. Leaders differ by a second or two.
+const AHEAD_MAX_MS: u64 = 60_000;
+
+// The keys must stay stable. That of a span is the prefix and its last revision.
+const NEWEST: &[u8] = b"times";
+const PREFIX: &[u8] = b"times/";
+const END: &[u8] = b"times0";
+
+/// The span that further revisions join. It is on disk, and must stay stable.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Newest {
+    /// Its first revision, which may not exist yet.
+    first: Revision,
+    time_ms: u64,
+    /// The time of the span before it, or 0.
+    previous_ms: u64,
+    /// The leader's last time. It is below `time_ms` after a clock has gone back.
+    clock_ms: u64,
+    /// The first revision with a time.
+    timed_from: Revision,
+    /// The revisions before that one were made in this second at the latest.
+    timed_since_ms: u64,
+    repeated: Option<Repeated>,
+}
+
+/// The period that the clock has gone back over. A time in it has no certain revision, even after the clock has caught up.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Repeated {
+    from_ms: u64,
+    to_ms: u64,
+    /// A revision with the time `to_ms`. The period stops mattering when that is compacted.
+    until: Revision,
+}
+
+impl Newest {
+    fn load(tables: &Tables) -> Result<Option<Self>, StateError> {
+        head::load(tables, NEWEST)
+    }
+
+    /// Whether it is far ahead of the clock, and the history needs none of the times before it. Otherwise a clock that was
+    /// years ahead once would stop the times for years.
+    fn is_obsolete(&self, Revisions { current, compacted }: Revisions, clock_ms: u64) -> bool {
+        let is_unused = self.timed_from > current || self.first.min(current) <= compacted;
+        is_unused && is_far_ahead(self.time_ms, clock_ms)
+    }
+}
+
+fn is_far_ahead(time_ms: u64, clock_ms: u64) -> bool {
+    time_ms.saturating_sub(clock_ms) > AHEAD_MAX_MS
+}
+
+fn span_key(last: Revision) -> Vec<u8> {
+    [PREFIX, &last.0.to_be_bytes()].concat()
+}
+
+/// Gives the leader's time to the revisions that follow.
+pub(crate) fn advance(
+    tables: &mut TableWriter,
+    revisions: Revisions,
+    clock_ms: u64,
+) -> Result<(), StateError> {
+    let (current, first) = (revisions.current, revisions.current.next());
+    let initial = Newest {
+        first,
+        time_ms: clock_ms,
+        previous_ms: 0,
+        clock_ms,
+        timed_from: first,
+        timed_since_ms: clock_ms,
+        repeated: None,
+    };
+    let mut newest =
+        Newest::load(tables)?.filter(|newest| !newest.is_obsolete(revisions, clock_ms)).unwrap_or(initial);
+    if clock_ms > newest.time_ms {
+        if newest.first <= current {
+            tables.put_header(Table::Meta, &span_key(current), &(newest.first.0, current.0, newest.time_ms));
+            newest.previous_ms = newest.time_ms;
+        }
+        (newest.first, newest.time_ms) = (first, clock_ms);
+    } else if newest.first > current && is_far_ahead(newest.time_ms, clock_ms) {
+        // No revision has the wrong time yet.
+        newest.time_ms = clock_ms.max(newest.previous_ms);
+    }
+    // A clock from before the first time, as without a battery, casts no doubt on the recorded ones.
+    if is_far_ahead(newest.time_ms, clock_ms) && clock_ms >= newest.timed_since_ms {
+        let earlier = newest.repeated.filter(|earlier| earlier.until > revisions.compacted);
+        let from_ms = earlier.map_or(clock_ms, |earlier| earlier.from_ms.min(clock_ms));
+        newest.repeated = Some(Repeated { from_ms, to_ms: newest.time_ms, until: newest.first.min(current) });
+    }
+    tables.put_header(Table::Meta, NEWEST, &Some(Newest { clock_ms, ..newest }));
+    Ok(())
+}
+
+/// Returns to the leader's clock if a compaction has discarded the times that were ahead of it.
+pub(crate) fn follow_compaction(tables: &mut TableWriter, revisions: Revisions) -> Result<(), StateError> {
+    Newest::load(tables)?.map_or(Ok(()), |newest| advance(tables, revisions, newest.clock_ms))
+}
+
+/// Deletes up to `max_count` spans that end before the compacted revision. Returns whether more are left.
+pub(crate) fn purge(
+    tables: &mut TableWriter,
+    compacted: Revision,
+    max_count: usize,
+) -> Result<bool, StateError> {
+    let end = span_key(compacted);
+    let rows = tables.rows(Table::Meta, (Bound::Included(PREFIX), Bound::Excluded(&end[..])))?;
+    let keys = rows
+        .take(max_count + 1)
+        .map(|row| row.map(|(key, _)| key.to_vec()))
+        .collect::<Result<Vec<_>, _>>()?;
+    keys.iter().take(max_count).for_each(|key| tables.remove(Table::Meta, key));
+    Ok(keys.len() > max_count)
+}
+
+/// Why a time has no revision. All times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRevision {
+    /// The history, or its times, begin later.
+    TooOld { earliest_ms: u64 },
+    /// The time has not come yet.
+    Future { now_ms: u64 },
+    /// The answer depends on times that are or were far ahead of the clock. A compaction at `until` discards them.
+    TimesAhead { from: Revision, until: Revision },
+}
+
+/// The times in one view of the state.
+pub(crate) struct Times<'t> {
+    tables: &'t Tables,
+    pub(crate) revisions: Revisions,
+    newest: Option<Newest>,
+}
+
+impl<'t> Times<'t> {
+    pub(crate) fn of(tables: &'t Tables) -> Result<Self, StateError> {
+        Ok(Self { tables, revisions: Head::load(tables)?.revisions, newest: Newest::load(tables)? })
+    }
+
+    /// The first `max_count` spans of a range of revisions, cut to that range.
+    pub(crate) fn spans(
+        &self,
+        from: Revision,
+        to: Revision,
+        max_count: usize,
+    ) -> Result<Vec<TimeSpan>, StateError> {
+        let mut spans = Vec::new();
+        let Some(newest) = self.newest else { return Ok(spans) };
+        let (mut from, to) =
+            (from.max(self.revisions.compacted).max(newest.timed_from), to.min(self.revisions.current));
+        let start = span_key(from);
+        let mut rows = self.tables.rows(Table::Meta, (Bound::Included(&start[..]), Bound::Excluded(END)))?;
+        while from <= to && spans.len() < max_count {
+            let (first, last, time_ms): (u64, u64, u64) = match rows.next().transpose()? {
+                Some((key, sealed)) => encoding::unseal_open(Table::Meta, &key, &sealed)?.0,
+                None => (newest.first.0, to.0, newest.time_ms),
+            };
+            let last = last.min(to.0);
+            spans.push(TimeSpan { first: first.max(from.0), last, time_ms });
+            from = Revision(last).next();
+        }
+        Ok(spans)
+    }
+
+    /// The time of a revision, if it has one.
+    pub(crate) fn time_ms(&self, revision: Revision) -> Result<Option<u64>, StateError> {
+        Ok(self.spans(revision, revision, 1)?.first().map(|span| span.time_ms))
+    }
+
+    /// The last revision from before the second that starts at `at_ms`.
+    pub(crate) fn revision_at(
+        &self,
+        at_ms: u64,
+        now_ms: u64,
+    ) -> Result<Result<Revision, NoRevision>, StateError> {
+        let Some(newest) = self.newest else { return Ok(Err(NoRevision::TooOld { earliest_ms: now_ms })) };
+        let Revisions { current, compacted } = self.revisions;
+        let ahead = |from| NoRevision::TimesAhead { from, until: newest.first.min(current) };
+        let oldest = compacted.max(Revision(newest.timed_from.0.saturating_sub(1)));
+        let oldest_ms = self.time_ms(oldest)?.unwrap_or(newest.timed_since_ms);
+        if is_far_ahead(oldest_ms, now_ms) {
+            return Ok(Err(ahead(oldest)));
+        }
+        if at_ms <= oldest_ms {
+            return Ok(Err(NoRevision::TooOld { earliest_ms: oldest_ms.saturating_add(SECOND_MS) }));
+        }
+        let (mut before, mut after) = (oldest, current.next());
+        while before.next() < after {
+            let middle = Revision(before.0.midpoint(after.0));
+            match self.time_ms(middle)? < Some(at_ms) {
+                true => before = middle,
+                false => after = middle,
+            }
+        }
+        if let Some(Repeated { from_ms, to_ms, until }) = newest.repeated
+            && (from_ms..=to_ms).contains(&at_ms)
+        {
+            return Ok(Err(NoRevision::TimesAhead { from: after, until }));
+        }
+        let is_uncertain = self.time_ms(after)?.is_some_and(|time_ms| is_far_ahead(time_ms, now_ms));
+        Ok(if is_uncertain { Err(ahead(after)) } else { Ok(before) })
+    }
+}

@@ -1,0 +1,128 @@
+//! Lists past changes, and translates between revisions and times.
+//!
+//! # Invariants
+//! Each call reads a bounded number of rows and bytes. A listing never skips a change: a compaction that overtakes it is an error.
+
+use std::ops::Bound;
+
+use aspen_model::json::{HistoryPosition, HistoryQuery, TimeSpan};
+use aspen_model::{KeyValue, KvError, Revision, limits};
+use bytes::Bytes;
+
+use super::StateReader;
+use super::store::Turn;
+use crate::mvcc::encoding::{self, Change, Changed};
+use crate::mvcc::error::StateError;
+use crate::mvcc::head::Revisions;
+use crate::mvcc::read;
+use crate::mvcc::table::Table;
+use crate::mvcc::tables::Tables;
+use crate::mvcc::times::{NoRevision, Times};
+
+/// Changes of any keys that one page visits. That takes some tens of milliseconds.
+const VISITED_MAX_COUNT: usize = 50_000;
+
+/// Bytes of those changes, each of which is verified.
+const VISITED_MAX_BYTES: usize = 16 * 1024 * 1024;
+
+/// Changes in one page. The time of each takes a lookup.
+const LISTED_MAX_COUNT: u64 = 1_000;
+
+/// Bytes of keys and values after which a page ends.
+const LISTED_MAX_BYTES: usize = 1024 * 1024;
+
+/// Some changes of a range of keys, the oldest first.
+#[derive(Debug)]
+pub struct HistoryPage {
+    pub revision: Revision,
+    pub compacted: Revision,
+    /// What each key became, with the time in milliseconds since 1970. A deleted key has version 0.
+    pub changes: Vec<(KeyValue, Option<u64>)>,
+    /// The first change that was not visited.
+    pub next: Option<HistoryPosition>,
+    /// The memory of the changes.
+    pub bytes: usize,
+}
+
+impl HistoryPage {
+    /// The most memory that one takes.
+    pub const MAX_BYTES: usize = LISTED_MAX_BYTES + limits::ENTRY_MAX_BYTES + limits::KV_OVERHEAD_BYTES;
+}
+
+impl StateReader {
+    /// Reads one page of changes. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the state cannot be read. The inner one is [`KvError::Compacted`].
+    pub async fn history(&self, query: HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
+        self.state.look_in_task(Turn::Last, move |tables, _| page(tables, &query)).await
+    }
+
+    /// The newest revision, and the first `max_count` spans of a range of revisions. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn time_spans(
+        &self,
+        from: Revision,
+        to: Revision,
+        max_count: usize,
+    ) -> Result<(Revision, Vec<TimeSpan>), StateError> {
+        let spans = self.state.look_in_task(Turn::Last, move |tables, _| {
+            let times = Times::of(tables)?;
+            Ok((times.revisions.current, times.spans(from, to, max_count)?))
+        });
+        spans.await
+    }
+
+    /// The last revision from before the second that starts at `at_ms`. The caller limits the time.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn revision_at(&self, at_ms: u64) -> Result<Result<Revision, NoRevision>, StateError> {
+        let now_ms = self.clock().now_ms();
+        self.state
+            .look_in_task(Turn::Last, move |tables, _| Times::of(tables)?.revision_at(at_ms, now_ms))
+            .await
+    }
+}
+
+fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvError>, StateError> {
+    let times = Times::of(tables)?;
+    let Revisions { current, compacted } = times.revisions;
+    let (revision, sub) = query.from.map_or((compacted, 0), |from| (Revision(from.revision), from.index));
+    let requested = revision.min(query.to);
+    if requested < compacted {
+        return Ok(Err(KvError::Compacted { requested, compacted }));
+    }
+    let mut page = HistoryPage { revision: current, compacted, changes: Vec::new(), next: None, bytes: 0 };
+    let (first, mut visited_bytes) = (Change { revision, sub }.to_key(), 0);
+    for (visited, row) in
+        tables.rows(Table::Changes, (Bound::Included(&first[..]), Bound::Unbounded))?.enumerate()
+    {
+        let (row, sealed) = row?;
+        let Change { revision, sub } = Change::from_key(&row)?;
+        if revision > query.to {
+            break;
+        }
+        let is_full =
+            page.changes.len() as u64 >= query.limit.min(LISTED_MAX_COUNT) || page.bytes >= LISTED_MAX_BYTES;
+        if is_full || visited >= VISITED_MAX_COUNT || visited_bytes >= VISITED_MAX_BYTES {
+            page.next = Some(HistoryPosition { revision: revision.0, index: sub });
+            break;
+        }
+        visited_bytes += sealed.len();
+        let (Changed { key, live, .. }, value) = encoding::unseal_open(Table::Changes, &row, &sealed)?;
+        if !query.range.contains(key) {
+            continue;
+        }
+        let kv = match live {
+            Some(live) if query.keys_only => read::key_value(key, live, Bytes::new()),
+            Some(live) => read::key_value(key, live, sealed.part(value)),
+            None => KeyValue { key: sealed.part(key), mod_revision: revision.into(), ..KeyValue::default() },
+        };
+        page.bytes += read::cost(&kv);
+        page.changes.push((kv, times.time_ms(revision)?));
+    }
+    Ok(Ok(page))
+}
