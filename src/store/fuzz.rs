@@ -3,6 +3,8 @@
 //!
 //! Behind a checksum no fuzzer comes by itself. So each input is also taken with its checksums set right.
 
+pub mod changes;
+
 use std::fmt::Debug;
 use std::ops::Bound;
 use std::path::Path;

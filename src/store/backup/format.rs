@@ -120,11 +120,13 @@ pub struct BackupRow<'c> {
 }
 
 impl<'c> BackupRow<'c> {
-    pub(super) fn bytes(&self) -> usize {
+    /// The length of its encoding.
+    pub fn bytes(&self) -> usize {
         ROW_NUMBERS_BYTES + self.key.len() + self.value.len()
     }
 
-    pub(crate) fn encode(&self, chunk: &mut Vec<u8>) {
+    /// Appends its encoding, which [`rows_of`] reads.
+    pub fn encode(&self, chunk: &mut Vec<u8>) {
         blocks::push_bytes(chunk, self.key);
         let revisions = [self.create_revision.0, self.mod_revision.0, self.version];
         for number in revisions.into_iter().chain([self.lease, self.lease_ttl_s]) {
@@ -133,7 +135,7 @@ impl<'c> BackupRow<'c> {
         blocks::push_bytes(chunk, self.value);
     }
 
-    fn take(rest: &mut &'c [u8]) -> Result<Self, String> {
+    pub(super) fn take(rest: &mut &'c [u8]) -> Result<Self, String> {
         let key = blocks::take_bytes(rest)?;
         let mut number = || -> Result<u64, String> {
             let (number, behind) = rest.split_first_chunk().ok_or("a row is cut off")?;
