@@ -3,11 +3,10 @@
 //! The temporary files have no names, so they go away however the command ends.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek, Write};
-use std::os::unix::fs::FileExt;
+use std::io::{self, BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use aspen_store::etcd_snapshot::{ReadError, START_BYTES, is_snapshot, to_backup};
+use aspen_store::etcd_snapshot::{ReadError, to_backup};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::error::CliError;
@@ -25,34 +24,8 @@ pub(crate) struct Converted {
 }
 
 impl Converted {
-    /// Converts the snapshot at `path`, whose bytes `plain` returns. Unless they are stored as they are in a regular file,
-    /// they are copied to one first.
-    pub(crate) fn new(
-        path: &Path,
-        mut plain: impl Read,
-        read_error: impl Fn(io::Error) -> CliError,
-    ) -> Result<Self, CliError> {
-        let mut start = [0; START_BYTES];
-        if path.is_file()
-            && let Ok(file) = File::open(path)
-            && file.read_exact_at(&mut start, 0).is_ok()
-            && is_snapshot(&start)
-        {
-            return Self::of_file(path, file);
-        }
-        let (directory, mut copy) = temporary_file()?;
-        match io::copy(&mut plain, &mut copy) {
-            Ok(_) => Self::of_file(path, copy),
-            Err(source)
-                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-            {
-                Err(CliError::TemporaryFile { directory, source })
-            }
-            Err(error) => Err(read_error(error)),
-        }
-    }
-
-    fn of_file(path: &Path, snapshot: File) -> Result<Self, CliError> {
+    /// Converts a snapshot in a regular file. Errors name it by `path`.
+    pub(crate) fn new(path: &Path, snapshot: File) -> Result<Self, CliError> {
         let ((directory, backup), (_, index)) = (temporary_file()?, temporary_file()?);
         let style = ProgressStyle::with_template("convert  {bar:40} {pos}%, {eta} left");
         let bar = ProgressBar::new(100).with_style(style.expect("the template is valid"));
@@ -83,7 +56,7 @@ impl Converted {
 }
 
 /// A new file that only this process can reach, and its directory.
-fn temporary_file() -> Result<(PathBuf, File), CliError> {
+pub(crate) fn temporary_file() -> Result<(PathBuf, File), CliError> {
     if std::env::var_os("TMPDIR").is_none()
         && let Ok(file) = tempfile::tempfile_in(LARGE_TEMPORARY_DIRECTORY)
     {

@@ -9,19 +9,22 @@
 
 mod check;
 mod follow;
+mod grpc;
+mod history;
 mod leases;
 mod pages;
 mod plain;
+mod progress;
 mod source;
 mod users;
 mod watch;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use aspen_client::KvClient;
-use aspen_client::tls::Connector;
 use aspen_model::{
-    BackupCatalog, BackupLease, ClusterId, Event, KeyRange, RangeRequest, RestoreId, RestoreStep, Revision,
+    BackupCatalog, BackupLease, ClusterId, KeyRange, RangeRequest, RestoreId, RestoreStep, Revision,
     key_count,
 };
 use aspen_store::backup::{BackupRow, ChunkSteps};
@@ -30,9 +33,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use self::follow::{Follower, Target};
 use self::leases::{Leases, TTL_MIN_S};
 use self::pages::Pages;
+use self::progress::Progress;
 use self::source::Old;
 use self::users::Users;
-use super::args::ImportArgs;
+use super::args::{Globals, ImportArgs};
 use super::catalog::{self, Support};
 use super::error::{CliError, Exit};
 use super::output::Terminal;
@@ -63,56 +67,60 @@ impl Interrupts {
 
 pub(super) async fn import(
     client: &KvClient,
-    connector: Connector,
+    globals: &Globals,
     terminal: &mut Terminal<'_>,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
-    let old = Old::new(&args, connector)?;
+    let terminal = RefCell::new(terminal);
+    let print = |text: &str| terminal.borrow_mut().note(text);
+    let old = Old::new(&args, globals, Progress::new(&print))?;
     let support = ensure_empty(client, &old).await?;
     let (support, plain_because) = match support != Support::Lacking && !catalog::may_restore(client).await {
         true => (Support::Lacking, NO_ADMINISTRATOR),
         false => (support, PLAIN),
     };
-    check::fits(client, &old, support, terminal).await?;
+    check::fits(client, &old, support).await?;
     let leases = Leases::default();
     let mut interrupts = None;
     let mut follower = match support {
         Support::Ready | Support::Soon => {
-            restore(client, &old, &leases, interrupts.insert(Interrupts::new()?), terminal).await?
+            restore(client, &old, &leases, interrupts.insert(Interrupts::new()?), &terminal).await?
         }
         Support::Lacking => {
-            terminal.note(plain_because);
+            old.progress.note(plain_because);
             leases.kept_during(client, copy_plainly(client, &old, &leases)).await?
         }
     };
-    terminal.note(&format!("copied all keys at revision {} of {}", follower.revision(), old.url));
+    old.progress.note(&format!("copied all keys at revision {} of {}", follower.revision(), old.url));
     if args.once {
-        if old.header().await.is_ok_and(|header| header.revision > follower.revision()) {
-            terminal.note(SOURCE_WENT_ON);
+        old.fail_fast();
+        if old.revision().await.is_ok_and(|revision| revision > follower.revision()) {
+            old.progress.note(SOURCE_WENT_ON);
         }
         return Ok(Exit::Done);
     }
     let interrupts = interrupts.map_or_else(Interrupts::new, Ok)?;
-    let followed = leases.kept_during(client, follower.follow(interrupts, terminal)).await;
+    let followed = leases.kept_during(client, Box::pin(follower.follow(interrupts))).await;
+    old.progress.clear();
     let revision = follower.revision();
     followed.map_err(|source| CliError::Behind {
         url: old.url.clone(),
         revision,
         source: Box::new(source),
     })?;
-    terminal.note(&format!("everything up to revision {revision} was copied"));
+    old.progress.note(&format!("everything up to revision {revision} was copied"));
     Ok(Exit::Done)
 }
 
 /// Logs in to the source, and checks that the cluster is another one and has no keys.
-async fn ensure_empty(client: &KvClient, old: &Old) -> Result<Support, CliError> {
+async fn ensure_empty(client: &KvClient, old: &Old<'_>) -> Result<Support, CliError> {
     let first = RangeRequest { limit: 1, keys_only: true, ..KeyRange::all().into() };
     if !client.read(first).await?.range.kvs.is_empty() {
         return Err(CliError::NotEmpty);
     }
-    old.log_in().await?;
+    old.revision().await?;
     let own_id = client.status().await?.cluster_id.map(ClusterId::number);
-    if own_id == Some(old.header().await?.cluster_id) {
+    if own_id == old.history.cluster_id() {
         return Err(CliError::SameCluster { url: old.url.clone() });
     }
     catalog::support(client).await
@@ -121,14 +129,14 @@ async fn ensure_empty(client: &KvClient, old: &Old) -> Result<Support, CliError>
 /// Copies everything in one restore.
 async fn restore<'c>(
     client: &'c KvClient,
-    old: &'c Old,
+    old: &'c Old<'c>,
     leases: &'c Leases,
     interrupts: &mut Interrupts,
-    terminal: &mut Terminal<'_>,
+    terminal: &RefCell<&mut Terminal<'_>>,
 ) -> Result<Follower<'c>, CliError> {
     let id = RestoreId::random();
     let staged = tokio::select! {
-        staged = stage(client, old, id, terminal) => staged,
+        staged = stage(client, old, id) => staged,
         () = interrupts.next() => Err(CliError::ImportInterrupted),
     };
     let committed = match staged {
@@ -143,10 +151,10 @@ async fn restore<'c>(
         catalog::give_up(client, id).await;
     }
     let (Staged { revision, keys, ttls_s, users, .. }, report) = committed?;
-    terminal.note(&format!("imported {}; leases: {}", key_count(keys), ttls_s.len()));
-    users.explain(terminal, &report);
+    old.progress.note(&format!("imported {}; leases: {}", key_count(keys), ttls_s.len()));
+    users.explain(&mut terminal.borrow_mut(), &report);
     if !report.revisions_kept {
-        terminal.note(RENUMBERED);
+        old.progress.note(RENUMBERED);
     }
     ttls_s.into_iter().for_each(|(lease, ttl_s)| leases.adopt(lease, ttl_s));
     let target = Target::Mirror { id, steps: 0, revisions_kept: report.revisions_kept };
@@ -163,17 +171,12 @@ struct Staged {
     commit: RestoreStep,
 }
 
-async fn stage(
-    client: &KvClient,
-    old: &Old,
-    id: RestoreId,
-    terminal: &mut Terminal<'_>,
-) -> Result<Staged, CliError> {
+async fn stage(client: &KvClient, old: &Old<'_>, id: RestoreId) -> Result<Staged, CliError> {
     // The revision comes first: a lease that is granted while the others are listed then has no key in the copy.
-    let revision = old.header().await?.revision;
-    let users = Users::read(old).await;
-    let listed = old.lease_ids().await.unwrap_or_else(|error| {
-        terminal.note(&format!("warning: leases without keys are not copied: {error}"));
+    let revision = old.revision().await?;
+    let users = Users::read(old).await?;
+    let listed = old.optional(old.lease_ids().await)?.unwrap_or_else(|error| {
+        old.progress.note(&format!("warning: leases without keys are not copied: {error}"));
         Vec::new()
     });
     let mut ttls_s = old.lease_ttls_s(listed).await?;
@@ -188,17 +191,18 @@ async fn stage(
     let mut keys = 0;
     while let Some(page) = pages.next().await? {
         for kv in page {
-            if kv.lease != 0 && !ttls_s.contains_key(&kv.lease) {
+            let lease = kv.lease.cast_unsigned();
+            if lease != 0 && !ttls_s.contains_key(&lease) {
                 // It has probably ended since that revision.
-                ttls_s.insert(kv.lease, old.lease_ttl_s(kv.lease).await?.unwrap_or(TTL_MIN_S));
+                ttls_s.insert(lease, old.lease_ttl_s(lease).await?.unwrap_or(TTL_MIN_S));
             }
             let row = BackupRow {
                 key: &kv.key,
-                create_revision: Revision(kv.create_revision),
-                mod_revision: Revision(kv.mod_revision),
-                version: kv.version,
-                lease: kv.lease,
-                lease_ttl_s: ttls_s.get(&kv.lease).copied().unwrap_or(0),
+                create_revision: kv.create_revision.into(),
+                mod_revision: kv.mod_revision.into(),
+                version: kv.version.cast_unsigned(),
+                lease,
+                lease_ttl_s: ttls_s.get(&lease).copied().unwrap_or(0),
                 value: &kv.value,
             };
             if let Some(step) = steps.push(&row).map_err(|reason| old.failed(reason))? {
@@ -217,14 +221,14 @@ async fn stage(
 /// Copies all keys by ordinary writes.
 async fn copy_plainly<'c>(
     client: &'c KvClient,
-    old: &'c Old,
+    old: &'c Old<'c>,
     leases: &'c Leases,
 ) -> Result<Follower<'c>, CliError> {
-    let revision = old.header().await?.revision;
+    let revision = old.revision().await?;
     let mut follower = Follower::new(old, client, leases, Target::Plain(plain::Writer::default()), revision);
     let mut pages = Pages::new(old, revision, "import");
     while let Some(page) = pages.next().await? {
-        follower.write(page.into_iter().map(Event::from).collect()).await?;
+        follower.put(page).await?;
     }
     leases.renew_all(client).await?;
     follower.mend().await?;

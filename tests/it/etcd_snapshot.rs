@@ -203,7 +203,7 @@ impl Drop for Tools<'_> {
     }
 }
 
-fn is_installed(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     !Command::new(program).arg("--help").output().is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
@@ -282,4 +282,25 @@ async fn node_with_a_token_gives_a_closed_etcd_and_a_snapshot_that_aspen_restore
     restore(&other.nodes[0], dir.path().join("saved.db"));
     assert_eq!(other.nodes[0].value("secret").as_deref(), Some("value"));
     assert_eq!(post(other.nodes[0].http(), "", "/v3/auth/user/list", &json!({})).ok()["users"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_after_a_jump_has_a_row_from_which_etcd_bumps_the_revision() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, empty) = (&cluster.nodes[0], cluster.dir().join("empty"));
+    let Some(mut tools) = Tools::find(cluster.dir(), "snapshot_after_a_jump") else { return };
+    assert!(aspen(node, &["backup"], &empty).status.success());
+    node.put("key", "value");
+    assert!(aspen(node, &["restore", "--replace"], &empty).status.success());
+    let [on_aspen, on_etcd] = [&url(node), ETCD_URL].map(|url| format!("etcdctl --endpoints {url}"));
+    tools.run(&format!("{on_aspen} snapshot save saved.db"));
+    let expected = tools.keys(&on_aspen, "");
+    // `status` reports the last row, and unlike the bump, etcd 3.4 has it.
+    let utl = if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" };
+    let status = tools.run(&format!("{utl} snapshot status saved.db --write-out json"));
+    assert_eq!(serde_json::from_str::<Value>(&status).unwrap()["revision"], expected.0);
+    tools.start_etcd(&on_etcd);
+    assert_eq!(tools.keys(&on_etcd, ""), expected);
+    let checked = printed(&aspen(node, &["backup", "--check"], cluster.dir().join("saved.db")));
+    assert!(checked.contains(&format!("0 keys at revision {}", expected.0)), "{checked}");
 }

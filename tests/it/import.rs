@@ -1,152 +1,35 @@
-//! `aspen import` into a real node, from another node and from a store that answers as an etcd does.
+//! `aspen import` into a real node, from another node and from a real etcd.
 
+mod etcd;
+
+use std::fmt::Display;
 use std::fs::{self, File, Permissions};
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use aspen_model::{KeyRange, PutRequest, Revision, TxnRequest, limits};
-use axum::Router;
-use axum::body::{Body, Bytes};
-use axum::http::{StatusCode, Uri};
-use axum::response::IntoResponse;
-use data_encoding::BASE64;
-use futures::{StreamExt, stream};
+use aspen_model::{KeyRange, PutRequest, TxnRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-use tokio::sync::mpsc;
 
+use crate::support::bearer::text;
 use crate::support::cluster::Cluster;
 use crate::support::node::{Node, coverage_file};
 use crate::support::{eventually, wait_until};
 
-/// The lease of all keys but the last one. etcd allows negative ids.
-const LEASE: i64 = -5;
-const TTL: Duration = Duration::from_secs(2);
-
-/// Keys with a lease.
-const LEASED_KEYS: usize = 11;
-
-/// The revision of the keys.
-const COPIED: u64 = 200;
-
-/// A store with two pages of keys: those with a lease, and the key `last`. It does not list its users.
-struct Old {
-    address: SocketAddr,
-    shared: Arc<Shared>,
-    changes: mpsc::UnboundedSender<Value>,
-}
-
-struct Shared {
-    revision: AtomicU64,
-    /// Whether the store was asked for its revision.
-    was_asked: AtomicBool,
-    last_value: String,
-    changes: Mutex<Option<mpsc::UnboundedReceiver<Value>>>,
-}
-
-fn text(text: &str) -> Value {
-    BASE64.encode(text.as_bytes()).into()
-}
-
-/// A key that was created at a revision.
-fn created(key: &str, revision: u64) -> Value {
-    let revision = revision.to_string();
-    json!({"key": text(key), "value": text("v"), "create_revision": revision, "mod_revision": revision, "version": "1"})
-}
-
-fn leased(number: usize) -> Value {
-    let mut kv = created(&format!("k{number:03}"), 100 - number as u64);
-    kv["lease"] = LEASE.to_string().into();
-    kv
-}
-
-impl Old {
-    async fn start() -> Self {
-        Self::with_last_value("v".to_owned()).await
-    }
-
-    async fn with_last_value(last_value: String) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let (changes, told) = mpsc::unbounded_channel();
-        let (revision, was_asked) = (COPIED.into(), false.into());
-        let shared = Arc::new(Shared { revision, was_asked, last_value, changes: Mutex::new(Some(told)) });
-        let answering = shared.clone();
-        let router = Router::new().fallback(async move |uri: Uri, body: Bytes| {
-            let answer = match uri.path() {
-                "/v3/kv/range" => answering.range(&serde_json::from_slice(&body).unwrap()),
-                "/v3/lease/leases" => json!({"leases": [{"ID": LEASE.to_string()}]}),
-                "/v3/lease/timetolive" => {
-                    let keys: Vec<_> = (0..LEASED_KEYS).map(|number| leased(number)["key"].clone()).collect();
-                    json!({"grantedTTL": TTL.as_secs().to_string(), "keys": keys})
-                }
-                "/v3/watch" => return answering.watch().into_response(),
-                _ => {
-                    return (StatusCode::FORBIDDEN, r#"{"message":"etcdserver: permission denied"}"#)
-                        .into_response();
-                }
-            };
-            answer.to_string().into_response()
-        });
-        tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { address, shared, changes }
-    }
-
-    /// Tells something to the watch.
-    fn tell(&self, result: Value) {
-        self.changes.send(json!({ "result": result })).expect("the watch is open");
-    }
-}
-
-impl Shared {
-    fn range(&self, body: &Value) -> Value {
-        let key = BASE64.decode(body["key"].as_str().unwrap().as_bytes()).unwrap();
-        let is_range = body["range_end"] != "";
-        let (kvs, more) = match &key[..] {
-            b"\0" if is_range => ((0..LEASED_KEYS).map(leased).collect(), true),
-            b"\0" => {
-                self.was_asked.store(true, Ordering::SeqCst);
-                (Vec::new(), false)
-            }
-            _ if is_range => {
-                let mut last = created("last", COPIED);
-                last["value"] = text(&self.last_value);
-                (vec![last], false)
-            }
-            key => (vec![leased(std::str::from_utf8(&key[1..]).unwrap().parse().unwrap())], false),
-        };
-        json!({"header": {"revision": self.revision.load(Ordering::SeqCst).to_string()}, "kvs": kvs, "more": more})
-    }
-
-    /// The first word of a watch has a newer revision, although no change was told yet.
-    fn watch(&self) -> Body {
-        let created = json!({"result": {"header": {"revision": "202"}, "created": true}});
-        let changes = self.changes.lock().unwrap().take().expect("there is one watch");
-        let changes = stream::unfold(changes, async |mut changes| Some((changes.recv().await?, changes)));
-        let lines =
-            stream::iter([created]).chain(changes).map(|line| Ok::<_, std::io::Error>(format!("{line}\n")));
-        Body::from_stream(lines)
-    }
-}
-
-/// An import under way. It ends by itself if the old store goes.
+/// An import in progress.
 struct Import {
     process: Child,
     log: PathBuf,
 }
 
 impl Import {
-    fn start(old: SocketAddr, node: &Node) -> Self {
+    fn start(old: impl Display, node: &Node) -> Self {
         Self::with_flags(old, node, &[])
     }
 
-    fn with_flags(old: SocketAddr, node: &Node, flags: &[&str]) -> Self {
+    fn with_flags(old: impl Display, node: &Node, flags: &[&str]) -> Self {
         let log = node.dir.with_extension("import");
         let process = Command::new(env!("CARGO_BIN_EXE_aspen"))
             .args(["--addr", &node.http().to_string(), "import", &old.to_string()])
@@ -164,12 +47,19 @@ impl Import {
     }
 
     async fn follows(&self) {
-        eventually("changes follow", async || self.said().contains("mirroring changes")).await;
+        self.says("mirroring changes").await;
+    }
+
+    async fn says(&self, text: &str) {
+        eventually(text, async || self.said().contains(text)).await;
     }
 
     fn interrupt(&self) {
-        let pid = Pid::from_raw(self.process.id().cast_signed()).expect("a process has an id");
-        kill_process(pid, Signal::INT).unwrap();
+        self.signal(Signal::INT);
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
 
     fn ended(mut self) -> (ExitStatus, String) {
@@ -184,16 +74,38 @@ impl Import {
     }
 }
 
+impl Drop for Import {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+        if std::thread::panicking() {
+            eprintln!("{}", self.said());
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn import_keeps_leases_while_it_lasts_and_ends_with_the_last_change() {
-    let cluster = Cluster::start(1, &[]).await;
-    let client = cluster.client();
-    let old = Old::start().await;
-    let import = Import::start(old.address, &cluster.nodes[0]);
+    // etcd allows negative IDs.
+    const LEASE: i64 = -5;
+    const TTL: Duration = Duration::from_secs(3);
+    let (old, new) = tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let (source, holder, client) = (old.client(), old.client(), new.client());
+    source.grant_lease(TTL.as_secs(), Some(LEASE.cast_unsigned())).await.unwrap();
+    tokio::spawn(async move {
+        while holder.renew_lease(LEASE.cast_unsigned()).await.is_ok() {
+            tokio::time::sleep(TTL / 20).await;
+        }
+    });
+    for number in (0..=10).rev() {
+        let success =
+            vec![PutRequest { lease: LEASE, ..PutRequest::new(format!("k{number:03}"), "v") }.into()];
+        source.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    }
+    source.put("last", "v").await.unwrap();
+    let import = Import::start(old.nodes[0].http(), &new.nodes[0]);
     let is_there = async |key: &str| client.get(key.to_owned()).await.unwrap().is_some();
-
     import.follows().await;
-    assert!(import.said().contains("users and roles were not copied"), "{}", import.said());
 
     println!("an import that takes longer than a lease lives");
     let copied_at = Instant::now();
@@ -204,37 +116,41 @@ async fn import_keeps_leases_while_it_lasts_and_ends_with_the_last_change() {
 
     println!("a lease that ends here while changes follow");
     client.revoke_lease(LEASE.cast_unsigned()).await.unwrap();
-    eventually("its keys are copied again", async || is_there("k010").await).await;
-    let kvs = client.range(KeyRange::prefix("k")).await.unwrap().range.kvs;
-    assert!(
-        kvs.iter().map(|kv| kv.create_revision).eq((90..=100).rev()),
-        "locks change their order: {kvs:?}"
-    );
+    let leased = async || client.range(KeyRange::prefix("k")).await.unwrap().range.kvs;
+    eventually("its keys are copied again", async || leased().await.len() == 11).await;
+    let kvs = leased().await;
+    assert!(kvs.iter().map(|kv| kv.create_revision).eq((2..=12).rev()), "locks change their order: {kvs:?}");
 
-    println!("changes that are not told yet when the import is interrupted");
-    old.shared.revision.store(202, Ordering::SeqCst);
-    old.shared.was_asked.store(false, Ordering::SeqCst);
+    println!("changes that are not mirrored yet when the import is interrupted");
+    import.signal(Signal::STOP);
+    source.put("late", "v").await.unwrap();
+    old.nodes[0].aspen("del last");
     import.interrupt();
-    eventually("the old store is asked how far it is", async || old.shared.was_asked.load(Ordering::SeqCst))
-        .await;
-    old.tell(json!({"events": [{"kv": created("late", 201)}]}));
-    old.tell(json!({"events": [{"type": "DELETE", "kv": {"key": text("last"), "mod_revision": "202"}}]}));
+    import.signal(Signal::CONT);
     let (status, said) = import.ended();
     assert!(status.success(), "{said}");
-    assert!(said.contains("everything up to revision 202 was copied"), "{said}");
+    assert!(said.contains("everything up to revision 15 was copied"), "{said}");
     assert!(said.contains("cannot continue the source's revisions"), "{said}");
     assert!(is_there("late").await && !is_there("last").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_writes_nothing_if_the_last_key_does_not_fit() {
-    let cluster = Cluster::start(1, &[]).await;
-    let old = Old::with_last_value("v".repeat(limits::REQUEST_CEILING_BYTES)).await;
-    let (status, said) = Import::start(old.address, &cluster.nodes[0]).ended();
-    assert_eq!(status.code(), Some(4), "{said}");
-    assert!(said.contains("cannot import the key that begins with last"), "{said}");
-    assert_eq!(cluster.client().range(KeyRange::all()).await.unwrap().revision, Revision(1));
-    assert!(!cluster.nodes[0].get("/audit").body.contains("restore begin"));
+async fn import_misses_no_key_at_the_borders_of_its_ranges() {
+    let (old, new) = tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let (mut keys, mut longest) = (Vec::new(), vec![Vec::new()]);
+    for _ in 0..6 {
+        longest = longest
+            .iter()
+            .flat_map(|key| [0_u8, 1, 254, 255].map(|byte| [&key[..], &[byte]].concat()))
+            .collect();
+        keys.extend(longest.clone());
+    }
+    for keys in keys.chunks(128) {
+        let success = keys.iter().map(|key| PutRequest::new(key.clone(), "v").into()).collect();
+        old.client().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    }
+    let (status, said) = Import::with_flags(old.nodes[0].http(), &new.nodes[0], &["--once"]).ended();
+    assert!(status.success() && said.contains(&format!("imported {} keys", keys.len())), "{said}");
 }
 
 /// What a watch of all keys from a revision is told first, after it was created.
@@ -380,15 +296,20 @@ async fn import_outlives_the_leader_and_leaves_a_usable_cluster_when_it_is_kille
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_whose_old_store_goes_says_how_far_it_has_come() {
-    let cluster = Cluster::start(1, &[]).await;
-    let old = Old::start().await;
-    let import = Import::start(old.address, &cluster.nodes[0]);
-    import.follows().await;
-    old.tell(json!({"canceled": true}));
-    let (status, said) = import.ended();
-    assert_eq!(status.code(), Some(3), "{said}");
-    assert!(said.contains("imported http://") && said.contains("up to its revision 200"), "{said}");
-    assert!(said.contains("later changes may be missing"), "{said}");
+    let (mut old, first, second) =
+        tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]), Cluster::start(1, &[]));
+    old.nodes[0].put("copied", "1");
+    let waiting = Import::start(old.nodes[0].http(), &first.nodes[0]);
+    let limited = Import::with_flags(old.nodes[0].http(), &second.nodes[0], &["--timeout", "5"]);
+    tokio::join!(waiting.follows(), limited.follows());
+    old.nodes[0].kill();
+    waiting.says("still trying").await;
+    waiting.interrupt();
+    for (status, said) in [waiting.ended(), limited.ended()] {
+        assert_eq!(status.code(), Some(3), "{said}");
+        assert!(said.contains("imported http://") && said.contains("up to its revision 2,"), "{said}");
+        assert!(said.contains("later changes may be missing"), "{said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -400,24 +321,25 @@ async fn import_of_a_cluster_into_itself_is_refused() {
     assert!(said.contains("is a member of the destination cluster"), "{said}");
 }
 
-/// Changes a key here by a command, and then in the old store by an event. Returns its value after the import has stopped.
-async fn after_conflict(command: &str, event: &str) -> Option<String> {
-    let cluster = Cluster::start(1, &[]).await;
-    let (node, old) = (&cluster.nodes[0], Old::start().await);
-    let import = Import::start(old.address, node);
+/// Changes a key here, and then in the old store. Returns its value after the import has stopped.
+async fn after_conflict(here: &str, there: &str) -> Option<String> {
+    let (old, new) = tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let (source, node) = (&old.nodes[0], &new.nodes[0]);
+    source.put("last", "v");
+    let import = Import::start(source.http(), node);
     import.follows().await;
-    node.aspen(command);
-    old.tell(json!({"events": [{"kv": created("other", 201)}]}));
-    let kv = json!({"key": text("last"), "create_revision": "200", "mod_revision": "202", "version": "2"});
-    old.tell(json!({"events": [{"type": event, "kv": kv}]}));
+    node.aspen(here);
+    source.put("other", "v");
+    eventually("another key is mirrored", async || node.value("other").is_some()).await;
+    source.aspen(there);
     let (status, said) = import.ended();
     assert_eq!(status.code(), Some(4), "{said}");
-    assert!(said.contains("up to its revision 201") && said.contains("without overwriting it"), "{said}");
+    assert!(said.contains("up to its revision 3,") && said.contains("without overwriting it"), "{said}");
     node.value("last")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_stops_rather_than_undo_what_a_program_has_written_here() {
-    assert_eq!(after_conflict("put last newer", "DELETE").await.as_deref(), Some("newer"));
-    assert_eq!(after_conflict("del last", "PUT").await, None);
+    assert_eq!(after_conflict("put last newer", "del last").await.as_deref(), Some("newer"));
+    assert_eq!(after_conflict("del last", "put last again").await, None);
 }

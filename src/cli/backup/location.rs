@@ -19,7 +19,7 @@ impl<'a> Location<'a> {
     pub(super) fn parse(path: &'a Path) -> Result<Self, StorageError> {
         let invalid = |reason| Err(StorageError::Location { path: path.to_owned(), reason });
         if path.as_os_str() == "-" {
-            return invalid("a backup cannot be read from a pipe");
+            return invalid("a pipe is not a directory of backups");
         }
         let Some((scheme, rest)) = path.to_str().and_then(|text| text.split_once("://")) else {
             return Ok(Self::File(path));

@@ -1,14 +1,14 @@
 //! Reads all of the source before anything is written, to find what the cluster cannot hold.
 
 use aspen_client::KvClient;
-use aspen_model::{KvError, Request, limits};
+use aspen_model::{KeyValue, KvError, Request, limits};
 use bytesize::ByteSize;
 
 use super::pages::Pages;
-use super::source::{Old, OldKey};
+use super::source::Old;
 use crate::catalog::Support;
 use crate::error::CliError;
-use crate::output::{Terminal, readable};
+use crate::output::readable;
 
 /// Bytes of a key that an error shows.
 const SHOWN_KEY_MAX_BYTES: usize = 80;
@@ -17,14 +17,9 @@ const SHOWN_KEY_MAX_BYTES: usize = 80;
 const COPIES_COUNT: u64 = 2;
 
 /// Refuses a source with a key that is too large, or with more data than a member has disk space for.
-pub(super) async fn fits(
-    client: &KvClient,
-    old: &Old,
-    support: Support,
-    terminal: &mut Terminal<'_>,
-) -> Result<(), CliError> {
+pub(super) async fn fits(client: &KvClient, old: &Old<'_>, support: Support) -> Result<(), CliError> {
     let (mut bytes, mut largest_bytes) = (0, 0);
-    let mut pages = Pages::new(old, old.header().await?.revision, "check");
+    let mut pages = Pages::new(old, old.revision().await?, "check");
     while let Some(page) = pages.next().await? {
         for kv in page {
             ensure_storable(&kv, support).map_err(|source| CliError::Uncopyable {
@@ -36,10 +31,9 @@ pub(super) async fn fits(
             largest_bytes = largest_bytes.max(kv.key.len() + kv.value.len());
         }
     }
-    drop(pages);
     ensure_disk_space(client, COPIES_COUNT * bytes).await?;
     if largest_bytes > limits::REQUEST_MAX_BYTES {
-        terminal.note(&format!(
+        old.progress.note(&format!(
             "the largest key takes {} with its value. Clients can write it again only if kv.max_request_bytes is set above that",
             ByteSize(largest_bytes as u64)
         ));
@@ -47,7 +41,7 @@ pub(super) async fn fits(
     Ok(())
 }
 
-fn ensure_storable(kv: &OldKey, support: Support) -> Result<(), KvError> {
+fn ensure_storable(kv: &KeyValue, support: Support) -> Result<(), KvError> {
     if support == Support::Lacking {
         return Request::put(kv.key.clone(), kv.value.clone()).ensure_within_first_version();
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_client::KvClient;
-use aspen_model::{Event, RestoreId, RestoreStep};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use aspen_model::{Event, KeyValue, RestoreId, RestoreStep};
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::leases::{Leases, TTL_MIN_S};
@@ -13,10 +13,12 @@ use super::source::Old;
 use super::watch::{Batch, OldWatch};
 use super::{Interrupts, RENUMBERED, plain};
 use crate::error::CliError;
-use crate::output::Terminal;
 
 /// Time to copy what is left when the command is interrupted. Programs have stopped by then, so it is little.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time within which further signals count as the same interrupt.
+const SAME_INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause between two comparisons of the leases, of which no watch reports. They also show that the source still answers.
 const LEASE_SYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -38,7 +40,7 @@ pub(super) enum Target {
 }
 
 pub(super) struct Follower<'c> {
-    old: &'c Old,
+    old: &'c Old<'c>,
     new: &'c KvClient,
     leases: &'c Leases,
     target: Target,
@@ -58,7 +60,7 @@ struct Ended {
 
 impl<'c> Follower<'c> {
     pub(super) fn new(
-        old: &'c Old,
+        old: &'c Old<'c>,
         new: &'c KvClient,
         leases: &'c Leases,
         target: Target,
@@ -73,27 +75,40 @@ impl<'c> Follower<'c> {
     }
 
     /// Copies changes as they come. When it is interrupted, it goes on to the last change that the source has made by then.
-    pub(super) async fn follow(
-        &mut self,
-        mut interrupts: Interrupts,
-        terminal: &mut Terminal<'_>,
-    ) -> Result<(), CliError> {
+    pub(super) async fn follow(&mut self, mut interrupts: Interrupts) -> Result<(), CliError> {
+        let (old, stop) = (self.old, Notify::new());
+        old.outlast_outages();
+        let interrupted_twice = async {
+            interrupts.next().await;
+            // The mirror may be waiting for the source.
+            old.fail_fast();
+            stop.notify_one();
+            // A launcher such as `timeout` can deliver one interrupt twice.
+            let first = Instant::now();
+            while first.elapsed() < SAME_INTERRUPT_INTERVAL {
+                interrupts.next().await;
+            }
+        };
+        tokio::select! {
+            mirrored = self.mirror(&stop) => mirrored,
+            () = interrupted_twice => Err(old.failed("the import was interrupted again before it had caught up")),
+        }
+    }
+
+    async fn mirror(&mut self, stop: &Notify) -> Result<(), CliError> {
         let mut watch = OldWatch::new(self.old, self.copied + 1).await?;
-        terminal
-            .note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
-        let style =
-            ProgressStyle::with_template("mirrored up to revision {pos}").expect("the template is valid");
-        let bar = ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear);
+        let progress = &self.old.progress;
+        progress.note("mirroring changes. To switch over, stop the applications, interrupt this command, and then start them against this cluster");
         let mut syncs = tokio::time::interval_at(Instant::now() + LEASE_SYNC_INTERVAL, LEASE_SYNC_INTERVAL);
         syncs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut ended, mut was_kept) = (Ended::default(), self.keeps_revisions());
         let mut warn_once = |is_kept: bool| {
             if std::mem::replace(&mut was_kept, is_kept) && !is_kept {
-                bar.suspend(|| terminal.note(RENUMBERED));
+                progress.note(RENUMBERED);
             }
         };
         loop {
-            bar.set_position(self.revision());
+            progress.mirrored(self.revision());
             tokio::select! {
                 batch = watch.next(self.old) => self.take(batch?).await?,
                 () = self.leases.some_lost() => self.mend().await?,
@@ -103,7 +118,7 @@ impl<'c> Follower<'c> {
                         ended = self.compare_leases().await?;
                     }
                 }
-                () = interrupts.next() => break,
+                () = stop.notified() => break,
             }
             warn_once(self.keeps_revisions());
         }
@@ -135,8 +150,8 @@ impl<'c> Follower<'c> {
     /// Grants the leases that only the source has, and finds those that it has ended.
     async fn compare_leases(&self) -> Result<Ended, CliError> {
         // A source that does not list its leases was reported when the keys were copied.
-        let listed = self.old.lease_ids().await.ok().map(BTreeSet::from_iter);
-        let by_revision = self.old.header().await?.revision;
+        let listed = self.old.optional(self.old.lease_ids().await)?.ok().map(BTreeSet::from_iter);
+        let by_revision = self.old.revision().await?;
         let Some(listed) = listed else { return Ok(Ended { leases: Vec::new(), by_revision }) };
         if matches!(self.target, Target::Mirror { .. }) {
             let missing = listed.iter().copied().filter(|lease| !self.leases.has(*lease)).collect();
@@ -158,8 +173,13 @@ impl<'c> Follower<'c> {
         Ok(())
     }
 
+    /// Writes keys as the source has them.
+    pub(super) async fn put(&mut self, kvs: Vec<KeyValue>) -> Result<(), CliError> {
+        self.write(kvs.into_iter().map(|kv| Event { kv: Some(kv), ..Event::default() }).collect()).await
+    }
+
     /// Writes changes, after granting the leases that they need.
-    pub(super) async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
+    async fn write(&mut self, events: Vec<Event>) -> Result<(), CliError> {
         let leases = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.lease.cast_unsigned());
         let leases: BTreeSet<u64> = leases.filter(|lease| *lease != 0).collect();
         for _ in 0..ATTEMPTS_MAX_COUNT {
@@ -202,8 +222,10 @@ impl<'c> Follower<'c> {
             for lease in lost {
                 // A key that has left the lease since, or has joined it, has a change that is yet to be mirrored.
                 for key in self.old.lease_keys(lease).await? {
-                    if let Some(kv) = self.old.key(key, self.copied).await?.filter(|kv| kv.lease == lease) {
-                        self.write(vec![kv.into()]).await?;
+                    if let Some(kv) =
+                        self.old.key(key, self.copied).await?.filter(|kv| kv.lease.cast_unsigned() == lease)
+                    {
+                        self.put(vec![kv]).await?;
                     }
                 }
             }

@@ -2,11 +2,14 @@
 //!
 //! etcd limits a page by keys and not by bytes. So the number of keys follows the size of the last page, and a page that
 //! turns out too large is dropped and asked for again with fewer.
+//!
+//! For each page, etcd also counts all keys of the requested range, so ranges without an end take quadratic time. A range
+//! therefore ends with a prefix of its first key. The prefix grows while it has many keys, and shrinks when all are read.
 
-use aspen_model::{KeyRange, next_key};
+use aspen_model::{KeyRange, KeyValue, RangeResponse, next_key};
+use bytes::Bytes;
 
-use super::source::{Old, OldKey};
-use crate::backup::KeyBar;
+use super::source::Old;
 use crate::error::CliError;
 
 /// Keys of the first page, and of a page after one that was too large. The largest values that etcd takes by default fit.
@@ -18,45 +21,95 @@ const PAGE_MAX_KEYS: u64 = 1_000;
 /// Bytes of keys and values that a page should have.
 const PAGE_BYTES: u64 = 2 * 1024 * 1024;
 
+/// Pages in a range above which the next range is narrower. To count a key is far cheaper than to read it.
+const RANGE_MAX_PAGES: u64 = 16;
+
 pub(super) struct Pages<'o> {
-    old: &'o Old,
+    old: &'o Old<'o>,
     revision: u64,
-    /// None after the last page.
-    rest: Option<KeyRange>,
+    what: &'static str,
+    /// The least key that is not read yet; none after the last page.
+    from: Option<Bytes>,
+    prefix_bytes: usize,
     limit: u64,
+    /// The first page counts them.
+    total_keys: Option<u64>,
     read_keys: u64,
-    bar: KeyBar,
+    read_bytes: u64,
 }
 
 impl<'o> Pages<'o> {
-    pub(super) fn new(old: &'o Old, revision: u64, what: &'static str) -> Self {
-        let (rest, bar) = (Some(KeyRange::all()), KeyBar::new(what));
-        Self { old, revision, rest, limit: PAGE_FIRST_KEYS, read_keys: 0, bar }
+    pub(super) fn new(old: &'o Old<'o>, revision: u64, what: &'static str) -> Self {
+        let (from, limit) = (Some(KeyRange::all().key), PAGE_FIRST_KEYS);
+        Self {
+            old,
+            revision,
+            what,
+            from,
+            prefix_bytes: 0,
+            limit,
+            total_keys: None,
+            read_keys: 0,
+            read_bytes: 0,
+        }
     }
 
     /// The next keys; none at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<OldKey>>, CliError> {
-        let Some(rest) = self.rest.take() else { return Ok(None) };
-        let page = loop {
-            match self.old.page(&rest, self.revision, self.limit).await? {
-                Some(page) => break page,
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CliError> {
+        while let Some(key) = self.from.take() {
+            self.prefix_bytes = self.prefix_bytes.min(key.len());
+            let range =
+                KeyRange { range_end: KeyRange::prefix(key.slice(..self.prefix_bytes)).range_end, key };
+            let page = self.read(&range).await?;
+            self.advance(range, &page)?;
+            if !page.kvs.is_empty() {
+                self.count(&page);
+                return Ok(Some(page.kvs));
+            }
+        }
+        self.old.progress.clear();
+        match self.total_keys.filter(|total| self.read_keys < *total) {
+            Some(total) => {
+                Err(self.old.failed(format!("it counts {total} keys, but returned {}", self.read_keys)))
+            }
+            None => Ok(None),
+        }
+    }
+
+    async fn read(&mut self, range: &KeyRange) -> Result<RangeResponse, CliError> {
+        loop {
+            match self.old.page(range.clone(), self.revision, self.limit).await? {
+                Some(page) => return Ok(page),
                 None if self.limit > PAGE_FIRST_KEYS => self.limit = PAGE_FIRST_KEYS,
                 None if self.limit > 1 => self.limit = 1,
                 None => return Err(self.old.failed("it has a key whose value is too large")),
             }
-        };
-        let keys = page.kvs.len() as u64;
-        self.bar.begin(self.read_keys + page.count);
-        self.bar.advance(keys);
-        self.read_keys += keys;
+        }
+    }
+
+    /// Chooses the next range.
+    fn advance(&mut self, range: KeyRange, page: &RangeResponse) -> Result<(), CliError> {
         if page.more {
-            let last = page.kvs.last().filter(|last| last.key >= rest.key);
+            let last = page.kvs.last().filter(|last| last.key >= range.key);
             let last =
                 last.ok_or_else(|| self.old.failed("it reports more keys, but does not return them"))?;
-            self.rest = Some(KeyRange { key: next_key(&last.key), ..rest });
+            self.from = Some(next_key(&last.key));
+            self.prefix_bytes += usize::from(page.count.cast_unsigned() > RANGE_MAX_PAGES * self.limit);
+        } else if range.range_end != KeyRange::all().range_end {
+            self.from = Some(range.range_end);
+            self.prefix_bytes -= 1;
         }
-        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        self.limit = (PAGE_BYTES * keys / (bytes as u64).max(1)).clamp(1, PAGE_MAX_KEYS.min(4 * self.limit));
-        Ok(Some(page.kvs))
+        Ok(())
+    }
+
+    /// Shows the progress, and chooses the size of the next page.
+    fn count(&mut self, page: &RangeResponse) {
+        let keys = page.kvs.len() as u64;
+        let bytes: u64 = page.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum();
+        self.read_keys += keys;
+        self.read_bytes += bytes;
+        let total_keys = *self.total_keys.get_or_insert(page.count.cast_unsigned());
+        self.old.progress.pass(self.what, self.read_keys, total_keys, self.read_bytes);
+        self.limit = (PAGE_BYTES * keys / bytes.max(1)).clamp(1, PAGE_MAX_KEYS.min(4 * self.limit));
     }
 }

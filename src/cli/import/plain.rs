@@ -10,6 +10,7 @@ use aspen_model::{
 };
 use bytes::Bytes;
 
+use super::watch::kv;
 use crate::error::CliError;
 
 /// Operations of one write, and bytes of keys and values after which it gets no more.
@@ -41,7 +42,9 @@ impl Writer {
             }
             for event in first {
                 let lasts = event.r#type() == EventType::Put && kv(event).lease == 0;
-                self.0.insert(kv(event).key.clone(), Written { revision: reply.revision, lasts });
+                // A clone would keep the whole response in memory.
+                let key = Bytes::copy_from_slice(&kv(event).key);
+                self.0.insert(key, Written { revision: reply.revision, lasts });
             }
         }
         Ok(())
@@ -73,8 +76,4 @@ fn operation(event: &Event) -> RequestOp {
         EventType::Put => PutRequest { lease, ..PutRequest::new(key, value) }.into(),
         EventType::Delete => DeleteRangeRequest::from(KeyRange::key(key)).into(),
     }
-}
-
-fn kv(event: &Event) -> &KeyValue {
-    event.kv.as_ref().expect("each event of the source has a key")
 }

@@ -1,226 +1,191 @@
-//! The store that is copied: an etcd, or whatever else answers the JSON form of its API, which needs no more than HTTP.
+//! The store that is copied: an etcd, or whatever else serves its gRPC API. The import only reads it, so every call can
+//! be repeated.
+//!
+//! # Invariants
+//! - A connection is used only after its login, and after the check that it leads to the same [`History`].
+//! - A source that has never answered is not waited for, because its address or a flag is probably wrong.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
-use aspen_client::printable;
-use aspen_client::tls::Connector;
-use aspen_client::{Address, AnyConnector};
-use aspen_model::{Event, KeyRange, KeyValue};
+use aspen_client::tls::{Connector, TlsFiles};
+use aspen_client::{Address, AnyConnector, printable};
+use aspen_model::messages::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use aspen_model::{KeyRange, KeyValue, RangeRequest, RangeResponse};
 use aspen_transport::secret_file::{self, Secret};
-use bytes::{Bytes, BytesMut};
-use data_encoding::BASE64;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::header::AUTHORIZATION;
-use hyper::{Request, StatusCode};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use prost::Message;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
-use crate::args::ImportArgs;
+use super::grpc::{Connection, Failure};
+use super::history::{History, RANGE, probe};
+use super::progress::Progress;
+use crate::args::{Globals, ImportArgs};
 use crate::error::CliError;
 
-/// Time for the head of an answer, and again for its body.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for one attempt, including its connection and login, unless `--timeout` is shorter.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest answer. It holds the largest key that a cluster takes, or the ids of its most leases.
-pub(super) const ANSWER_MAX_BYTES: usize = 24 * 1024 * 1024;
+/// Time for which the copy waits for the source. The cluster discards a restore that is idle for twice as long.
+const COPY_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The same at the end of the import, while the applications are down. It covers an election in the source.
+const FINAL_OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause before the source is tried again. It is short beside the restart of an etcd.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Repetitions of a call that fails although its connection passed the checks. A change of users can invalidate a token.
+const REPETITIONS_MAX_COUNT: usize = 5;
 
 /// Leases that are looked up at a time.
 const LOOKUPS_MAX_COUNT: usize = 16;
 
+const ACTION: &str = "check that the source serves gRPC clients at that URL, and pass --source-user and --source-password-file if it has authentication enabled";
+const TLS_ACTION: &str = "check that the source serves TLS at that URL, and pass its CA with --source-ca-cert, and a client certificate with --source-cert and --source-cert-key";
+const COMPACTED_ACTION: &str =
+    "compact the source less often and try again, or move with `etcdctl snapshot save` and `aspen restore`";
+const REPLACED_ACTION: &str = "check that the source has the right data, and import it into a new cluster";
+
 /// The old store.
-pub(super) struct Old {
-    client: Client<AnyConnector, Full<Bytes>>,
+pub(super) struct Old<'t> {
+    connector: AnyConnector,
     address: Address,
     pub(super) url: String,
     /// A user's name and password.
     login: Option<(String, Secret)>,
-    /// Present while the source has authentication enabled.
-    token: RefCell<Option<String>>,
+    /// The lock lets concurrent calls share one new connection.
+    connection: Mutex<Option<Rc<Connection>>>,
+    pub(super) history: History,
+    pub(super) progress: Progress<'t>,
+    /// The flag `--timeout`.
+    timeout: Option<Duration>,
+    /// How long calls wait for an unavailable source. A change applies to those in flight too.
+    outage_timeout: Cell<Duration>,
+    unavailable_since: Cell<Option<Instant>>,
 }
 
-/// A key of the old store. Its API puts numbers into strings.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct OldKey {
-    #[serde(deserialize_with = "bytes")]
-    pub(super) key: Bytes,
-    #[serde(deserialize_with = "bytes")]
-    pub(super) value: Bytes,
-    #[serde(deserialize_with = "number")]
-    pub(super) lease: u64,
-    #[serde(deserialize_with = "number")]
-    pub(super) create_revision: u64,
-    #[serde(deserialize_with = "number")]
-    pub(super) mod_revision: u64,
-    #[serde(deserialize_with = "number")]
-    pub(super) version: u64,
-}
-
-/// The put that made a key what it is.
-impl From<OldKey> for Event {
-    fn from(old: OldKey) -> Self {
-        let kv = KeyValue {
-            key: old.key,
-            create_revision: old.create_revision.cast_signed(),
-            mod_revision: old.mod_revision.cast_signed(),
-            version: old.version.cast_signed(),
-            value: old.value,
-            lease: old.lease.cast_signed(),
-        };
-        Self { kv: Some(kv), ..Self::default() }
-    }
-}
-
-/// The store's cluster, and its revision when it answered, whatever the answer is about.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Header {
-    #[serde(deserialize_with = "number")]
-    pub(super) cluster_id: u64,
-    #[serde(deserialize_with = "number")]
-    pub(super) revision: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Page {
-    header: Header,
-    pub(super) kvs: Vec<OldKey>,
-    pub(super) more: bool,
-    #[serde(deserialize_with = "number")]
-    pub(super) count: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct OldLease {
-    #[serde(rename = "ID", deserialize_with = "number")]
-    id: u64,
-    /// 0 if the lease has ended.
-    #[serde(rename = "grantedTTL", deserialize_with = "number")]
-    granted_ttl: u64,
-    keys: Vec<Base64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct OldLeases {
-    leases: Vec<OldLease>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Base64(#[serde(deserialize_with = "bytes")] Bytes);
-
-#[derive(Deserialize)]
-struct Login {
-    token: String,
-}
-
-pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    BASE64.decode(text.as_bytes()).map(Bytes::from).map_err(serde::de::Error::custom)
-}
-
-/// Reads a number of 64 bits. The id of a lease may be negative.
-pub(super) fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    match Value::deserialize(deserializer)? {
-        Value::String(text) => {
-            text.parse().or_else(|_| text.parse().map(i64::cast_unsigned)).map_err(serde::de::Error::custom)
-        }
-        other => Ok(other.as_u64().unwrap_or(0)),
-    }
-}
-
-/// An answer with a status other than success.
-struct Refusal {
-    status: StatusCode,
-    message: String,
-}
-
-impl Old {
-    pub(super) fn new(args: &ImportArgs, connector: Connector) -> Result<Self, CliError> {
+impl<'t> Old<'t> {
+    /// Reads the files that the flags name, and opens no connection.
+    pub(super) fn new(
+        args: &ImportArgs,
+        globals: &Globals,
+        progress: Progress<'t>,
+    ) -> Result<Self, CliError> {
         let password = args.source_password_file.as_deref().map(|path| secret_file::read(path, None));
+        let identity =
+            args.source_cert.clone().map(|cert| (cert.clone(), args.source_cert_key.clone().unwrap_or(cert)));
+        let shared = globals.tls_files();
+        let files = TlsFiles {
+            authorities: args.source_ca_cert.clone().or(shared.authorities),
+            identity: identity.or(shared.identity),
+        };
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(AnyConnector(connector)),
+            connector: AnyConnector(Connector::for_grpc(&files, &args.old).map_err(CliError::SourceTlsFile)?),
             address: args.old.clone(),
             url: args.old.to_string(),
             login: args.source_user.clone().zip(password.transpose()?),
-            token: RefCell::default(),
+            connection: Mutex::default(),
+            history: History::default(),
+            progress,
+            timeout: globals.timeout,
+            outage_timeout: Cell::new(globals.timeout.unwrap_or(COPY_OUTAGE_TIMEOUT)),
+            unavailable_since: Cell::default(),
         })
     }
 
     pub(super) fn failed(&self, reason: impl std::fmt::Display) -> CliError {
-        CliError::OldStore {
-            url: self.url.clone(),
-            reason: printable::excerpt(reason.to_string().as_bytes()),
+        self.error(&Failure::Refused(reason.to_string()))
+    }
+
+    pub(super) fn error(&self, failure: &Failure) -> CliError {
+        let action = match failure {
+            Failure::Tls(_) => TLS_ACTION,
+            Failure::Unavailable(_) if self.address.has_tls() && self.history.cluster_id().is_none() => {
+                TLS_ACTION
+            }
+            Failure::Compacted => COMPACTED_ACTION,
+            Failure::Replaced(_) => REPLACED_ACTION,
+            _ => ACTION,
+        };
+        let reason = printable::excerpt(failure.to_string().as_bytes());
+        CliError::OldStore { url: self.url.clone(), reason, action }
+    }
+
+    /// From now on, only `--timeout` limits the wait for the source. A mirror that ends cannot be continued.
+    pub(super) fn outlast_outages(&self) {
+        self.outage_timeout.set(self.timeout.unwrap_or(Duration::MAX));
+    }
+
+    /// From now on, calls wait only briefly for the source.
+    pub(super) fn fail_fast(&self) {
+        self.outage_timeout.set(self.outage_timeout.get().min(FINAL_OUTAGE_TIMEOUT));
+    }
+
+    /// Separates the refusal of a call that the import can do without from an outage, which ends the import.
+    pub(super) fn optional<T>(&self, result: Result<T, CliError>) -> Result<Result<T, CliError>, CliError> {
+        if self.unavailable_since.get().is_some() { result.map(Ok) } else { Ok(result) }
+    }
+
+    pub(super) async fn is_auth_enabled(&self) -> bool {
+        let status = self.retry(async |connection: &Connection| {
+            if connection.token.is_some() {
+                return Ok(true);
+            }
+            // The user may be the name in the client certificate.
+            Ok(connection.call::<AuthStatusResponse>("Auth/AuthStatus", &AuthStatusRequest {}).await?.enabled)
+        });
+        status.await.unwrap_or_else(|failure| failure.to_string().contains("permission denied"))
+    }
+
+    /// The first keys of a range as of a revision; none if they are too large for one response.
+    pub(super) async fn page(
+        &self,
+        range: KeyRange,
+        revision: u64,
+        limit: u64,
+    ) -> Result<Option<RangeResponse>, CliError> {
+        let read =
+            RangeRequest { revision: revision.cast_signed(), limit: limit.cast_signed(), ..range.into() };
+        match self.call::<RangeResponse>(RANGE, &read).await {
+            Ok(page) => {
+                page.kvs.iter().for_each(|kv| self.history.record(kv, read.revision));
+                Ok(Some(page))
+            }
+            Err(Failure::TooLarge) => Ok(None),
+            Err(failure) => Err(self.error(&failure)),
         }
     }
 
-    /// Gets a token, if a user was given and the source has authentication enabled.
-    pub(super) async fn log_in(&self) -> Result<(), CliError> {
-        let Some((name, password)) = &self.login else { return Ok(()) };
-        let login = json!({ "name": name, "password": password.expose() });
-        let token = match self.post("auth/authenticate", &login, None).await? {
-            Ok(body) => Some(self.parse::<Login>(body).await?.ok_or_else(|| self.too_large())?.token),
-            Err(refusal) if refusal.message.contains("authentication is not enabled") => None,
-            Err(refusal) => {
-                // etcdctl takes NAME:PASSWORD.
-                let name =
-                    name.split_once(':').map_or_else(|| name.clone(), |(name, _)| format!("{name}:***"));
-                return Err(self.failed(format!("cannot log in as {name}: {}", refusal.message)));
-            }
-        };
-        self.token.replace(token);
-        Ok(())
-    }
-
-    pub(super) fn is_logged_in(&self) -> bool {
-        self.token.borrow().is_some()
-    }
-
-    /// The first keys of a range as of a revision; none if they are more than `ANSWER_MAX_BYTES`.
-    pub(super) async fn page(
-        &self,
-        range: &KeyRange,
-        revision: u64,
-        limit: u64,
-    ) -> Result<Option<Page>, CliError> {
-        let page = json!({
-            "key": BASE64.encode(&range.key), "range_end": BASE64.encode(&range.range_end),
-            "limit": limit, "revision": revision.to_string(),
-        });
-        self.parse(self.open("kv/range", &page).await?).await
-    }
-
     /// A key as of a revision.
-    pub(super) async fn key(&self, key: Bytes, revision: u64) -> Result<Option<OldKey>, CliError> {
-        Ok(self.page(&KeyRange::key(key), revision, 1).await?.ok_or_else(|| self.too_large())?.kvs.pop())
+    pub(super) async fn key(&self, key: Bytes, revision: u64) -> Result<Option<KeyValue>, CliError> {
+        let page = self.page(KeyRange::key(key), revision, 1).await?;
+        Ok(page.ok_or_else(|| self.error(&Failure::TooLarge))?.kvs.pop())
     }
 
-    /// The source's cluster, and the revision of its last change.
-    pub(super) async fn header(&self) -> Result<Header, CliError> {
-        let page: Page =
-            self.ask("kv/range", json!({ "key": "AA==", "range_end": "", "count_only": true })).await?;
-        Ok(page.header)
+    /// The revision of the source's last change.
+    pub(super) async fn revision(&self) -> Result<u64, CliError> {
+        let response: RangeResponse = self.ask(RANGE, &probe(0)).await?;
+        let revision = response.header.map(|header| header.revision).filter(|revision| *revision > 0);
+        Ok(revision.ok_or_else(|| self.failed("it does not report its revision"))?.cast_unsigned())
     }
 
     pub(super) async fn lease_ids(&self) -> Result<Vec<u64>, CliError> {
-        let listed: OldLeases = self.ask("lease/leases", json!({})).await?;
-        Ok(listed.leases.iter().map(|lease| lease.id).collect())
+        let listed: LeaseLeasesResponse = self.ask("Lease/LeaseLeases", &LeaseLeasesRequest {}).await?;
+        Ok(listed.leases.iter().map(|lease| lease.id.cast_unsigned()).collect())
     }
 
     /// The time to live with which a lease was granted, in seconds; none if it has ended.
     pub(super) async fn lease_ttl_s(&self, lease: u64) -> Result<Option<u64>, CliError> {
-        let lease: OldLease =
-            self.ask("lease/timetolive", json!({ "ID": lease.cast_signed().to_string() })).await?;
-        Ok(Some(lease.granted_ttl).filter(|ttl_s| *ttl_s > 0))
+        let lease = self.lease(LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: false }).await?;
+        Ok((lease.granted_ttl > 0).then_some(lease.granted_ttl.cast_unsigned()))
     }
 
     /// The same for many leases, without those that have ended.
@@ -232,78 +197,110 @@ impl Old {
 
     /// The keys that a lease has now.
     pub(super) async fn lease_keys(&self, lease: u64) -> Result<Vec<Bytes>, CliError> {
-        let asked = json!({ "ID": lease.cast_signed().to_string(), "keys": true });
-        let lease: OldLease = self.ask("lease/timetolive", asked).await?;
-        Ok(lease.keys.into_iter().map(|Base64(key)| key).collect())
+        Ok(self.lease(LeaseTimeToLiveRequest { id: lease.cast_signed(), keys: true }).await?.keys)
     }
 
-    pub(super) async fn ask<A: DeserializeOwned>(&self, path: &str, body: Value) -> Result<A, CliError> {
-        self.parse(self.open(path, &body).await?).await?.ok_or_else(|| self.too_large())
+    async fn lease(&self, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, CliError> {
+        self.ask("Lease/LeaseTimeToLive", &request).await
     }
 
-    /// Sends a request, and again after a new login if the token has expired. Returns the body of a success.
-    pub(super) async fn open(&self, path: &str, body: &Value) -> Result<Incoming, CliError> {
-        let token = || self.token.borrow().clone();
-        let mut answer = self.post(path, body, token()).await?;
-        let is_stale = |refusal: &Refusal| {
-            refusal.status == StatusCode::UNAUTHORIZED || refusal.message.contains("auth store is old")
-        };
-        if self.is_logged_in() && answer.as_ref().is_err_and(is_stale) {
-            self.log_in().await?;
-            answer = self.post(path, body, token()).await?;
-        }
-        answer.map_err(|Refusal { status, message }| self.failed(format!("{status}: {message}")))
-    }
-
-    async fn post(
+    pub(super) async fn ask<M: Message + Default + 'static>(
         &self,
-        path: &str,
-        body: &Value,
-        token: Option<String>,
-    ) -> Result<Result<Incoming, Refusal>, CliError> {
-        let mut request = Request::post(self.address.uri(&format!("/v3/{path}")));
-        if let Some(token) = token {
-            request = request.header(AUTHORIZATION, token);
-        }
-        let request = request.body(Full::from(body.to_string())).map_err(|error| self.failed(error))?;
-        let response = tokio::time::timeout(ANSWER_TIMEOUT, self.client.request(request)).await;
-        let response = response.map_err(|_| self.failed("the request timed out"))?;
-        let response = response.map_err(|error| self.failed(error))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(Ok(response.into_body()));
-        }
-        let body = self.collect(response.into_body()).await?.unwrap_or_default();
-        let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = error["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
-        Ok(Err(Refusal { status, message: message.trim().to_owned() }))
+        method: &str,
+        request: &impl Message,
+    ) -> Result<M, CliError> {
+        self.call(method, request).await.map_err(|failure| self.error(&failure))
     }
 
-    /// Reads an answer; none if it is too large.
-    async fn parse<A: DeserializeOwned>(&self, body: Incoming) -> Result<Option<A>, CliError> {
-        let parsed = self.collect(body).await?.map(|body| serde_json::from_slice(&body));
-        parsed.transpose().map_err(|error| self.failed(error))
+    async fn call<M: Message + Default + 'static>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<M, Failure> {
+        self.retry(async |connection: &Connection| connection.call(method, request).await).await
     }
 
-    async fn collect(&self, mut body: Incoming) -> Result<Option<BytesMut>, CliError> {
-        let collected = async {
-            let mut bytes = BytesMut::new();
-            while let Some(frame) = body.frame().await {
-                bytes.extend_from_slice(
-                    &frame.map_err(|error| self.failed(error))?.into_data().unwrap_or_default(),
-                );
-                if bytes.len() > ANSWER_MAX_BYTES {
-                    return Ok(None);
+    /// Repeats some calls on new connections until the source answers them. It can be cancelled at any time.
+    pub(super) async fn retry<T>(
+        &self,
+        calls: impl AsyncFn(&Connection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let limit = self.timeout.map_or(ATTEMPT_TIMEOUT, |timeout| timeout.min(ATTEMPT_TIMEOUT));
+        let mut repetitions = 0;
+        loop {
+            let (began, mut used) = (Instant::now(), None);
+            let attempt = Box::pin(async {
+                let connection = self.connection().await?;
+                used = Some(connection.clone());
+                calls(&connection).await
+            });
+            let result = tokio::time::timeout(limit, attempt).await;
+            match result
+                .unwrap_or_else(|_| Err(Failure::Unavailable(format!("it did not answer within {limit:?}"))))
+            {
+                Err(failure @ Failure::Ambiguous(_)) if used.is_none() => self.pause(failure, began).await?,
+                Err(Failure::StaleToken(_) | Failure::Ambiguous(_))
+                    if repetitions < REPETITIONS_MAX_COUNT =>
+                {
+                    repetitions += 1;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(failure @ (Failure::Unavailable(_) | Failure::Tls(_))) => {
+                    self.pause(failure, began).await?;
+                }
+                result => {
+                    if used.is_some() && self.unavailable_since.take().is_some() {
+                        self.progress.note(&format!("{} answers again", self.url));
+                    }
+                    return result;
                 }
             }
-            Ok(Some(bytes))
-        };
-        tokio::time::timeout(ANSWER_TIMEOUT, collected)
-            .await
-            .map_err(|_| self.failed("the response timed out"))?
+            if let Some(used) = used {
+                self.connection.lock().await.take_if(|current| Rc::ptr_eq(current, &used));
+            }
+        }
     }
 
-    pub(super) fn too_large(&self) -> CliError {
-        self.failed(format!("a response is larger than {} MiB", ANSWER_MAX_BYTES >> 20))
+    /// Reports an outage once and pauses, or returns the failure if the outage has lasted too long.
+    async fn pause(&self, failure: Failure, began: Instant) -> Result<(), Failure> {
+        let since = self.unavailable_since.get().unwrap_or(began);
+        let is_new = self.unavailable_since.replace(Some(since)).is_none();
+        if self.history.cluster_id().is_none() || since.elapsed() >= self.outage_timeout.get() {
+            return Err(failure);
+        }
+        if is_new {
+            let reason = printable::excerpt(failure.to_string().as_bytes());
+            self.progress.note(&format!("{} is unavailable: {reason}; still trying", self.url));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    async fn connection(&self) -> Result<Rc<Connection>, Failure> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = current.as_ref().filter(|connection| connection.is_open()) {
+            return Ok(connection.clone());
+        }
+        let mut connection = Connection::open(&self.connector, &self.address).await?;
+        connection.token = self.log_in(&connection).await?;
+        self.history.verify(&connection).await?;
+        Ok(current.insert(Rc::new(connection)).clone())
+    }
+
+    /// Gets a token, if a user was given and the source has authentication enabled.
+    async fn log_in(&self, connection: &Connection) -> Result<Option<String>, Failure> {
+        let Some((name, password)) = &self.login else { return Ok(None) };
+        let login = AuthenticateRequest { name: name.clone(), password: password.expose().to_owned() };
+        match connection.call::<AuthenticateResponse>("Auth/Authenticate", &login).await {
+            Ok(response) => Ok(Some(response.token)),
+            Err(Failure::Refused(message)) if message.contains("authentication is not enabled") => Ok(None),
+            Err(Failure::Refused(message)) => {
+                // etcdctl takes NAME:PASSWORD.
+                let name =
+                    name.split_once(':').map_or_else(|| name.clone(), |(name, _)| format!("{name}:***"));
+                Err(Failure::Refused(format!("cannot log in as {name}: {message}")))
+            }
+            Err(failure) => Err(failure),
+        }
     }
 }

@@ -3,36 +3,16 @@
 use aspen_model::BackupCatalog;
 use aspen_model::json::RestoreReportForm;
 use aspen_model::messages::authpb::permission::Type;
-use aspen_model::messages::authpb::{Permission, Role, User};
-use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::json;
+use aspen_model::messages::authpb::{Role, User};
+use aspen_model::messages::etcdserverpb::{
+    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse, AuthUserGetRequest,
+    AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse,
+};
 
-use super::source::{Old, bytes};
+use super::source::Old;
 use crate::catalog;
 use crate::error::CliError;
 use crate::output::Terminal;
-
-/// The answers about users and roles; each has one of these fields.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Answer {
-    users: Vec<String>,
-    roles: Vec<String>,
-    perm: Vec<OldPermission>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct OldPermission {
-    /// Absent for READ.
-    #[serde(rename = "permType")]
-    kind: Option<String>,
-    #[serde(deserialize_with = "bytes")]
-    key: Bytes,
-    #[serde(deserialize_with = "bytes")]
-    range_end: Bytes,
-}
 
 pub(super) struct Users {
     /// The users and roles, or why they cannot be copied.
@@ -41,8 +21,8 @@ pub(super) struct Users {
 }
 
 impl Users {
-    pub(super) async fn read(old: &Old) -> Self {
-        Self { found: read(old).await, is_auth_enabled: old.is_logged_in() }
+    pub(super) async fn read(old: &Old<'_>) -> Result<Self, CliError> {
+        Ok(Self { found: old.optional(read(old).await)?, is_auth_enabled: old.is_auth_enabled().await })
     }
 
     /// What is copied. Authentication stays off: without passwords it would lock everybody out.
@@ -65,29 +45,25 @@ impl Users {
     }
 }
 
-async fn read(old: &Old) -> Result<BackupCatalog, CliError> {
+async fn read(old: &Old<'_>) -> Result<BackupCatalog, CliError> {
     let mut found = BackupCatalog::default();
-    for name in old.ask::<Answer>("auth/user/list", json!({})).await?.users {
-        let Answer { roles, .. } = old.ask("auth/user/get", json!({ "name": name })).await?;
+    let AuthUserListResponse { users, .. } = old.ask("Auth/UserList", &AuthUserListRequest {}).await?;
+    for name in users {
+        let AuthUserGetResponse { roles, .. } =
+            old.ask("Auth/UserGet", &AuthUserGetRequest { name: name.clone() }).await?;
         found.users.push(User { name: name.into(), roles, ..User::default() });
     }
-    for name in old.ask::<Answer>("auth/role/list", json!({})).await?.roles {
-        let Answer { perm, .. } = old.ask("auth/role/get", json!({ "role": name })).await?;
-        let mut key_permission: Vec<_> =
-            perm.into_iter().map(|found| permission(old, found)).collect::<Result<_, _>>()?;
+    let AuthRoleListResponse { roles, .. } = old.ask("Auth/RoleList", &AuthRoleListRequest {}).await?;
+    for name in roles {
+        let AuthRoleGetResponse { perm: mut key_permission, .. } =
+            old.ask("Auth/RoleGet", &AuthRoleGetRequest { role: name.clone() }).await?;
+        if key_permission.iter().any(|permission| Type::try_from(permission.perm_type).is_err()) {
+            return Err(old.failed("a role has a permission of an unknown type"));
+        }
         // These grant nothing in etcd. Aspen would take an empty key for the least one, and refuse an empty range.
         key_permission.retain(|permission| !permission.key.is_empty() && !permission.range().is_empty());
         found.roles.push(Role { name: name.into(), key_permission });
     }
     found.validate().map_err(|reason| old.failed(reason))?;
     Ok(found)
-}
-
-fn permission(
-    old: &Old,
-    OldPermission { kind, key, range_end }: OldPermission,
-) -> Result<Permission, CliError> {
-    let kind = kind.as_deref().map_or(Some(Type::Read), Type::from_str_name);
-    let kind = kind.ok_or_else(|| old.failed("a role has a permission of an unknown type"))?;
-    Ok(Permission { perm_type: kind.into(), key, range_end })
 }

@@ -1,15 +1,17 @@
 //! A watch of all keys of the source, which gives their changes in batches that each fit into one request.
+//!
+//! # Invariants
+//! Each change is given once and in order, even if the stream breaks between two fragments of a revision.
 
 use std::collections::VecDeque;
 
-use aspen_model::{Event, EventType, limits};
-use bytes::BytesMut;
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use aspen_model::messages::etcdserverpb::watch_request::RequestUnion;
+use aspen_model::messages::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use aspen_model::{Event, KeyRange, KeyValue, RangeResponse, limits};
 
-use super::source::{ANSWER_MAX_BYTES, Old, OldKey, number};
+use super::grpc::{Connection, Failure, Responses};
+use super::history::{RANGE, probe};
+use super::source::{Old, RETRY_PAUSE};
 use crate::error::CliError;
 
 /// Bytes after which a batch gets no further revision.
@@ -21,33 +23,6 @@ const REVISION_MAX_BYTES: usize = 6 * 1024 * 1024;
 
 const _: () = assert!(REVISION_MAX_BYTES < limits::REQUEST_CEILING_BYTES);
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Line {
-    result: Response,
-    error: Option<Value>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Response {
-    canceled: bool,
-    cancel_reason: String,
-    /// Set if changes that were asked for are gone.
-    #[serde(deserialize_with = "number")]
-    compact_revision: u64,
-    /// The next response may have more events of the last revision.
-    fragment: bool,
-    events: Vec<OldEvent>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct OldEvent {
-    r#type: String,
-    kv: OldKey,
-}
-
 /// Consecutive changes.
 pub(super) struct Batch {
     pub(super) events: Vec<Event>,
@@ -58,80 +33,130 @@ pub(super) struct Batch {
 }
 
 pub(super) struct OldWatch {
-    body: Incoming,
-    input: BytesMut,
-    /// Bytes of the input that have no line end.
-    scanned: usize,
-    events: VecDeque<OldEvent>,
-    is_fragment: bool,
+    /// Absent after the stream broke.
+    responses: Option<Responses<WatchResponse>>,
+    received: Received,
+}
+
+/// The changes that wait for their batch, and the position after them.
+#[derive(Default)]
+struct Received {
+    events: VecDeque<Event>,
+    /// The first revision that may lack changes. A new stream begins there.
+    revision: i64,
+    /// The changes of that revision that have arrived.
+    count: usize,
+    /// How many of those a new stream has yet to repeat.
+    repeated_count: usize,
 }
 
 impl OldWatch {
-    pub(super) async fn new(old: &Old, from: u64) -> Result<Self, CliError> {
-        let create = json!({ "create_request": {
-            "key": "AA==", "range_end": "AA==", "start_revision": from.to_string(), "fragment": true,
-        }});
-        let body = old.open("watch", &create).await?;
-        Ok(Self { body, input: BytesMut::new(), scanned: 0, events: VecDeque::new(), is_fragment: false })
+    pub(super) async fn new(old: &Old<'_>, from: u64) -> Result<Self, CliError> {
+        let received = Received { revision: from.cast_signed(), ..Received::default() };
+        Ok(Self { responses: Some(open(old, received.revision).await?), received })
     }
 
     /// The next changes. It waits for them as long as it takes, and can be dropped at any time.
-    pub(super) async fn next(&mut self, old: &Old) -> Result<Batch, CliError> {
+    pub(super) async fn next(&mut self, old: &Old<'_>) -> Result<Batch, CliError> {
         loop {
-            if let Some((count, is_partial)) = next_batch(&self.events, self.is_fragment) {
-                let revision = self.events[count - 1].kv.mod_revision;
-                return Ok(Batch {
-                    events: self.events.drain(..count).map(Event::from).collect(),
-                    revision,
-                    is_partial,
-                });
+            if let Some(batch) = self.received.take_batch() {
+                return Ok(batch);
             }
-            let response = self.next_response(old).await?;
-            // A progress notification may come between two fragments.
-            if !response.events.is_empty() {
-                self.is_fragment = response.fragment;
-                self.events.extend(response.events);
+            let Some(responses) = &mut self.responses else {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                self.responses = Some(open(old, self.received.revision).await?);
+                self.received.expect_repetition();
+                continue;
+            };
+            match responses.next().await.and_then(validate) {
+                Ok(response) => {
+                    response.events.iter().map(kv).for_each(|kv| old.history.record(kv, kv.mod_revision));
+                    self.received.add(response);
+                }
+                Err(
+                    Failure::Unavailable(_)
+                    | Failure::Ambiguous(_)
+                    | Failure::Tls(_)
+                    | Failure::StaleToken(_),
+                ) => {
+                    self.responses = None;
+                }
+                Err(failure) => return Err(old.error(&failure)),
             }
         }
     }
+}
 
-    async fn next_response(&mut self, old: &Old) -> Result<Response, CliError> {
-        let end = loop {
-            if let Some(end) = self.input[self.scanned..].iter().position(|byte| *byte == b'\n') {
-                break std::mem::take(&mut self.scanned) + end;
-            }
-            self.scanned = self.input.len();
-            if self.scanned > ANSWER_MAX_BYTES {
-                return Err(old.too_large());
-            }
-            let frame = self.body.frame().await.ok_or_else(|| old.failed("the source closed the watch"))?;
-            self.input.extend_from_slice(
-                &frame.map_err(|error| old.failed(error))?.into_data().unwrap_or_default(),
-            );
-        };
-        let line = self.input.split_to(end + 1);
-        let Line { result, error } = serde_json::from_slice(&line).map_err(|error| old.failed(error))?;
-        match (error, result.canceled, result.compact_revision) {
-            (None, false, _) => Ok(result),
-            (Some(error), ..) => Err(old.failed(format!("the source closed the watch: {error}"))),
-            (None, true, 0) => {
-                Err(old.failed(format!("the source closed the watch: {}", result.cancel_reason)))
-            }
-            (None, true, oldest) => Err(old.failed(format!(
-                "the source compacted changes before revision {oldest} that were not imported yet"
-            ))),
+/// Returns a stream whose creation the source has confirmed.
+async fn open(old: &Old<'_>, start_revision: i64) -> Result<Responses<WatchResponse>, CliError> {
+    let KeyRange { key, range_end } = KeyRange::all();
+    let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let opened = old.retry(async |connection: &Connection| {
+        // Older etcds accept a watch from the revision of their compaction, but leave out the deletions of that revision.
+        connection.call::<RangeResponse>(RANGE, &probe(start_revision - 1)).await?;
+        let mut responses = connection.stream::<WatchResponse>("Watch/Watch", &request).await?;
+        match validate(responses.next().await?)? {
+            first if first.created && first.events.is_empty() => Ok(responses),
+            _ => Err(Failure::Refused("it did not confirm the watch".to_owned())),
         }
+    });
+    opened.await.map_err(|failure| old.error(&failure))
+}
+
+fn validate(response: WatchResponse) -> Result<WatchResponse, Failure> {
+    if response.compact_revision != 0 {
+        Err(Failure::Compacted)
+    } else if response.canceled {
+        Err(Failure::of_message(&format!("it closed the watch: {}", response.cancel_reason)))
+    } else if response.events.iter().any(|event| event.kv.is_none()) {
+        Err(Failure::Refused("it sent a change without a key".to_owned()))
+    } else {
+        Ok(response)
+    }
+}
+
+pub(super) fn kv(event: &Event) -> &KeyValue {
+    event.kv.as_ref().expect("each event of the source has a key")
+}
+
+impl Received {
+    fn expect_repetition(&mut self) {
+        self.repeated_count = self.count;
+    }
+
+    fn add(&mut self, response: WatchResponse) {
+        // A progress notification may come between two fragments.
+        let ends_revision = !response.fragment && !response.events.is_empty();
+        let repeated = self.repeated_count.min(response.events.len());
+        self.repeated_count -= repeated;
+        for event in response.events.into_iter().skip(repeated) {
+            if kv(&event).mod_revision != self.revision {
+                (self.revision, self.count) = (kv(&event).mod_revision, 0);
+            }
+            self.count += 1;
+            self.events.push_back(event);
+        }
+        if ends_revision {
+            (self.revision, self.count) = (self.revision.saturating_add(1), 0);
+        }
+    }
+
+    fn take_batch(&mut self) -> Option<Batch> {
+        let (count, is_partial) = next_batch(&self.events, self.count > 0)?;
+        let revision = kv(&self.events[count - 1]).mod_revision.cast_unsigned();
+        Some(Batch { events: self.events.drain(..count).collect(), revision, is_partial })
     }
 }
 
 /// How many events the next batch has, and whether it ends inside a revision; none if more events are needed first.
-fn next_batch(events: &VecDeque<OldEvent>, is_fragment: bool) -> Option<(usize, bool)> {
+fn next_batch(events: &VecDeque<Event>, is_fragment: bool) -> Option<(usize, bool)> {
     let (mut whole_count, mut bytes) = (0, 0);
     for (count, event) in events.iter().enumerate() {
-        if count > 0 && events[count - 1].kv.mod_revision != event.kv.mod_revision {
+        if count > 0 && kv(&events[count - 1]).mod_revision != kv(event).mod_revision {
             whole_count = count;
         }
-        bytes += event.kv.key.len() + event.kv.value.len() + limits::KV_OVERHEAD_BYTES;
+        bytes += kv(event).key.len() + kv(event).value.len() + limits::KV_OVERHEAD_BYTES;
         if whole_count > 0 && bytes > BATCH_BYTES {
             return Some((whole_count, false));
         }
@@ -143,25 +168,40 @@ fn next_batch(events: &VecDeque<OldEvent>, is_fragment: bool) -> Option<(usize, 
     (count > 0).then_some((count, false))
 }
 
-impl From<OldEvent> for Event {
-    fn from(old: OldEvent) -> Self {
-        let kind = if old.r#type == "DELETE" { EventType::Delete } else { EventType::Put };
-        Self { r#type: kind.into(), ..old.kv.into() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Events from their revisions and the KiB of their values.
-    fn events(of: &[(u64, usize)]) -> VecDeque<OldEvent> {
-        let kv = |&(mod_revision, kib): &(u64, usize)| OldKey {
+    fn events(of: &[(i64, usize)]) -> VecDeque<Event> {
+        let kv = |&(mod_revision, kib): &(i64, usize)| KeyValue {
             mod_revision,
             value: vec![0; kib * 1024].into(),
-            ..OldKey::default()
+            ..KeyValue::default()
         };
-        of.iter().map(|event| OldEvent { kv: kv(event), ..OldEvent::default() }).collect()
+        of.iter().map(|event| Event { kv: Some(kv(event)), ..Event::default() }).collect()
+    }
+
+    #[test]
+    fn a_stream_that_breaks_after_any_fragment_gives_each_change_once() {
+        let all = Vec::from(events(&[(5, 1), (6, 4_000), (6, 4_001), (6, 2), (7, 3), (7, 4)]));
+        for (cut, fragment_count) in (0..=all.len()).flat_map(|cut| [(cut, 1), (cut, 2), (cut, 9)]) {
+            let (mut received, mut given) = (Received { revision: 5, ..Received::default() }, Vec::new());
+            for end in [cut, cut, all.len()] {
+                let start = all.partition_point(|event| kv(event).mod_revision < received.revision);
+                received.expect_repetition();
+                for events in all[start..end].chunks(fragment_count) {
+                    let fragment = events.last() != all.last();
+                    received.add(WatchResponse { events: events.to_vec(), fragment, ..Default::default() });
+                    received.add(WatchResponse::default());
+                    given.extend(std::iter::from_fn(|| received.take_batch()).flat_map(|batch| batch.events));
+                }
+            }
+            assert!(
+                given == all && received.revision == 8,
+                "cut after {cut}, in fragments of {fragment_count}"
+            );
+        }
     }
 
     #[test]

@@ -54,7 +54,10 @@ impl Export {
         let mut database = Database::new(out, page_bytes);
         let head = Head::load(tables)?;
         let mut last_change = Revision(1);
-        database.bucket(buckets::KEY, |tree| write_changes(tables, tree, &mut last_change))?;
+        database.bucket(buckets::KEY, |tree| {
+            write_changes(tables, tree, &mut last_change)?;
+            write_jump(head.revisions.current, last_change, tree)
+        })?;
         database.bucket(buckets::META, |tree| write_compaction(head.revisions, last_change, tree))?;
         database.bucket(buckets::LEASE, |tree| write_leases(tables, tree))?;
         let mut catalog = BackupCatalog {
@@ -102,6 +105,15 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
         *last = revision;
     }
     Ok(())
+}
+
+/// `etcdutl snapshot restore --bump-revision` counts from the last row. If the state is ahead of its last change, this adds
+/// a row without a key, as that command itself does.
+fn write_jump(current: Revision, last_change: Revision, tree: &mut Tree<'_, impl Write>) -> io::Result<()> {
+    if last_change >= current {
+        return Ok(());
+    }
+    tree.put(&ChangeKey { revision: current, sub: 0, is_deletion: false }.encode(), &[])
 }
 
 /// etcd starts at the revision of its last change or of its compaction, whichever is higher. If the state is ahead of

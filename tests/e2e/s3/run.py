@@ -227,7 +227,7 @@ def lasting_faults(s: Scenario) -> None:
     with s.proxy.injecting(lambda request: "cut request" if request.is_part(2) else None):
         fails(f"{backup} --timeout 2", 3, "cannot upload part 2")
     with s.proxy.injecting(lambda request: "false success" if request.is_completion() else None):
-        fails(backup, 3, "differs from what was uploaded")
+        fails(f"{backup} --timeout 5", 3, "does not show the object")
         fails(f"backup {S3}/{old} --force", 3, "differs from what was uploaded")
     with s.proxy.injecting(lambda request: "cut request" if request.is_part(2) else None) as seen:
         # On a terminal, which shows the progress.

@@ -29,6 +29,21 @@ pub(in crate::backup) struct Download {
 }
 
 impl Download {
+    /// Reads an object into memory on the caller's runtime. Returns `None` if it has more than `max_bytes`.
+    pub(in crate::backup) async fn at_most(
+        object: Object,
+        max_bytes: u64,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let (stream, mut content) = (Stream { object, state: Cell::default() }, Vec::new());
+        while let Some(chunk) = stream.next().await? {
+            content.extend_from_slice(&chunk);
+            if content.len() as u64 > max_bytes {
+                return Ok(None);
+            }
+        }
+        Ok(Some(content))
+    }
+
     /// No other runtime may have used the object's connections, because that one is blocked while this reads.
     pub(in crate::backup) fn start(object: Object) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD_MAX_COUNT);
@@ -42,6 +57,8 @@ impl Download {
                     break;
                 }
             }
+            // A drop would wait for DNS lookups that have timed out.
+            runtime.shutdown_background();
         })?;
         Ok(Self { chunks, chunk: Bytes::new() })
     }

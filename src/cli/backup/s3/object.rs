@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::{ExponentialBuilder, Retryable};
 use reqwest::header::RANGE;
 use reqwest::{Method, RequestBuilder, Response};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action};
 
 use super::response::{self, RESPONSE_TIMEOUT_MS};
+use super::retry::{Activity, Limits};
 use super::route::Route;
 use super::settings;
 use crate::args::S3Args;
@@ -21,15 +21,6 @@ use crate::error::storage::{Failure, StorageError};
 /// Time for which a signature is valid. It is also the clock skew that stores allow.
 const SIGNATURE_VALID_S: u64 = 15 * 60;
 
-/// Sum of the pauses between the attempts of a request, unless `--timeout` is given.
-const RETRY_TIMEOUT_MS: u64 = 20_000;
-
-/// Pause after the first attempt. It doubles up to the longest.
-const BACKOFF_MIN_MS: u64 = 250;
-
-/// Longest pause between two attempts.
-const BACKOFF_MAX_MS: u64 = 5_000;
-
 /// Pages of one listing, which hold a million backups. A store whose listing never ends is given up on.
 const PAGES_MAX_COUNT: usize = 1_000;
 
@@ -37,7 +28,7 @@ struct Store {
     bucket: Bucket,
     credentials: Credentials,
     route: Route,
-    retry_timeout: Duration,
+    limits: Limits,
 }
 
 /// An object, or a directory if its key is empty or ends with a slash. Clones share their connections.
@@ -53,8 +44,8 @@ impl Object {
         let bucket = settings::bucket(bucket, args, &settings::of_process)?;
         let credentials = settings::credentials(args, &settings::of_process)?;
         let route = settings::route(&bucket, args, &settings::of_process)?;
-        let retry_timeout = args.timeout.unwrap_or(Duration::from_millis(RETRY_TIMEOUT_MS));
-        Ok(Self { store: Arc::new(Store { bucket, credentials, route, retry_timeout }), key: key.to_owned() })
+        let limits = Limits(args.timeout);
+        Ok(Self { store: Arc::new(Store { bucket, credentials, route, limits }), key: key.to_owned() })
     }
 
     pub(in crate::backup) fn url(&self) -> String {
@@ -101,14 +92,21 @@ impl Object {
         verb: &str,
         attempt: impl FnMut() -> F,
     ) -> Result<T, StorageError> {
-        let pauses = ExponentialBuilder::new()
-            .with_min_delay(Duration::from_millis(BACKOFF_MIN_MS))
-            .with_max_delay(Duration::from_millis(BACKOFF_MAX_MS))
-            .with_total_delay(Some(self.store.retry_timeout))
-            .without_max_times();
-        Box::pin(attempt.retry(pauses).when(Failure::is_transient))
-            .await
-            .map_err(|failure| self.failed(verb, failure))
+        self.retry_long(verb, &Activity::begin(0), attempt).await
+    }
+
+    /// The same for a request that has a large body, or on which the store works for long.
+    pub(super) async fn retry_long<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        verb: &str,
+        activity: &Activity,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, StorageError> {
+        Box::pin(self.limits().retry(activity, attempt)).await.map_err(|failure| self.failed(verb, failure))
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.store.limits
     }
 
     pub(super) fn failed(&self, verb: &str, failure: Failure) -> StorageError {

@@ -17,15 +17,28 @@ const DOCUMENT_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Characters of a store's error that are shown.
 const MESSAGE_MAX_CHARS: usize = 300;
 
+const BUCKET_REGION: &str = "x-amz-bucket-region";
+
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 /// Returns the response if it is a success.
 pub(super) async fn success(response: Response) -> Result<Response, Failure> {
     let status = response.status();
-    match status.is_success() {
-        true => Ok(response),
-        false => Err(refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()))),
+    if status.is_success() {
+        return Ok(response);
     }
+    // Amazon also sends the header with errors that have nothing to do with the region.
+    let region = header(&response, BUCKET_REGION).filter(|_| matches!(status.as_u16(), 301 | 307 | 400));
+    let region = region.map(shortened);
+    let mut failure = refusal(status, &String::from_utf8_lossy(&body(response).await.unwrap_or_default()));
+    if let (Failure::Refused { message, .. }, Some(region)) = (&mut failure, region) {
+        *message = format!("{message} (the bucket is in the region {region})").trim_start().to_owned();
+    }
+    Err(failure)
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(MESSAGE_MAX_CHARS).collect()
 }
 
 /// A failure of the connection. It leaves out the URL, whose signature grants access.
@@ -41,9 +54,14 @@ pub(super) fn network(error: reqwest::Error) -> Failure {
 }
 
 /// All of a short response.
-pub(super) async fn body(mut response: Response) -> Result<Vec<u8>, Failure> {
+pub(super) async fn body(response: Response) -> Result<Vec<u8>, Failure> {
+    collect(response, || {}).await
+}
+
+async fn collect(mut response: Response, on_chunk: impl Fn()) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(network)? {
+        on_chunk();
         bytes.extend_from_slice(&chunk);
         if bytes.len() > DOCUMENT_MAX_BYTES {
             return Err(Failure::Invalid("it is too long".to_owned()));
@@ -54,11 +72,26 @@ pub(super) async fn body(mut response: Response) -> Result<Vec<u8>, Failure> {
 
 /// An XML response with the root element `root`. A store may report an error after it has sent status 200.
 pub(super) async fn document(response: Response, root: &str) -> Result<String, Failure> {
-    let (status, bytes) = (response.status(), body(response).await?);
-    let text = String::from_utf8_lossy(&bytes);
-    with_namespace(&text, root).ok_or_else(|| match text.contains("<Error") {
-        true => refusal(status, &text),
-        false => Failure::Invalid(format!("it has no {root}, so this may not be an S3 store")),
+    slow_document(response, root, || {}).await
+}
+
+/// The same for a response in which the store sends blanks while it works.
+pub(super) async fn slow_document(
+    response: Response,
+    root: &str,
+    on_chunk: impl Fn(),
+) -> Result<String, Failure> {
+    let status = response.status();
+    let text = String::from_utf8_lossy(&collect(response, on_chunk).await?).into_owned();
+    let content = text.split_once("?>").map_or(text.as_str(), |(_, content)| content).trim();
+    with_namespace(&text, root).ok_or_else(|| {
+        if content.contains("<Error") {
+            refusal(status, content)
+        } else if content.is_empty() || (content.starts_with('<') && !content.contains('>')) {
+            Failure::CutShort
+        } else {
+            Failure::Invalid(format!("it has no {root}, so this may not be an S3 store"))
+        }
     })
 }
 
@@ -72,7 +105,7 @@ fn with_namespace(text: &str, root: &str) -> Option<String> {
 fn refusal(status: StatusCode, text: &str) -> Failure {
     let element = |name: &str| {
         let content = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
-        content.unwrap_or_default().chars().filter(|c| !c.is_control()).take(MESSAGE_MAX_CHARS).collect()
+        shortened(content.unwrap_or_default())
     };
     Failure::Refused { status: status.as_u16(), code: element("Code"), message: element("Message") }
 }

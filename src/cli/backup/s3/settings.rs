@@ -2,20 +2,18 @@
 //! metadata service, and opens no connection.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
 
-use aspen_client::tls::{provider, read_authorities};
+use aspen_client::tls::{CaFile, provider};
 use reqwest::{Client, Url, redirect};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
+use super::retry::Limits;
 use super::route::{Route, Variables};
 use crate::args::S3Args;
 use crate::backup::text;
 use crate::error::storage::StorageError;
-
-/// Time to open a connection, including its TLS handshake.
-const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
 /// The region that stores without regions expect in a signature.
 const DEFAULT_REGION: &str = "us-east-1";
@@ -126,12 +124,12 @@ fn assemble(value: Variables<'_>) -> Result<Credentials, String> {
 }
 
 pub(super) fn route(bucket: &Bucket, args: &S3Args, variable: Variables<'_>) -> Result<Route, StorageError> {
-    let mut authorities = RootCertStore::empty();
+    let mut authorities = CaFile::default();
     if let Some(path) = args.s3_ca_cert.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from)) {
-        authorities = read_authorities(&path)?;
+        authorities = CaFile::read(&path)?;
     } else if bucket.base_url().scheme() == "https" {
-        authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        if authorities.is_empty() {
+        authorities = CaFile::of_system();
+        if authorities.certificates().is_empty() {
             return Err(StorageError::NoAuthorities {
                 endpoint: bucket.base_url().origin().ascii_serialization(),
             });
@@ -139,16 +137,16 @@ pub(super) fn route(bucket: &Bucket, args: &S3Args, variable: Variables<'_>) -> 
     }
     let tls = ClientConfig::builder_with_provider(provider());
     let tls = tls.with_safe_default_protocol_versions().expect("ring supports the default versions");
-    let tls = tls.with_root_certificates(authorities).with_no_client_auth();
+    let tls = tls.dangerous().with_custom_certificate_verifier(Arc::new(authorities)).with_no_client_auth();
     let builder = || {
         Client::builder()
             .tls_backend_preconfigured(tls.clone())
             .user_agent(concat!("aspen/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
+            .connect_timeout(Limits(args.timeout).connect())
             // A signature is valid for one host, and the backup goes to no other.
             .redirect(redirect::Policy::none())
     };
-    Route::new(bucket.base_url(), builder, variable)
+    Route::new(bucket.base_url(), Limits(args.timeout).connect(), builder, variable)
         .map_err(|error| StorageError::Endpoint { reason: error.to_string() })
 }
 

@@ -23,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::object::Object;
 use super::response;
+use super::retry::Activity;
 use crate::error::storage::{Failure, StorageError};
 
 /// Size of each part but the last. S3 requires 5 MiB, and some stores require equal sizes.
@@ -144,15 +145,16 @@ impl Upload {
         }
         let (object, id) = (&self.shared.object, self.shared.id.get().expect("a backup has a part"));
         let (bucket, credentials, key) = object.address();
+        let activity = Activity::begin(0);
         let attempt = || async {
             let action =
                 bucket.complete_multipart_upload(credentials, key, id, self.etags.iter().map(String::as_str));
             let request = object.sign(&action).timeout(Duration::from_millis(PART_TIMEOUT_MS));
             let response =
                 object.send(request.header(CONTENT_TYPE, "application/xml").body(action.body())).await?;
-            response::document(response, "CompleteMultipartUploadResult").await
+            response::slow_document(response, "CompleteMultipartUploadResult", || activity.record()).await
         };
-        match object.retry("complete the upload of", attempt).await {
+        match object.retry_long("complete the upload of", &activity, attempt).await {
             Ok(_) => {
                 let verified = self.verify().await;
                 // Retention would count it as a backup. The error asks to delete it, in case this fails.
@@ -162,7 +164,7 @@ impl Upload {
                 verified
             }
             // An attempt whose response was lost may have completed it.
-            Err(error) if error.failure().is_some_and(Failure::is_absent) => {
+            Err(error) if error.failure().is_some_and(|it| it.is_absent() || it.is_transient()) => {
                 self.verify().await.or(Err(error))
             }
             Err(error) => Err(error),
@@ -177,7 +179,9 @@ impl Upload {
         let attempt = || async {
             let response =
                 match object.send(object.request(&action).header(RANGE, format!("bytes={start}-"))).await {
-                    Err(Failure::Refused { status: 404 | 416, .. }) => return Ok(false),
+                    // A cache or a replica may lag.
+                    Err(failure) if failure.is_absent() => return Err(Failure::NotVisible),
+                    Err(Failure::Refused { status: 416, .. }) => return Ok(false),
                     response => response?,
                 };
             let is_whole = response::extent(&response)? == (start, self.bytes);
@@ -195,8 +199,9 @@ impl Upload {
         let (object, Some(id)) = (&self.shared.object, self.shared.id.get()) else { return true };
         let (bucket, credentials, key) = object.address();
         let request = object.sign(&bucket.abort_multipart_upload(credentials, key, id));
-        let aborted = object.send(request.timeout(Duration::from_millis(ABORT_TIMEOUT_MS))).await;
-        aborted.err().is_none_or(|failure| failure.is_absent())
+        let limit = object.limits().stall().min(Duration::from_millis(ABORT_TIMEOUT_MS));
+        let aborted = tokio::time::timeout(limit, object.send(request)).await;
+        aborted.is_ok_and(|sent| sent.err().is_none_or(|failure| failure.is_absent()))
     }
 }
 
@@ -228,6 +233,8 @@ impl Shared {
             let etag = response::header(&response, ETAG).map(str::to_owned);
             etag.ok_or_else(|| Failure::Invalid("it has no ETag".to_owned()))
         };
-        self.object.retry(&format!("upload part {number} of"), attempt).await
+        self.object
+            .retry_long(&format!("upload part {number} of"), &Activity::begin(part.len()), attempt)
+            .await
     }
 }

@@ -1,0 +1,114 @@
+//! Repeats a request to a store, and limits its time.
+//!
+//! # Invariants
+//! - The limit covers all that an attempt waits for: DNS, a proxy, TLS and the response.
+//! - A large body gets time for its transfer on top, so a short `--timeout` does not rule out a slow link.
+
+use std::pin::pin;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::error::storage::Failure;
+
+/// Time after the first failure in which further attempts begin, unless `--timeout` is given.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for which a request waits for the store, unless `--timeout` is given. It covers two attempts to complete an upload.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The least such time. It lets a request try the proxy and then the direct way.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// Time to open a connection, including its DNS lookup and its TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause after the first attempt. It doubles up to the longest.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+
+/// Longest pause between two attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// The slowest supported rate of one request. Two parts share the rate that a large backup needs.
+const RATE_MIN_BYTES_PER_S: f64 = 256.0 * 1024.0;
+
+/// The limits that follow from `--timeout`.
+#[derive(Clone, Copy)]
+pub(super) struct Limits(pub(super) Option<Duration>);
+
+impl Limits {
+    pub(super) fn stall(self) -> Duration {
+        self.0.map_or(STALL_TIMEOUT, |timeout| timeout.max(STALL_TIMEOUT_MIN))
+    }
+
+    /// Two connections fit into one request, so that the error has the cause for both the proxy and the direct way.
+    pub(super) fn connect(self) -> Duration {
+        CONNECT_TIMEOUT.min(self.stall() / 5 * 2)
+    }
+
+    /// Repeats an attempt while its failure is transient.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        self,
+        activity: &Activity,
+        mut attempt: impl FnMut() -> F,
+    ) -> Result<T, Failure> {
+        let (mut pause, mut deadline, mut last) = (BACKOFF_MIN, None, None);
+        // Time that failed attempts may have spent on sending. It does not count.
+        let mut sending = Duration::ZERO;
+        loop {
+            let began = Instant::now();
+            let failure = match activity.unless_stalled(self.stall() + sending, attempt()).await {
+                Some(Err(failure)) if failure.is_transient() => failure,
+                Some(result) => return result,
+                None => {
+                    let stalled =
+                        || Failure::Network(format!("it did not respond within {:?}", self.stall()));
+                    return Err(last.unwrap_or_else(stalled));
+                }
+            };
+            sending += began.elapsed().min(activity.transfer);
+            let deadline = *deadline.get_or_insert_with(|| match self.0 {
+                Some(timeout) => activity.last() + sending + timeout,
+                None => Instant::now() + RETRY_TIMEOUT,
+            });
+            if Instant::now() + pause >= deadline {
+                return Err(failure);
+            }
+            tokio::time::sleep(pause).await;
+            (pause, last) = (BACKOFF_MAX.min(2 * pause), Some(failure));
+        }
+    }
+}
+
+/// What extends the time of a request.
+pub(super) struct Activity {
+    /// When the request began, or when the store last showed that it is working on it.
+    last: Mutex<Instant>,
+    transfer: Duration,
+}
+
+impl Activity {
+    pub(super) fn begin(body_bytes: usize) -> Self {
+        let transfer = Duration::from_secs_f64(body_bytes as f64 / RATE_MIN_BYTES_PER_S);
+        Self { last: Mutex::new(Instant::now()), transfer }
+    }
+
+    pub(super) fn record(&self) {
+        *self.last.lock().expect("no holder panics") = Instant::now();
+    }
+
+    fn last(&self) -> Instant {
+        *self.last.lock().expect("no holder panics")
+    }
+
+    async fn unless_stalled<T>(&self, limit: Duration, attempt: impl Future<Output = T>) -> Option<T> {
+        let (mut attempt, limit) = (pin!(attempt), limit + self.transfer);
+        while self.last().elapsed() < limit {
+            if let Ok(done) = tokio::time::timeout_at(self.last() + limit, &mut attempt).await {
+                return Some(done);
+            }
+        }
+        None
+    }
+}

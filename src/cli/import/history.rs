@@ -1,0 +1,67 @@
+//! Recognises a source that has come back with another history, whose changes must not be mixed with those copied.
+//!
+//! The cluster ID is not enough: etcd derives it from its flags, so a wiped or restored etcd usually has the same one.
+
+use std::cell::{Cell, OnceCell, RefCell};
+
+use aspen_model::{KeyRange, KeyValue, RangeRequest, RangeResponse};
+use bytes::Bytes;
+
+use super::grpc::{Connection, Failure};
+
+pub(super) const RANGE: &str = "KV/Range";
+
+/// What the import has seen of the source.
+#[derive(Default)]
+pub(super) struct History {
+    cluster_id: OnceCell<u64>,
+    /// The highest revision that was read.
+    revision: Cell<i64>,
+    /// The newest put, and a revision at which it was the state of its key.
+    newest: RefCell<Option<(KeyValue, i64)>>,
+}
+
+/// A linearizable read of nothing, as of a revision. 0 stands for the current one.
+pub(super) fn probe(revision: i64) -> RangeRequest {
+    RangeRequest { revision, count_only: true, ..KeyRange::key(Bytes::from_static(b"\0")).into() }
+}
+
+impl History {
+    /// It is known once the source has answered.
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        self.cluster_id.get().copied()
+    }
+
+    /// Records the state of a key at a revision. A deleted key has version 0.
+    pub(super) fn record(&self, kv: &KeyValue, revision: i64) {
+        self.revision.set(self.revision.get().max(revision));
+        let mut newest = self.newest.borrow_mut();
+        if kv.version > 0 && newest.as_ref().is_none_or(|(known, _)| known.mod_revision <= kv.mod_revision) {
+            *newest = Some((kv.clone(), revision));
+        }
+    }
+
+    /// Checks that a new connection leads to the same history.
+    pub(super) async fn verify(&self, connection: &Connection) -> Result<(), Failure> {
+        let (seen, newest) = (self.revision.get(), self.newest.borrow().clone());
+        let header = connection.call::<RangeResponse>(RANGE, &probe(0)).await?.header.unwrap_or_default();
+        if *self.cluster_id.get_or_init(|| header.cluster_id) != header.cluster_id {
+            return Err(Failure::Replaced("it has another cluster ID".to_owned()));
+        }
+        if header.revision < seen {
+            return Err(Failure::Replaced(format!(
+                "its revision went back from {seen} to {}",
+                header.revision
+            )));
+        }
+        let Some((kv, revision)) = newest else { return Ok(()) };
+        let read = RangeRequest { revision, ..KeyRange::key(kv.key.clone()).into() };
+        match connection.call::<RangeResponse>(RANGE, &read).await {
+            Ok(found) if found.kvs.first() != Some(&kv) => {
+                Err(Failure::Replaced(format!("it has other keys at revision {revision}")))
+            }
+            Ok(_) | Err(Failure::Compacted) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+}

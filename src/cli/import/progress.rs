@@ -1,0 +1,64 @@
+//! Shows what an import is doing: on a terminal as a bar, and in a log as an occasional line.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use bytesize::ByteSize;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+/// Pause between two lines about a pass over the keys, which takes minutes.
+const PASS_LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Pause between two lines about the mirror, which may run for days.
+const MIRROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Progress<'t> {
+    print: &'t dyn Fn(&str),
+    bar: RefCell<Option<ProgressBar>>,
+    printed_at: Cell<Instant>,
+}
+
+impl<'t> Progress<'t> {
+    pub(super) fn new(print: &'t dyn Fn(&str)) -> Self {
+        Self { print, bar: RefCell::default(), printed_at: Cell::new(Instant::now()) }
+    }
+
+    /// Prints a line above the bar.
+    pub(super) fn note(&self, text: &str) {
+        self.printed_at.set(Instant::now());
+        match &*self.bar.borrow() {
+            Some(bar) => bar.suspend(|| (self.print)(text)),
+            None => (self.print)(text),
+        }
+    }
+
+    /// Shows how far a pass over all keys has come.
+    pub(super) fn pass(&self, what: &str, keys: u64, total_keys: u64, bytes: u64) {
+        let text = format!("{what}: {keys} of {total_keys} keys, {}", ByteSize(bytes));
+        let bar = self.show("{bar:24} {msg}, {eta} left", text, PASS_LINE_INTERVAL);
+        bar.set_length(total_keys);
+        bar.set_position(keys);
+    }
+
+    pub(super) fn mirrored(&self, revision: u64) {
+        self.show("{msg}", format!("mirrored up to revision {revision}"), MIRROR_LINE_INTERVAL);
+    }
+
+    /// Removes the bar at the end of a phase.
+    pub(super) fn clear(&self) {
+        self.bar.take();
+    }
+
+    fn show(&self, template: &str, text: String, line_interval: Duration) -> ProgressBar {
+        let new = || {
+            let style = ProgressStyle::with_template(template).expect("the template is valid");
+            ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear)
+        };
+        let bar = self.bar.borrow_mut().get_or_insert_with(new).clone();
+        if bar.is_hidden() && self.printed_at.get().elapsed() >= line_interval {
+            self.note(&text);
+        }
+        bar.set_message(text);
+        bar
+    }
+}

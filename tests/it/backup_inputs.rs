@@ -1,0 +1,75 @@
+//! Backups and snapshots that arrive zipped or through a pipe.
+
+use std::fs;
+use std::io::{self, Read};
+use std::process::{Command, Stdio};
+
+use crate::support::cluster::Cluster;
+use crate::support::node::{Node, coverage_file};
+
+const SNAPSHOT: &[u8] = include_bytes!("../fixtures/etcd/3.5.30.db");
+
+/// Written as a stream, with the sizes after the content, as Go's archive/zip does it.
+const ZIPPED: &[u8] = include_bytes!("../fixtures/etcd/3.5.30.db.zip");
+const TWO_FILES: &[u8] = include_bytes!("../fixtures/etcd/two-files.zip");
+
+/// Runs a command in the cluster's directory, and checks its exit code and a part of its output.
+fn expect(node: &Node, line: &str, mut input: impl Read, code: i32, part: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_aspen"));
+    command
+        .args(["--addr", &node.http().to_string()])
+        .args(line.split(' '))
+        .env_clear()
+        .envs(coverage_file());
+    command.current_dir(node.dir.parent().unwrap());
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // A command that refuses its input closes the pipe.
+    io::copy(&mut input, &mut child.stdin.take().unwrap()).ok();
+    let output = child.wait_with_output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        output.status.code() == Some(code) && printed.contains(part),
+        "{line}: {}: {printed}",
+        output.status
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_from_a_pipe_is_restored_only_if_it_is_complete() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, large) = (&cluster.nodes[0], "v".repeat(500_000));
+    node.put("key", &large);
+    expect(node, "backup saved", io::empty(), 0, "1 key");
+    let saved = fs::read(cluster.dir().join("saved")).unwrap();
+    for pipe in ["-", "/dev/stdin"] {
+        node.put("key", "newer");
+        let (restore, mut junk) = (format!("restore --replace {pipe}"), io::repeat(b'y').take(64 << 20));
+        expect(node, &restore, &saved[..saved.len() - 1], 2, "truncated");
+        expect(node, &restore, io::empty(), 2, "the pipe is empty");
+        expect(node, &restore, &mut junk, 2, "not an Aspen backup");
+        assert!(junk.limit() > 0, "all of the pipe was copied");
+        assert_eq!(node.value("key").as_deref(), Some("newer"));
+        expect(node, &format!("backup --check {pipe}"), &saved[..], 0, "is intact: 1 key");
+        expect(node, &restore, &saved[..], 0, "restored 1 key");
+        assert_eq!(node.value("key").as_ref(), Some(&large));
+    }
+    expect(node, "restore --replace -", SNAPSHOT, 0, "restored 44 keys");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn zipped_snapshot_is_restored_and_a_bad_archive_is_named() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, mut flipped) = (&cluster.nodes[0], ZIPPED.to_vec());
+    flipped[ZIPPED.len() / 2] ^= 1;
+    for (archive, code, part) in [
+        (&ZIPPED[..ZIPPED.len() - 30], 2, "cannot be unzipped"),
+        (&flipped[..], 2, "corrupt or incomplete"),
+        (TWO_FILES, 2, "zip archive with several files"),
+        (ZIPPED, 0, "44 keys"),
+    ] {
+        fs::write(cluster.dir().join("saved"), archive).unwrap();
+        expect(node, "backup --check saved", io::empty(), code, part);
+        expect(node, "restore -", archive, code, part);
+    }
+}

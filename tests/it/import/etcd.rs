@@ -1,0 +1,221 @@
+//! Imports from a real etcd.
+
+use std::fs::{self, File, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Child, Command, Output, Stdio};
+
+use aspen_model::{KeyRange, Revision, limits};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustix::process::Signal;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::Import;
+use crate::etcd_snapshot::is_installed;
+use crate::support::bearer::{post, text};
+use crate::support::cluster::Cluster;
+use crate::support::node::free_tcp_port;
+use crate::support::{eventually, skipped, wait_until};
+
+const PLAIN_FLAGS: &str = "--enable-grpc-gateway=false";
+const TLS_FLAGS: &str =
+    "--cert-file server --key-file server.key --trusted-ca-file ca --client-cert-auth --bcrypt-cost 4";
+
+struct Etcd {
+    dir: TempDir,
+    address: SocketAddr,
+    url: String,
+    process: Option<Child>,
+}
+
+impl Etcd {
+    fn find(scheme: &str, test: &str) -> Option<Self> {
+        if !is_installed("etcd") || !is_installed("etcdctl") {
+            skipped(test, "etcd and etcdctl are not on the PATH");
+            return None;
+        }
+        let (dir, address) = (tempfile::tempdir().unwrap(), free_tcp_port());
+        Some(Self { dir, address, url: format!("{scheme}://{address}"), process: None })
+    }
+
+    fn start(&mut self, flags: &str) {
+        let (url, peer) = (&self.url, format!("http://{}", free_tcp_port()));
+        let flags = format!(
+            "--data-dir data --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {peer} \
+             --initial-advertise-peer-urls unix://peer:0 --initial-cluster default=unix://peer:0 \
+             --heartbeat-interval 20 --election-timeout 200 {flags}"
+        );
+        let mut command = Command::new("etcd");
+        command.args(flags.split(' ')).current_dir(&self.dir).stderr(File::create(self.path("log")).unwrap());
+        self.process = Some(command.spawn().unwrap());
+        wait_until("etcd listens", || std::net::TcpStream::connect(self.address).is_ok());
+        wait_until("etcd serves", || self.attempt("get key").status.success());
+    }
+
+    fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.kill().ok();
+            process.wait().ok();
+        }
+    }
+
+    fn attempt(&self, line: &str) -> Output {
+        let mut command = Command::new("etcdctl");
+        command.args(["--endpoints", &self.url, "--dial-timeout=30s", "--command-timeout=30s"]);
+        if self.url.starts_with("https") {
+            command.args(["--cacert=ca", "--cert=root", "--key=root.key"]);
+        }
+        command.args(line.split(' ')).current_dir(&self.dir).stdin(Stdio::null()).output().unwrap()
+    }
+
+    fn run(&self, lines: &[&str]) {
+        for line in lines {
+            let output = self.attempt(line);
+            assert!(output.status.success(), "{line}: {output:?}");
+        }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    /// Writes a CA, and a certificate and a key for each name.
+    fn issue(&self, ca: &str, names: &[&str]) {
+        let named = |name: &str| {
+            let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params
+        };
+        let mut params = named(ca);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        self.write(ca, &issuer.pem());
+        for name in names {
+            let key = KeyPair::generate().unwrap();
+            self.write(name, &named(name).signed_by(&key, &issuer).unwrap().pem());
+            self.write(&format!("{name}.key"), &key.serialize_pem());
+        }
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        fs::write(self.path(name), content).unwrap();
+        fs::set_permissions(self.path(name), Permissions::from_mode(0o600)).unwrap();
+    }
+
+    /// `@` in the flags stands for its directory.
+    fn import(&self, into: &Cluster, flags: &str) -> Import {
+        let flags: Vec<_> = flags.split(' ').map(|flag| flag.replace('@', &self.path(""))).collect();
+        Import::with_flags(&self.url, &into.nodes[0], &flags.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_with_certificates_and_users_outlives_a_restart_of_etcd() {
+    let Some(mut etcd) = Etcd::find("https", "import_with_certificates_and_users") else { return };
+    let (new, other) = tokio::join!(Cluster::start(1, &[]), Cluster::start(1, &[]));
+    etcd.issue("ca", &["server", "root", "reader"]);
+    etcd.issue("other-ca", &["foreign"]);
+    etcd.write("password", "pw");
+    etcd.start(TLS_FLAGS);
+    etcd.run(&[
+        "put before 1",
+        "user add root:pw",
+        "user grant-role root root",
+        "user add reader:pw",
+        "role add all",
+    ]);
+    // The two spaces enclose the empty prefix.
+    etcd.run(&["role grant-permission all read  --prefix", "user grant-role reader all", "auth enable"]);
+
+    println!("failures of TLS are named");
+    for (flags, cause) in [
+        ("--source-ca-cert @other-ca", "not signed by a trusted CA"),
+        ("--source-ca-cert @ca", "client certificate"),
+        ("--source-ca-cert @absent", "cannot be used for TLS"),
+    ] {
+        let (status, said) = etcd.import(&new, flags).ended();
+        assert!(!status.success() && said.lines().next().unwrap().contains(cause), "{said}");
+        assert!(said.contains("--source-cert"), "{said}");
+    }
+
+    println!("the global flags are the default, and the certificate names a user who is not root");
+    let (status, said) =
+        etcd.import(&other, "--once --ca-cert @ca --cert @reader --cert-key @reader.key").ended();
+    assert!(status.success() && said.contains("users and roles were not copied"), "{said}");
+
+    println!("the source's flags come first, and the login is repeated after a restart");
+    let import = etcd.import(
+        &new,
+        "--ca-cert @other-ca --cert @foreign --cert-key @foreign.key --source-ca-cert @ca --source-cert @reader \
+         --source-cert-key @reader.key --source-user root --source-password-file @password",
+    );
+    import.follows().await;
+    etcd.kill();
+    import.says("still trying").await;
+    import.signal(Signal::STOP);
+    etcd.start(TLS_FLAGS);
+    etcd.run(&["del before", "put after 2"]);
+    import.signal(Signal::CONT);
+    eventually("the changes arrive", async || new.nodes[0].value("after").is_some()).await;
+    import.interrupt();
+    let (status, said) = import.ended();
+    assert!(status.success() && said.contains("added 2 users") && said.contains("answers again"), "{said}");
+    let read = new.client().range(KeyRange::all()).await.unwrap();
+    assert_eq!((read.revision, read.range.kvs.len()), (Revision(4), 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_stops_if_etcd_returns_without_the_history_that_it_had() {
+    for (flags, lines, cause) in [
+        (PLAIN_FLAGS, &["del copied", "put new 1", "compaction 3 --physical"][..], "has compacted"),
+        ("--data-dir wiped", &[], "went back from 2 to 1"),
+        ("--data-dir wiped", &["put copied 2", "put new 1"], "other keys at revision 2"),
+        (
+            "--data-dir wiped --initial-cluster-token other",
+            &["put copied 1", "put new 1"],
+            "another cluster ID",
+        ),
+    ] {
+        let Some(mut etcd) = Etcd::find("http", "import_stops_if_etcd_returns") else { return };
+        let cluster = Cluster::start(1, &[]).await;
+        etcd.start(PLAIN_FLAGS);
+        etcd.run(&["put copied 1"]);
+        let import = Import::start(&etcd.url, &cluster.nodes[0]);
+        import.follows().await;
+        import.signal(Signal::STOP);
+        etcd.kill();
+        etcd.start(flags);
+        etcd.run(lines);
+        import.signal(Signal::CONT);
+        let (status, said) = import.ended();
+        assert!(
+            status.code() == Some(3) && said.contains(cause) && said.contains("up to its revision 2,"),
+            "{said}"
+        );
+        assert_eq!(cluster.nodes[0].value("new"), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_writes_nothing_if_the_last_key_does_not_fit() {
+    let Some(mut etcd) = Etcd::find("http", "import_writes_nothing") else { return };
+    let cluster = Cluster::start(1, &[]).await;
+    etcd.start("--max-request-bytes 16000000");
+    // Together they are too large for one page.
+    for (key, bytes) in [("a", 8 << 20), ("b", 8 << 20), ("last", limits::REQUEST_CEILING_BYTES)] {
+        post(etcd.address, "", "/v3/kv/put", &json!({"key": text(key), "value": text(&"v".repeat(bytes))}))
+            .ok();
+    }
+    let (status, said) = Import::start(&etcd.url, &cluster.nodes[0]).ended();
+    assert_eq!(status.code(), Some(4), "{said}");
+    assert!(said.contains("cannot import the key that begins with last"), "{said}");
+    assert_eq!(cluster.client().range(KeyRange::all()).await.unwrap().revision, Revision(1));
+    assert!(!cluster.nodes[0].get("/audit").body.contains("restore begin"));
+}
