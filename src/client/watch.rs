@@ -50,6 +50,8 @@ enum Told {
     Seen(Revision),
     Changes(Changes),
     Error(Box<ErrorForm>),
+    /// Changes that cannot be decoded. Skipping them would leave a gap.
+    Invalid,
 }
 
 impl KvClient {
@@ -124,6 +126,17 @@ impl Watch {
                     let error = Box::new(form.error);
                     return Err(ClientError::Refused { error, address, outcome_unknown: None });
                 }
+                Some(Told::Invalid) => {
+                    self.ready.clear();
+                    let (address, _) = self.body.take().expect("the event came from somewhere");
+                    let reason = "an event of the watch cannot be decoded".to_owned();
+                    return Err(ClientError::NotUnderstood {
+                        address,
+                        status: 200,
+                        reason,
+                        outcome_unknown: None,
+                    });
+                }
                 None => {}
             }
             if self.body.is_none() {
@@ -187,6 +200,8 @@ fn parse(event: &[u8]) -> Vec<Told> {
         && let Ok(events) = form.events(Encoding::Base64)
     {
         told.push(Told::Changes(Changes { revision: Revision(form.revision), events }));
+    } else if id.is_some() && !data.is_empty() {
+        told.push(Told::Invalid);
     }
     told.extend(id.map(Told::Seen));
     told

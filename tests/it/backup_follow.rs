@@ -142,6 +142,8 @@ async fn encrypted_chain_survives_a_failover_a_kill_and_a_second_copy() {
     node.post("/v3/auth/user/add", &json!({ "name": "ann", "options": { "no_password": true } })).ok();
     let has_metric = |node: &Node| node.figure("aspen_backup_chain_timestamp_seconds") > 0.0;
     wait_until("a node shows the chain's time", || cluster.nodes.iter().any(has_metric));
+    let is_audited = || site.run(&cluster, "audit").to_string().contains("backup catalog");
+    wait_until("the read of the users is in the audit log", is_audited);
     copies.into_iter().for_each(Follower::stop);
     for file in site.files().iter().filter(|file| file.extension().is_some_and(|end| end != "partial")) {
         assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"), "{file:?}");
@@ -175,11 +177,11 @@ async fn compaction_and_restore_start_new_chains_and_the_kept_ones_are_intact() 
     fs::write(site.0.path().join(format!("{future}.backup")), "").unwrap();
     site.run(&cluster, "restore chains/manual --replace");
     assert_eq!(follower.await_line("restored"), second);
-    assert_eq!([follower.await_line("deleted"), follower.await_line("deleted")], [future, first]);
+    assert_eq!(follower.await_line("deleted"), future);
     put(&cluster, "e").await;
     follower.stop();
 
-    assert_eq!(site.chains(&cluster).len(), 2);
+    assert_eq!(site.chains(&cluster).len(), 3, "the first chain is too recent to be deleted");
     for (source, expected) in
         [(&second[..], &["a", "b", "c", "d"][..]), ("chains", &["a", "e"]), ("chains/manual", &["a"])]
     {

@@ -52,6 +52,11 @@ impl Audit {
         service.audit.note_backup(&self.user, location).await
     }
 
+    /// Records a read of the catalog.
+    pub(crate) fn note_catalog(self, service: &Services) {
+        service.audit.note_catalog(&self.user);
+    }
+
     /// Runs an operation and records it.
     pub(crate) async fn run<T, E: Display>(
         self,

@@ -107,18 +107,18 @@ pub(crate) struct CatalogQuery {
     known: Option<u32>,
 }
 
-/// Sends what a backup chain cannot take from a watch. A chain asks every few seconds, which would displace all other audit
-/// records, so only its first request is recorded.
+/// Sends what a backup chain cannot take from a watch.
 pub(crate) async fn catalog(
     State(shared): State<Arc<Shared>>,
     audit: Audit,
     Asked(CatalogQuery { known }): Asked<CatalogQuery>,
 ) -> Result<Json<CatalogForm>, ApiError> {
-    let read = shared.service_for("backups")?.kv.catalog(known);
-    Ok(Json(match known {
-        Some(_) => read.await?,
-        None => audit.run("backup catalog", "", read).await?,
-    }))
+    let service = shared.service_for("backups")?;
+    let form = service.kv.catalog(known).await?;
+    if form.catalog.is_some() {
+        audit.note_catalog(service);
+    }
+    Ok(Json(form))
 }
 
 /// Shows in this node's metrics how recent a backup chain is. It is not replicated, so an idle cluster writes nothing.

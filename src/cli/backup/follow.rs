@@ -129,7 +129,11 @@ async fn first_chain(
 async fn renew(job: &Job<'_, '_>, current: ChainId, upload: &mut Option<Output>) -> Tail {
     let mut pause_ms = BACKOFF_MIN_MS;
     loop {
-        match Box::pin(next_chain(job, Some(current), upload)).await {
+        let attempt = async {
+            base::ensure_space(job, current)?;
+            next_chain(job, Some(current), upload).await
+        };
+        match Box::pin(attempt).await {
             Ok(tail) => return tail,
             Err(halt) => job.warn_of_start(&halt),
         }
@@ -158,10 +162,13 @@ async fn next_chain(
     if let Some(chain) = newest.filter(|chain| is_wanted(chain.id)) {
         match Tail::resume(job, &chain, poll.clock).await {
             Err(Halt::Ended(reason)) => job.announce_end(chain.id, chain.end(), &reason),
+            Err(full @ Halt::Failed(CliError::OutputFile { .. })) => {
+                // A lower `--keep` must free a full disk, on which nothing can be written first.
+                expiry::apply(job, chain.id, chain.end()).await.ok();
+                return Err(full);
+            }
             resumed => return resumed.inspect(|tail| job.announce("resumed", chain.id, tail.end())),
         }
     }
-    let started = base::start_chain(job, poll.clock, upload).await;
-    base::discard(job, upload).await;
-    started
+    base::start_chain(job, poll.clock, upload).await
 }

@@ -4,11 +4,11 @@
 //! the cluster meanwhile. An operation is never refused for want of its record: operators must be able to act on a cluster
 //! in trouble. The node's own log has every record.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::request::Op;
 use aspen_model::{AuditRecord, KvError, Noop, Request, limits};
 use aspen_store::runtime;
@@ -29,9 +29,13 @@ const RECORD_TIMEOUT_MS: u64 = 30_000;
 /// Outcomes that are written in the background at a time.
 const PENDING_MAX_COUNT: usize = 256;
 
-/// How far a backup's time may be ahead of this node's clock. A later time comes from a wrong clock, and would hide that
+/// How far a backup's time may be ahead of the cluster's time. A later time comes from a wrong clock, and would hide that
 /// backups have stopped.
 const BACKUP_AHEAD_MAX_MS: u64 = 60 * 60 * 1_000;
+
+/// Time in which one user's reads of the catalog get one record. A chain reads it every few seconds, which would displace
+/// all other records.
+const CATALOG_RECORD_INTERVAL_S: u64 = 6 * 60 * 60;
 
 /// The cluster's audit log. Clones share it.
 #[derive(Clone)]
@@ -39,11 +43,18 @@ pub struct AuditLog {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     pending: Arc<Semaphore>,
+    /// The administrators whose read of the catalog was recorded within the interval.
+    catalog_readers: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 impl AuditLog {
     pub(super) fn new(state: Arc<ReplicatedState>) -> Self {
-        Self { replica: state.replica.clone(), state, pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)) }
+        Self {
+            replica: state.replica.clone(),
+            state,
+            pending: Arc::new(Semaphore::new(PENDING_MAX_COUNT)),
+            catalog_readers: Arc::default(),
+        }
     }
 
     /// Runs an operation and records it.
@@ -57,7 +68,7 @@ impl AuditLog {
         detail: &str,
         operation: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let record = AuditRecord::begin(self.replica.node_id(), user, action, detail);
+        let record = self.replica.audit_record(user, action, detail);
         log(&record);
         self.try_record(&record).await;
         let result = operation.await;
@@ -74,9 +85,19 @@ impl AuditLog {
 
     /// Records something that has happened, without waiting.
     pub fn note(&self, user: &str, action: &str, detail: &str) {
-        let record = AuditRecord::begin(self.replica.node_id(), user, action, detail).done();
+        let record = self.replica.audit_record(user, action, detail).done();
         log(&record);
         self.record_later(record);
+    }
+
+    /// Records that a user has read the catalog, which has password hashes, unless this node has done so recently.
+    pub fn note_catalog(&self, user: &str) {
+        let mut readers = self.catalog_readers.lock().expect("no holder panics");
+        readers.retain(|_, recorded| recorded.elapsed().as_secs() < CATALOG_RECORD_INTERVAL_S);
+        if !readers.contains_key(user) {
+            readers.insert(user.to_owned(), Instant::now());
+            self.note(user, "backup catalog", "");
+        }
     }
 
     /// Records that a backup has reached its destination, and waits until the record is committed.
@@ -85,7 +106,7 @@ impl AuditLog {
     /// If the cluster cannot write.
     pub async fn note_backup(&self, user: &str, location: &str) -> Result<(), KvError> {
         let action = AuditRecord::BACKUP_STORED;
-        let record = AuditRecord::begin(self.replica.node_id(), user, action, location).done();
+        let record = self.replica.audit_record(user, action, location).done();
         log(&record);
         self.record(record, limits::REQUEST_TIMEOUT_MS).await
     }
@@ -96,7 +117,7 @@ impl AuditLog {
         if !self.replica.is_recovered() {
             return None;
         }
-        let until_ms = now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
+        let until_ms = self.replica.reader().clock().now_ms().saturating_add(BACKUP_AHEAD_MAX_MS);
         let since_ms = if known_ms <= until_ms { known_ms } else { 0 };
         let last = self.replica.reader().last_audited_ms(AuditRecord::BACKUP_STORED, since_ms..=until_ms);
         Some(last.await.ok()?.unwrap_or(since_ms))

@@ -174,6 +174,29 @@ def faults(s: Scenario) -> float:
     return destroyed
 
 
+def corrected_clock(s: Scenario) -> None:
+    """One write gets a time in the future, which the cluster then records for all later ones."""
+    s.cluster.remove()
+    s.cluster = Aspen(s.host, 1)
+    os.environ.update(ASPEN_ADDR=s.cluster.urls(), BACKUP_S3_URL="", BACKUP_DIRECTORY="clock", BACKUP_FULL_EVERY="1d")
+    Path("clock").mkdir()
+    follower = s.follow("clock")
+
+    def write() -> None:
+        reply = wait_for("a put", lambda: s.cluster.request(1, "/v3/kv/put", {"key": "AA=="}))
+        stored = f"*.{int(reply['header']['revision']):012}-*.changes.age"
+        wait_for("the put to be stored", lambda: list(Path("clock").glob(stored)))
+
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
+    for launcher in (f"env LD_PRELOAD={library} FAKETIME=+1h FAKETIME_DONT_FAKE_MONOTONIC=1", "env"):
+        s.cluster.programs[1].crash()
+        s.cluster.program_of[1] = f"{launcher} aspen-node"
+        s.cluster.start([1])
+        for _ in range(3):
+            write()
+    assert [line.split()[0] for line in follower.lines()] == ["started", "ended", "started"], follower.lines()
+
+
 def play() -> None:
     with phase("the nodes and SeaweedFS start"):
         s = Scenario()
@@ -200,6 +223,8 @@ def play() -> None:
             present, absent = s.restore(f"--at {at}")
             assert all(write.sent < second + EARLY_MAX_S for write in present), f"{at} has a later write"
             assert all(write.acknowledged > second - 1 for write in absent), f"{at} lacks an earlier write"
+    with phase("a clock that is corrected costs one new chain"):
+        corrected_clock(s)
 
 
 run(play)

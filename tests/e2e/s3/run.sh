@@ -35,6 +35,7 @@ if [[ ! $* =~ ^(|--check|--prepare|--follow|--large\ [0-9]+)$ ]]; then
   exit 2
 fi
 needed=(python3:python3 ip:iproute2 unshare:util-linux openssl:openssl age:age)
+[[ $* != --follow ]] || needed+=(faketime:faketime)
 require install_missing "${needed[@]}"
 require isolated true
 find_seaweedfs || cannot "it needs weed, or micromamba to install SeaweedFS"

@@ -7,15 +7,16 @@ use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded, Positio
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::expiry;
 use super::job::{Halt, Job};
 use super::poll::Clock;
 use super::tail::Tail;
-use crate::backup::destination::Output;
+use crate::backup::destination::{Destination, Output};
 use crate::backup::{download_after, report};
 use crate::error::CliError;
 use crate::error::storage::StorageError;
 
-/// Returns once the new chain can be restored. An incomplete backup stays in `upload`, for [`discard`].
+/// Returns once the new chain can be restored. If it is cancelled, the backup stays in `upload`, for [`discard`].
 pub(super) async fn start_chain(
     job: &Job<'_, '_>,
     clock: Clock,
@@ -33,9 +34,14 @@ pub(super) async fn start_chain(
         download_after(front, body, &job.recipients, async |bytes: &[u8]| output.write(bytes).await).await?;
         output.keep().await
     };
-    tokio::select! {
-        stored = store => stored?,
-        halt = tail.run(job) => return Err(halt),
+    let stored = tokio::select! {
+        stored = store => stored.map_err(Halt::Failed),
+        halt = tail.run(job) => Err(halt),
+    };
+    if let Err(halt) = stored {
+        discard(job, upload).await;
+        expiry::remove_failed(job, id).await;
+        return Err(halt);
     }
     (*upload, tail.has_base) = (None, true);
     tail.advance_now(job).await?;
@@ -45,6 +51,24 @@ pub(super) async fn start_chain(
     }
     job.announce("started", id, id.base);
     Ok(tail)
+}
+
+/// Refuses a full backup that would probably fill the disk, which would also end the current chain.
+pub(super) fn ensure_space(job: &Job<'_, '_>, current: ChainId) -> Result<(), StorageError> {
+    if let Destination::File(base) = job.base(current)
+        && let (Ok(last), Ok(disk)) = (base.metadata(), rustix::fs::statvfs(&base))
+        // Some network file systems report no size at all.
+        && disk.f_blocks > 0
+        && disk.f_bavail.saturating_mul(disk.f_frsize) < last.len()
+    {
+        let source = std::io::ErrorKind::StorageFull.into();
+        return Err(StorageError::File {
+            operation: "add a full backup to",
+            path: job.directory.path(),
+            source,
+        });
+    }
+    Ok(())
 }
 
 /// Returns the header, which has the revision for the chain's name, and the bytes that were read for it.

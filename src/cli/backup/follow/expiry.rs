@@ -4,6 +4,10 @@
 //! - Chains are ordered by revision. A time can only spare a chain, because a clock may have been corrected.
 //! - Only whole chains of the same cluster are deleted, and only those before the current one, which must be intact.
 //! - A chain that cannot be restored to its end does not count as kept.
+//! - A series of short chains, as after several restores, neither displaces the long ones nor grows without a limit.
+
+use std::cmp::Reverse;
+use std::time::Duration;
 
 use aspen_store::backup::{ChainId, Position};
 
@@ -16,6 +20,9 @@ use crate::error::storage::StorageError;
 /// Another copy may still be writing a chain whose last file is this recent. An idle copy writes one each minute.
 const ACTIVE_MS: u64 = 5 * 60_000;
 
+/// Recent chains that are spared, in addition to as many as `--keep`. A restore splits the time of one chain into two.
+const SPARED_EXTRA_COUNT: usize = 2;
+
 /// Files in a directory at which the command warns. A listing of S3 ends at twice as many.
 const FILES_WARNING_COUNT: usize = 500_000;
 
@@ -24,7 +31,7 @@ pub(super) async fn apply(job: &Job<'_, '_>, current: ChainId, end: Position) ->
     let chains = chain::list(&job.directory).await?;
     let mut files: usize = chains.iter().map(|chain| chain.changes.len()).sum();
     let mut refusal = None;
-    for chain in expired(&chains, current, end, job.keep.unwrap_or(u32::MAX), job.recipients.digest()) {
+    for chain in expired(job, &chains, current, end) {
         // A chain that is locked against deletion must not keep all others.
         match retention::delete(&job.directory, chain.names()).await {
             Ok(()) => {
@@ -42,7 +49,8 @@ pub(super) async fn apply(job: &Job<'_, '_>, current: ChainId, end: Position) ->
     refusal.map_or(Ok(()), Err)
 }
 
-fn expired(chains: &[Chain], current: ChainId, end: Position, keep: u32, recipients: u64) -> Vec<&Chain> {
+fn expired<'c>(job: &Job<'_, '_>, chains: &'c [Chain], current: ChainId, end: Position) -> Vec<&'c Chain> {
+    let (Some(keep), recipients) = (job.keep, job.recipients.digest()) else { return Vec::new() };
     // The current chain grows during the listing, so only its files up to `end` are sure to be in it.
     if !chains.iter().any(|chain| chain.id == current && chain.base.is_some() && chain.end() >= end) {
         return Vec::new();
@@ -58,5 +66,21 @@ fn expired(chains: &[Chain], current: ChainId, end: Position, keep: u32, recipie
             is_apart && last.to.time_ms.abs_diff(end.time_ms) < ACTIVE_MS
         })
     };
-    chains.iter().filter(is_older).filter(|chain| chain.id < oldest_kept && !is_in_use(chain)).collect()
+    let older = chains.iter().filter(is_older).filter(|chain| chain.id < oldest_kept && !is_in_use(chain));
+    let is_recent = |chain: &&Chain| {
+        let age = Duration::from_millis(chain.id.base.time_ms.abs_diff(end.time_ms));
+        chain.base.is_some() && age < job.full_every.saturating_mul(keep)
+    };
+    let (mut recent, mut expired): (Vec<_>, Vec<_>) = older.partition(is_recent);
+    recent.sort_by_cached_key(|chain| Reverse(chain.end().time_ms.saturating_sub(chain.id.base.time_ms)));
+    expired.extend(recent.into_iter().skip(keep as usize + SPARED_EXTRA_COUNT));
+    expired
+}
+
+/// Deletes the changes of a chain whose full backup has failed. If that fails too, `--keep` deletes them later.
+pub(super) async fn remove_failed(job: &Job<'_, '_>, id: ChainId) {
+    let chains = chain::list(&job.directory).await.unwrap_or_default();
+    if let Some(chain) = chains.iter().find(|chain| chain.id == id && chain.base.is_none()) {
+        retention::delete(&job.directory, chain.names()).await.ok();
+    }
 }

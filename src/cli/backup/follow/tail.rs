@@ -30,6 +30,11 @@ const ROUND_MS: u64 = 3_000;
 /// Time after which the changes are stored without the poll's reply. The cluster may never answer again.
 const POLL_WAIT_MS: u64 = 2_000;
 
+/// Time after a complete round in which that is done.
+const FRESH_MS: u64 = 10_000;
+
+const _: () = assert!(ROUND_MS + POLL_WAIT_MS < FRESH_MS);
+
 /// Time after which an idle cluster gets a file without changes, which proves that there were none.
 const IDLE_MAX_MS: u64 = 60_000;
 
@@ -50,8 +55,8 @@ pub(super) struct Tail {
     feed: Feed,
     /// False while the full backup is uploaded.
     pub(super) has_base: bool,
-    /// Whether the last poll has confirmed that the cluster continues this chain.
-    is_confirmed: bool,
+    /// Until when changes may be stored without a poll. They get the time of their receipt, which is wrong for a backlog.
+    fresh_until: Instant,
     /// The checksum of the last catalog that was received.
     checksum: Option<u32>,
     /// That catalog, until it is stored.
@@ -75,7 +80,7 @@ impl Tail {
             clock,
             feed: Feed::after(client, id.base.revision),
             has_base: false,
-            is_confirmed: true,
+            fresh_until: Instant::now(),
             checksum: None,
             catalog: None,
             due: Instant::now() + Duration::from_millis(ROUND_MS),
@@ -96,7 +101,6 @@ impl Tail {
             witness: mark::witness(last.mark, last.to.revision),
             feed: Feed::after(job.client, last.to.revision),
             has_base: true,
-            is_confirmed: false,
             ..Self::new(job.client, chain.id, clock)
         };
         tail.advance_now(job).await.map(|()| tail)
@@ -175,6 +179,7 @@ impl Tail {
         }
         if is_complete {
             self.due += Duration::from_millis(ROUND_MS);
+            self.fresh_until = poll.clock.read_at + Duration::from_millis(FRESH_MS);
             self.complete_at = self.has_base.then_some(poll.clock.read_at);
         }
         match self.feed.failure.take() {
@@ -195,10 +200,10 @@ impl Tail {
             () = self.feed.gather_and_wait(Instant::now() + Duration::from_millis(POLL_WAIT_MS)) => None,
         };
         if !matches!(early, Some(Ok(_))) {
-            if self.is_confirmed && self.feed.seen() > self.end.revision {
+            if Instant::now() < self.fresh_until && self.feed.seen() > self.end.revision {
                 self.append(job, self.feed.seen(), None).await?;
             }
-            self.is_confirmed = false;
+            self.fresh_until = Instant::now();
         }
         let (poll, catalog) = match early {
             Some(reply) => reply?,
@@ -211,7 +216,7 @@ impl Tail {
         if self.end.time_ms > poll.clock.ms_at(Instant::now()).saturating_add(AHEAD_MAX_MS) {
             return Err(Halt::Ended(End::Clock));
         }
-        (self.clock, self.is_confirmed) = (poll.clock, true);
+        self.clock = poll.clock;
         if let Some(form) = catalog {
             let checksum = Some(form.checksum);
             if let Some(catalog) = form.into_catalog().map_err(ClientError::from)? {
@@ -271,8 +276,9 @@ impl Tail {
         let mut time_ms = self.end.time_ms;
         for pending in self.feed.through(revision) {
             let revision = pending.changes.revision;
-            let recorded_ms = poll.and_then(|poll| poll.time_ms(revision));
-            time_ms = time_ms.max(recorded_ms.unwrap_or_else(|| self.clock.ms_at(pending.received)));
+            // After a clock was ahead, the cluster goes on recording that future time.
+            let recorded_ms = poll.and_then(|poll| poll.time_ms(revision)).unwrap_or(u64::MAX);
+            time_ms = time_ms.max(recorded_ms.min(self.clock.ms_at(pending.received)));
             writer.revision(Position { revision, time_ms })?;
             pending.changes.events.iter().try_for_each(|event| add(&mut writer, event))?;
         }
