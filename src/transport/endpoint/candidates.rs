@@ -1,7 +1,10 @@
 //! The addresses of this machine that iroh offers for hole punching.
 //!
-//! Every peer probes every candidate: after each new connection, and once a minute if it is far away. So while all
-//! connections are direct, private addresses are withdrawn.
+//! Every peer probes every candidate: after each new connection, and once a minute if it is far away. So unused
+//! private addresses are offered only while a connection lacks a direct path.
+//!
+//! # Invariants
+//! No private address is offered in advance. iroh sends the candidates with the handshake, before they can be withdrawn.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -60,11 +63,11 @@ pub(super) fn choose(
     used: &BTreeSet<Option<IpAddr>>,
     external: &BTreeSet<SocketAddr>,
 ) -> BTreeSet<SocketAddr> {
-    if used.is_empty() || used.contains(&None) {
+    if used.contains(&None) {
         return all.clone();
     }
     let public: BTreeSet<_> = all.iter().copied().filter(|addr| !is_private(addr.ip())).collect();
-    if !public.is_empty() || !external.is_empty() {
+    if used.is_empty() || !public.is_empty() || !external.is_empty() {
         return public;
     }
     // Without any candidate, iroh would try to punch ten times a second.
@@ -82,7 +85,8 @@ mod tests {
             ips.split_whitespace().map(|ip| SocketAddr::new(ip.parse().unwrap(), 1)).collect()
         };
         for (all, used, external, expected) in [
-            ("10.0.0.1 fd00::1", "", "", "10.0.0.1 fd00::1"),
+            ("10.0.0.1 fd00::1", "", "", ""),
+            ("10.0.0.1 192.0.2.1", "", "", "192.0.2.1"),
             ("10.0.0.1 fd00::1", "10.0.0.1 relay", "192.0.2.1", "10.0.0.1 fd00::1"),
             ("10.0.0.1 fd00::1", "10.0.0.1", "", "10.0.0.1"),
             ("10.0.0.1 fd00::1", "10.0.0.1", "192.0.2.1", ""),
