@@ -172,7 +172,8 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
     malloc::bound();
     open_files::raise_limit();
     let figures = metrics::install()?;
-    let (threads, relay) = (config.threads, config.relay());
+    netwatch::configure_node(&config.relay(), config.networks());
+    let runtime = runtime(config.threads)?;
     // A package may replace the file while the node runs.
     let (program, stop) = (std::env::current_exe(), Stop::default());
     let node = async || {
@@ -188,13 +189,9 @@ fn run(flags: Flags, settings: Loaded) -> anyhow::Result<()> {
         tracing::info!("the node has stopped");
         anyhow::Ok(())
     };
-    let result = netwatch::hide_interfaces(&relay, || {
-        let runtime = runtime(threads)?;
-        let result = runtime.block_on(node());
-        // Everything that matters has stopped; a task that hangs must not keep the process.
-        runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
-        result
-    })?;
+    let result = runtime.block_on(node());
+    // Everything that matters has stopped; a task that hangs must not keep the process.
+    runtime.shutdown_timeout(std::time::Duration::from_millis(limits::STOP_TIMEOUT_MS));
     let failure = match result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
         Some(NodeError::Restart(_)) if stop.asked.is_cancelled() => return Ok(()),
         Some(NodeError::Restart(reason)) => {
@@ -257,5 +254,7 @@ fn complain(error: &anyhow::Error) {
 
 /// A message that is printed beside the log, and may have several lines.
 fn shown(message: &impl ToString) -> String {
-    printable::lines(&printable::without_passwords(&message.to_string()))
+    printable::lines(&printable::without_passwords(&printable::without_passwords_of_arguments(
+        &message.to_string(),
+    )))
 }

@@ -34,8 +34,8 @@ pub use self::writer::flush;
 /// and of libraries what is wrong. openraft warns of each lost connection again and again, which the
 /// transport has said once already. The server of relays has an error of each connection that brings nonsense.
 /// `openraft::raft` logs errors that it also returns, even during an orderly stop. The only error of its heartbeats is a
-/// reply that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns that it is denied
-/// netlink, which is intended.
+/// reply that arrives after the stop. `ractor_cluster` warns of each session that ends. netwatch warns again and again
+/// where netlink is not permitted.
 pub const DEFAULT_FILTER: &str = "warn,aspen=info,aspen_node=info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,ractor_cluster=error,iroh=error,iroh::socket=off,iroh_relay::server=off,netwatch::netmon=error,noq_proto=error,hiqlite=error,hiqlite::init=off";
 
 /// How logs are written.

@@ -26,7 +26,7 @@ use aspen_store::metadata::Metadata;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use iroh::address_lookup::MemoryLookup;
-use iroh::{Endpoint, RelayUrl, SecretKey, Watcher};
+use iroh::{Endpoint, EndpointAddr, RelayUrl, SecretKey, Watcher};
 use iroh_metrics::Registry;
 use iroh_relay::server::Metrics as RelayMetrics;
 use tokio::sync::watch;
@@ -44,6 +44,7 @@ use crate::interfaces::networks::Networks;
 use crate::outbound::Outbound;
 use crate::outbound::failures::Failures;
 use crate::relay_mux::RelayMux;
+use crate::ticket::node::endpoint_addr;
 use crate::{crypto_provider, wire};
 
 /// What the endpoint is made of.
@@ -156,7 +157,7 @@ impl NodeEndpoint {
             let allowed_keys = AllowedKeys::new(book.clone(), settings.access.clone());
             let refused = |reason: String| BindError::socket(reach.bind_addr, reason);
             let (stranger_log, unknown_count) = (StrangerLog::default(), Arc::<AtomicU64>::default());
-            let endpoint = for_iroh
+            let builder = for_iroh
                 .builder(settings.secret_key, &outbound.behind(relays.as_deref()))
                 .map_err(refused)?
                 .alpns(wire::messages::accepted_alpns())
@@ -168,10 +169,8 @@ impl NodeEndpoint {
                     metadata.clone(),
                 ))
                 .hooks(connections.clone())
-                .transport_config(quic(&settings.timeouts))
-                .bind()
-                .await
-                .map_err(|error| refused(format!("{error:#}")))?;
+                .transport_config(quic(&settings.timeouts));
+            let endpoint = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
             let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
             book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());
             reach::ip_versions::warn_of_missing(reach.bind_addr, &endpoint.bound_sockets());
@@ -247,6 +246,18 @@ impl NodeEndpoint {
         let mut info = self.relays.as_ref().map_or_else(|| info.clone(), |mux| mux.redirect(info));
         self.networks.restrict(&mut info, &self.iroh.bound_sockets());
         info
+    }
+
+    /// Where to dial a known node. That includes this node's relay, because both may have been given a new one while they
+    /// were down. The multiplexer tries all relays by itself.
+    pub(crate) fn addr_of(&self, info: &NodeInfo) -> Option<EndpointAddr> {
+        let addr = endpoint_addr(&self.dialable(info))?;
+        Some(match &self.reach.relay {
+            Relay::Url(own) if self.relays.is_none() && info.relay_url.is_some() => {
+                addr.with_relay_url(own.clone())
+            }
+            _ => addr,
+        })
     }
 
     /// Why a dial to a node has failed.

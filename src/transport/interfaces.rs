@@ -1,11 +1,10 @@
 //! The addresses of this machine, kept current by one thread for the whole process.
 //!
 //! # Invariants
-//! - The routing table is never listed, and no task waits for a list of interfaces after the first.
+//! - The routing table is never listed, and no task of a node waits for a list of interfaces after the first.
 //! - A listing that a change has interrupted never makes an address look lost.
 
 mod kind;
-mod netlink;
 pub mod networks;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -13,10 +12,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use netdev::netlink::{self, Changes, Listing};
 use tokio::sync::watch;
 
 pub(crate) use self::kind::Kind;
-use self::netlink::{Changes, Listing};
 
 /// Pause between a change and the next listing, because changes come in groups.
 const PAUSE_MIN_MS: u64 = 100;
@@ -47,6 +46,12 @@ pub(crate) struct Address {
 /// The addresses, those of the oldest interface first.
 pub(crate) fn current() -> Arc<[Address]> {
     subscribe().borrow().clone()
+}
+
+/// Asks the kernel now, for a client whose iroh notices changes by itself. It does not start the thread.
+pub(crate) fn list() -> Vec<Address> {
+    let links = netlink::list().map(|listing| listing.links).unwrap_or_default();
+    kind::classify(&links, &ELSEWHERE.map(source_for))
 }
 
 /// Follows [`current`]. The first call starts the thread.

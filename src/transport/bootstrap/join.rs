@@ -25,9 +25,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::connection::call::{CallError, Callee, call};
-use crate::endpoint::NodeEndpoint;
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
 use crate::endpoint::reach::Reach;
+use crate::endpoint::{NodeEndpoint, netwatch};
 use crate::handlers::Handlers;
 use crate::outbound::Outbound;
 use crate::ticket::join::{JoinSecret, JoinTicket};
@@ -238,7 +238,7 @@ pub fn redeem<'a>(
         let reach = Reach { bind_addr: SocketAddr::new(reach.bind_addr.ip(), 0), ..reach.clone() };
         let outbound = reach.relay.outbound().await.map_err(|error| failed(error.to_string()))?;
         let builder = reach.builder(secret_key, &outbound).map_err(failed)?;
-        let endpoint = builder.bind().await.map_err(|error| failed(format!("{error:#}")))?;
+        let endpoint = netwatch::bind(builder).await.map_err(|error| failed(format!("{error:#}")))?;
         let patience = Duration::from_millis(WIRE_CONNECT_TIMEOUT_MS);
         let answer =
             ask_in_turn(&endpoint, &outbound, &NodeInfo::clone, &ticket.members, request, patience).await;

@@ -29,7 +29,7 @@ use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::endpoint::observed::observe;
 use crate::endpoint::participation::STOPPED;
-use crate::ticket::node::{endpoint_addr, public_key};
+use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, DIAL_AGAIN, Refusal};
 use crate::{WIRE_CONNECT_TIMEOUT_MS, legacy};
@@ -301,7 +301,7 @@ impl Dialer {
                 return Err(LinkError::Renumbered);
             }
             // With all addresses: iroh asks its lookup only about nodes that it does not know at all.
-            let addr = endpoint_addr(&self.endpoint.dialable(&peer.info)).ok_or(LinkError::Unknown)?;
+            let addr = self.endpoint.addr_of(&peer.info).ok_or(LinkError::Unknown)?;
             places += 1;
             tokio::select! {
                 connected = messages::connect(&self.endpoint.iroh, addr, lane.alpn()) => {

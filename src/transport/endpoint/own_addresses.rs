@@ -51,11 +51,6 @@ pub(super) async fn start(
     own.update(Seen::default()).await;
     let task = tokio::spawn(async move {
         let interval = Duration::from_millis(CHECK_INTERVAL_MS);
-        if own.iroh_sees_interfaces {
-            // netwatch subscribes in a task of its own.
-            tokio::time::sleep(interval).await;
-            spawn_blocking(netwatch::unsubscribe).await.ok();
-        }
         loop {
             tokio::select! {
                 Ok(()) = changes.changed() => {}

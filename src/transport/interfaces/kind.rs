@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use netdev::netlink::Link;
 use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::InfoKind;
 
 use super::Address;
-use super::netlink::Link;
 
 /// How the names of interfaces begin that container runtimes and their network plugins create.
 const CONTAINER_PREFIXES: [&str; 15] = [

@@ -32,9 +32,9 @@ use super::findings;
 use super::record::{RECORD_FILE, Record, Recovery};
 use super::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::connection::dialer::Dialer;
-use crate::endpoint::close_endpoint;
 use crate::endpoint::participation::{STOPPED, Stage};
 use crate::endpoint::reach::{Paths, Reach, Relay};
+use crate::endpoint::{close_endpoint, netwatch};
 use crate::outbound::Outbound;
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{read_first_within, write_message};
@@ -337,7 +337,8 @@ impl SplitWatch {
         };
         let key = SecretKey::from_bytes(&rand::random());
         let bound = Box::pin(async {
-            reach.builder(key, &Outbound::without_relays())?.bind().await.map_err(|error| error.to_string())
+            let builder = reach.builder(key, &Outbound::without_relays())?;
+            netwatch::bind(builder).await.map_err(|error| error.to_string())
         });
         let endpoint = match bound.await {
             Ok(endpoint) => &*temporary.insert(endpoint),

@@ -8,8 +8,8 @@ use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
 
 use crate::crypto_provider;
 use crate::endpoint::quic::{LinkTimeouts, quic_builder};
-use crate::endpoint::reach;
 use crate::endpoint::relay_pass::RelayPass;
+use crate::endpoint::{netwatch, reach};
 use crate::outbound::Outbound;
 use crate::relay_mux::RelayMux;
 use crate::ticket::client::ClientTicket;
@@ -41,6 +41,7 @@ impl ClientEndpoint {
     /// Opens one for the members of the ticket.
     pub(super) async fn bind(secret_key: SecretKey, ticket: &ClientTicket) -> Result<Self, TunnelError> {
         crypto_provider::choose_provider();
+        netwatch::configure_client();
         let key = public_key(&secret_key.public());
         let pass = ticket.secret.as_ref().map(|secret| RelayPass::new(&secret.hash(), &key));
         let outbound = match relays_of(&ticket.members).count() {

@@ -21,7 +21,7 @@ fn add_container_networks(host: &Host, last: u8) {
     sh(host, &script);
 }
 
-fn sh(host: &Host, script: &str) -> String {
+pub(super) fn sh(host: &Host, script: &str) -> String {
     let output =
         host.within(|| std::process::Command::new("sh").args(["-ec", script]).output()).expect("sh runs");
     assert!(output.status.success(), "{output:?}");
@@ -29,7 +29,7 @@ fn sh(host: &Host, script: &str) -> String {
 }
 
 /// The fields at a position in the matching lines of a table in `/proc/net`.
-fn column(host: &Host, table: &str, matching: &str, position: usize) -> Vec<String> {
+pub(super) fn column(host: &Host, table: &str, matching: &str, position: usize) -> Vec<String> {
     let text = sh(host, &format!("tail -n +2 /proc/net/{table}"));
     let lines = text.lines().filter(|line| line.contains(matching));
     lines.filter_map(|line| line.split_whitespace().nth(position)).map(str::to_owned).collect()
@@ -51,10 +51,8 @@ fn await_second_network_dropped(host: &Host, node: &Node) {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn bridges_floating_addresses_and_denied_networks_are_neither_announced_nor_probed() {
-    let Some(mut hosts) = Hosts::make(2, "bridges_floating_addresses_and_denied_networks") else { return };
-    hosts.add_network();
+/// Gives the first host a bridge and floating addresses. What the second sends to those or to its second network goes to `sink`.
+fn add_hidden_addresses(hosts: &Hosts) {
     sh(
         &hosts[0],
         "ip link add name br-1 up type bridge; ip address add 172.18.0.1/16 dev br-1
@@ -65,6 +63,13 @@ async fn bridges_floating_addresses_and_denied_networks_are_neither_announced_no
         "ip link add name sink arp off mtu 1279 up type veth peer name far; ip link set far up
         ip route add 172.16.0.0/12 dev sink; ip route add 10.0.0.200 dev sink; ip route add 10.0.1.1 dev sink",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bridges_floating_addresses_and_denied_networks_are_neither_announced_nor_probed() {
+    let Some(mut hosts) = Hosts::make(2, "bridges_floating_addresses_and_denied_networks") else { return };
+    hosts.add_network();
+    add_hidden_addresses(&hosts);
     let dir = hosts.dir();
     let nodes =
         vec![hosts[0].node(1, dir.path(), &["--iroh-deny", "eth1"]), hosts[1].node(2, dir.path(), &[])];
@@ -75,7 +80,34 @@ async fn bridges_floating_addresses_and_denied_networks_are_neither_announced_no
     await_second_network_dropped(&hosts[0], &cluster.nodes[0]);
     // Its MTU is too small for IPv6, so the kernel sends nothing there by itself.
     assert_eq!(column(&hosts[1], "dev", "sink:", 10), ["0"], "packets to the other addresses");
+    assert_eq!(sh(&hosts[0], "ip -4 neighbour show dev eth1"), "", "probes into the denied network");
     assert!(!follows_routes(&hosts[0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_an_https_relay_offers_no_bridge() {
+    let Some(hosts) = Hosts::make(2, "a_node_with_an_https_relay_offers_no_bridge") else { return };
+    add_hidden_addresses(&hosts);
+    let cluster = Cluster::start_on(&hosts, 2, &["--iroh-relay", "https://127.0.0.1:1"]).await;
+    cluster.client().put("key", "value").await.unwrap();
+    assert_eq!(column(&hosts[1], "dev", "sink:", 10), ["0"], "packets to the other addresses");
+}
+
+/// The kernel needs quadratic time for `/proc/net/ipv6_route`, which has 150 bytes for each route.
+#[test]
+fn a_node_does_not_read_the_table_of_ipv6_routes() {
+    let Some(hosts) = Hosts::make(1, "a_node_does_not_read_the_table_of_ipv6_routes") else { return };
+    let dir = hosts.dir();
+    let bytes_read_by = |id| -> u64 {
+        let mut node = hosts[0].node(id, dir.path(), &[]);
+        node.start();
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let without = bytes_read_by(1);
+    sh(&hosts[0], "seq -f 'route add 2001:db8:%g::/48 dev eth0' 9999 | ip -batch -");
+    let with = bytes_read_by(2);
+    assert!(with < without + 500_000, "{with} bytes with the routes, {without} without");
 }
 
 #[test]

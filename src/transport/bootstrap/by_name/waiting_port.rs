@@ -19,7 +19,7 @@ use crate::bootstrap::join::BUSY;
 use crate::connection::rate_limit::{Entry, RateLimit, source_of};
 use crate::endpoint::quic::{LinkTimeouts, quic_of_unknown};
 use crate::endpoint::reach::{Paths, Reach, Relay};
-use crate::endpoint::{BindError, NodeEndpoint};
+use crate::endpoint::{BindError, NodeEndpoint, netwatch};
 use crate::outbound::Outbound;
 use crate::ticket::node::public_key;
 use crate::wire::messages::{ALPN_NAME, accepted_alpns};
@@ -58,7 +58,7 @@ impl WaitingPort {
             let reach = Reach { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None };
             let builder = reach.builder(key, &Outbound::without_relays()).map_err(refused)?;
             let builder = builder.alpns(vec![ALPN_NAME.to_vec()]).transport_config(quic_of_unknown(timeouts));
-            let iroh = builder.bind().await.map_err(|error| refused(format!("{error:#}")))?;
+            let iroh = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
             Ok(Self {
                 caller: Caller { iroh, bind_addr, connect_timeout: timeouts.connect, secret },
                 timeouts: *timeouts,

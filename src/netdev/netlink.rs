@@ -19,30 +19,31 @@ const LINK_HEADERS_BYTES: usize = 32;
 
 /// A network interface.
 #[derive(Default)]
-pub(super) struct Link {
-    pub(super) name: String,
-    pub(super) is_down: bool,
+pub struct Link {
+    pub name: String,
+    pub is_down: bool,
     /// Hardware and the loopback interface have none.
-    pub(super) driver: Option<InfoKind>,
+    pub driver: Option<InfoKind>,
     /// The index of the bridge or bond of which it is a port.
-    pub(super) controller: Option<u32>,
+    pub controller: Option<u32>,
     /// Whether its other end is in another network namespace.
-    pub(super) leaves_namespace: bool,
-    pub(super) addresses: Vec<(IpNet, AddressHeaderFlags)>,
+    pub leaves_namespace: bool,
+    pub addresses: Vec<(IpNet, AddressHeaderFlags)>,
 }
 
 /// The interfaces by their index.
-pub(super) struct Listing {
-    pub(super) links: BTreeMap<u32, Link>,
+pub struct Listing {
+    pub links: BTreeMap<u32, Link>,
     /// A change during the listing can hide other entries.
-    pub(super) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// Notices that interfaces or addresses have changed.
-pub(super) struct Changes(Socket);
+pub struct Changes(Socket);
 
 impl Changes {
-    pub(super) fn subscribe(timeout: Duration) -> io::Result<Self> {
+    /// Fails if netlink sockets are not permitted.
+    pub fn subscribe(timeout: Duration) -> io::Result<Self> {
         let groups = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         // Sandboxes such as gVisor list addresses, but report no changes.
@@ -52,11 +53,12 @@ impl Changes {
     }
 
     /// Returns whether there was a change within the timeout. An overflow of the queue counts as one.
-    pub(super) fn wait(&self) -> bool {
+    pub fn wait(&self) -> bool {
         !self.take(0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
-    pub(super) fn clear(&self) {
+    /// Discards the notices that have arrived.
+    pub fn clear(&self) {
         while self
             .take(libc::MSG_DONTWAIT)
             .err()
@@ -69,7 +71,8 @@ impl Changes {
     }
 }
 
-pub(super) fn list() -> io::Result<Listing> {
+/// Lists the interfaces, without loopback addresses and IPv6's link-local ones. Fails if netlink sockets are not permitted.
+pub fn list() -> io::Result<Listing> {
     let mut links = BTreeMap::new();
     let mut take = |message| match message {
         Message::NewLink(message) => {
