@@ -40,7 +40,7 @@ pub fn diagnose(
             members: Vec::new(),
         };
     }
-    let findings = findings::all(&named, &topology);
+    let findings = findings::all(&named, own_report, &topology);
     let critical = findings.iter().find(|finding| finding.severity == Severity::Critical);
     let is_available = topology.has_working_quorum() && topology.has_leader();
     let of_members = members.iter().map(|member| Outage { node: Some(member.node_id), relay: None });

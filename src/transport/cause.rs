@@ -71,6 +71,13 @@ impl Cause {
         }
     }
 
+    pub(crate) fn bypass(target: &str, proxy: &dyn Display, of_proxy: &str) -> Self {
+        Self {
+            observation: format!("the relay {target} is used directly, because {proxy} failed ({of_proxy})"),
+            action: "correct the proxy's address and credentials, or add the relay to NO_PROXY",
+        }
+    }
+
     fn path(addr: SocketAddr, obstacle: Obstacle) -> Self {
         let (version, needed) = (version(addr.ip()), path::needed_mtu(addr));
         let has_version = interfaces::current().iter().any(|own| own.net.addr().is_ipv4() == addr.is_ipv4());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aspen_model::{Finding, NodeId, Severity};
 use futures::future::{BoxFuture, join_all};
-use iroh::Watcher;
+use iroh::{RelayUrl, Watcher};
 
 use crate::cause::Cause;
 use crate::discovery::announce::Announcer;
@@ -29,8 +29,11 @@ pub fn report_causes(
             tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             let found = findings(&dialer).await;
             before.retain(|finding| found.contains(finding));
-            for Finding { message, action, .. } in publish(std::mem::replace(&mut before, found)) {
-                tracing::warn!("{message}; {action}");
+            for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {
+                // A bypassed proxy is logged where that happens.
+                if severity != Severity::Note {
+                    tracing::warn!("{message}; {action}");
+                }
             }
             retry_own_relay(&dialer.endpoint).await;
         }
@@ -60,6 +63,7 @@ async fn findings(dialer: &Dialer) -> Vec<Finding> {
     of_relays.sort_by(|one, other| one.observation.cmp(&other.observation));
     of_relays.dedup();
     let mut found: Vec<_> = of_relays.iter().map(|cause| finding("a relay", cause)).collect();
+    found.extend(of_bypassed_proxy(endpoint));
     let checks: Vec<_> = peers.iter().map(|peer| of_peer(dialer, peer.node_id)).collect();
     let of_peers = join_all(checks).await;
     for (peer, causes) in peers.iter().zip(of_peers) {
@@ -67,6 +71,15 @@ async fn findings(dialer: &Dialer) -> Vec<Finding> {
         found.extend(causes.map(|cause| finding(&format!("node {}", peer.node_id), cause)));
     }
     found
+}
+
+fn of_bypassed_proxy(endpoint: &NodeEndpoint) -> Option<Finding> {
+    let url: RelayUrl = endpoint.own_peer().info.relay_url?.parse().ok()?;
+    let (failures, host) = (&endpoint.outbound.failures, url.host_str()?);
+    let cause =
+        failures.bypass(host, url.port_or_known_default()?).filter(|_| failures.of(host).is_empty())?;
+    let message = format!("on node {}, {}", endpoint.node_id(), cause.observation);
+    Some(Finding::new(Severity::Note, CONNECTION_FAILS, message, cause.action))
 }
 
 /// None unless the last dial has failed, and no connection is open.

@@ -30,6 +30,7 @@ use self::proxy::Proxy;
 use self::resolver::SystemResolver;
 use self::trust::SystemTrust;
 use self::upstream::Upstream;
+pub use self::upstream::probe_proxy;
 use crate::cause::{Cause, of_paths};
 
 /// One endpoint's way to its relays. Clones share it, and one of them must live as long as the endpoint.
@@ -102,9 +103,15 @@ impl Outbound {
             if let Some(relay) = relay.filter(|_| self.has_relays) {
                 causes = self.causes_of(&relay);
                 // With a relay that works, the node would answer whatever is wrong with the direct paths.
-                if causes.is_empty() {
+                // An endpoint without sockets is not meant to have any.
+                if causes.is_empty() || endpoint.bound_sockets().is_empty() {
                     return causes;
                 }
+            } else if endpoint.bound_sockets().is_empty() {
+                return vec![Cause {
+                    observation: "it announces no relay, and this node uses only relays".to_owned(),
+                    action: "set iroh_relay on that node, or iroh_paths = \"all\" on this one",
+                }];
             } else if node.addresses.is_empty() {
                 causes.push(Cause {
                 observation: "no address of it is known, and the two share no relay".to_owned(),

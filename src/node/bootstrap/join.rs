@@ -50,7 +50,7 @@ pub enum ComeInError {
     },
     /// No member let it in in time.
     #[error(
-        "this node could not join cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that its UDP ports are reachable, then restart the node",
+        "this node could not join cluster {cluster_id} within {} s: {source}. Check that the cluster has a quorum and that its UDP ports or its relay are reachable, then restart the node",
         JOIN_TIMEOUT_MS / 1_000
     )]
     TimedOut {

@@ -42,15 +42,17 @@ pub(super) fn of_outsider(own: &str, report: &NodeReport) -> Option<Vec<Finding>
 }
 
 /// All findings, the most severe first.
-pub(super) fn all(own: &str, topology: &Topology<'_>) -> Vec<Finding> {
+pub(super) fn all(own: &str, report: Option<&NodeReport>, topology: &Topology<'_>) -> Vec<Finding> {
     if topology.nodes.is_empty() {
         let action = "run `aspen status` to see what it waits for";
-        return vec![Finding::new(
-            Severity::Critical,
-            "no_cluster",
-            format!("node {own} is not in a cluster yet"),
-            action,
-        )];
+        let message = format!("node {own} is not in a cluster yet");
+        // They may say why it reaches no member.
+        let reported =
+            report.iter().flat_map(|report| &report.vitals).flat_map(|vitals| vitals.findings.clone());
+        let mut findings = vec![Finding::new(Severity::Critical, "no_cluster", message, action)];
+        findings.extend(reported);
+        findings.sort_by_key(|finding| finding.severity);
+        return findings;
     }
     let mut findings = Vec::new();
     findings.extend(availability(own, topology));
@@ -207,7 +209,7 @@ fn paths(topology: &Topology<'_>) -> Vec<Finding> {
             ));
         };
         let message = format!("{both} reach each other only through the relay {}", relays.first()?);
-        let action = "for a direct path, open or forward the UDP port of iroh_addr on one of them";
+        let action = "that is intended if either has iroh_paths = \"relay\". Otherwise, for a direct path, open or forward the UDP port of iroh_addr on one of them";
         Some(Finding::new(Severity::Note, "relayed_path", message, action))
     };
     // Nothing is known of the path between two members that did not answer.

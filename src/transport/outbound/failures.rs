@@ -20,7 +20,13 @@ const _: () = assert!(STALLED_AFTER_MS < crate::WIRE_CONNECT_TIMEOUT_MS);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Step {
     Name,
-    Proxy { port: u16 },
+    Proxy {
+        port: u16,
+    },
+    /// The proxy has failed, but the direct connection works.
+    Bypass {
+        port: u16,
+    },
     Certificate,
 }
 
@@ -55,6 +61,11 @@ impl Failures {
         self.select(|_| true)
     }
 
+    /// Why the last connection to a port went around the proxy. It does not expire, because the connection lasts.
+    pub(crate) fn bypass(&self, host: &str, port: u16) -> Option<Cause> {
+        self.lock().get(&(bare(host).to_owned(), Step::Bypass { port }))?.1.clone()
+    }
+
     fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Cause> {
         let results = self.lock();
         // A proxy resolves names itself, so this machine need not know them.
@@ -64,6 +75,7 @@ impl Failures {
         results
             .iter()
             .filter(|((host, step), _)| is_wanted(host) && !(*step == Step::Name && is_proxied(host)))
+            .filter(|((_, step), _)| !matches!(step, Step::Bypass { .. }))
             .filter(|(_, (at, _))| at.elapsed() < Duration::from_millis(FAILURE_KEPT_MS))
             .filter_map(|(_, (_, cause))| cause.clone())
             .collect()

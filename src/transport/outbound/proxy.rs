@@ -7,6 +7,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use url::Url;
 
 /// The value of a proxy variable, with the exceptions of `NO_PROXY`.
+#[derive(Clone)]
 pub struct Proxy {
     variable: String,
     url: Option<Url>,
@@ -31,8 +32,11 @@ impl Proxy {
         Some(Self { variable, url: parse(value.trim()), exceptions })
     }
 
-    /// Whether `NO_PROXY` leaves a URL to the proxy.
+    /// Whether `NO_PROXY` leaves a URL to the proxy. This machine itself is always reached directly.
     pub fn is_for(&self, target: &Url) -> bool {
+        if matches!(target.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
+            return false;
+        }
         // The matcher knows no ports, and does not apply `*` to IP addresses.
         let port = format!(":{}", target.port_or_known_default().unwrap_or_default());
         let entries = self.exceptions.split([',', ' ']);

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{HOST, PROXY_AUTHORIZATION};
 use hyper::http::request;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -61,7 +61,7 @@ impl Upstream {
     }
 
     pub(super) fn is_proxied(&self, relay: &Url) -> bool {
-        !matches!(relay.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) && self.proxy.is_for(relay)
+        self.proxy.is_for(relay)
     }
 
     pub(super) fn connect<'a>(&'a self, relay: &'a Url) -> BoxFuture<'a, Option<Box<dyn Stream>>> {
@@ -77,14 +77,14 @@ impl Upstream {
     async fn race(&self, host: &str, port: u16) -> Option<Box<dyn Stream>> {
         let (target, step, proxy) = (format!("{host}:{port}"), Step::Proxy { port }, &self.proxy);
         let proxy_failed = Notify::new();
-        let direct = async {
+        let try_direct = || async {
             timeout(Duration::from_millis(PROXY_HEAD_START_MS), proxy_failed.notified()).await.ok();
             self.tcp(host, port).await
         };
-        let (mut proxied, mut direct) = (self.tunnel(&target).boxed().fuse(), direct.boxed().fuse());
+        let (mut proxied, mut direct) = (self.tunnel(&target).boxed().fuse(), try_direct().boxed().fuse());
         let mut stalled = sleep(Duration::from_millis(STALLED_AFTER_MS)).boxed().fuse();
         let (mut of_proxy, mut of_direct) = ("no answer".to_owned(), "no answer".to_owned());
-        let stream = loop {
+        let (stream, bypass) = loop {
             let cause = Cause::proxy(&target, proxy, &of_proxy, &of_direct);
             if proxied.is_terminated() && direct.is_terminated() {
                 self.failures.note(host, step, Some(cause));
@@ -92,7 +92,7 @@ impl Upstream {
             }
             tokio::select! {
                 result = &mut proxied => match result {
-                    Ok(stream) => break stream,
+                    Ok(stream) => break (stream, None),
                     Err(error) => {
                         of_proxy = error.to_string();
                         proxy_failed.notify_one();
@@ -100,21 +100,36 @@ impl Upstream {
                 },
                 result = &mut direct => match result {
                     Ok(stream) => {
-                        self.warning.call_once(|| tracing::warn!(
-                            "the relay {target} is used directly, because {proxy} failed: {of_proxy}. Correct the variable, or add the relay to NO_PROXY"
-                        ));
-                        break stream;
+                        let cause = Cause::bypass(&target, proxy, &of_proxy);
+                        self.warning.call_once(|| tracing::warn!("{}; {}", cause.observation, cause.action));
+                        break (stream, Some(cause));
                     }
-                    Err(error) => of_direct = error.to_string(),
+                    Err(error) => {
+                        of_direct = error.to_string();
+                        // A proxy that hangs must not hide a relay that starts meanwhile.
+                        if !proxied.is_terminated() {
+                            direct = try_direct().boxed().fuse();
+                        }
+                    }
                 },
                 () = &mut stalled => self.failures.note_stalled(host, step, cause),
             }
         };
         self.failures.note(host, step, None);
+        self.failures.note(host, Step::Bypass { port }, bypass);
         Some(stream)
     }
 
     async fn tunnel(&self, target: &str) -> io::Result<Box<dyn Stream>> {
+        let (response, _connection) = self.ask(target).await?;
+        if !response.status().is_success() {
+            return Err(io::Error::other(format!("status {}", response.status())));
+        }
+        Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
+    }
+
+    /// Asks the proxy for a tunnel.
+    async fn ask(&self, target: &str) -> io::Result<(Response<Incoming>, AbortOnDropHandle<()>)> {
         let url = self.proxy.url().map_err(io::Error::other)?;
         let (host, port) = host_and_port(url);
         let mut stream = self.tcp(host, port).await?;
@@ -127,17 +142,24 @@ impl Upstream {
         if let Some(credentials) = authorization(url) {
             request = request.header(PROXY_AUTHORIZATION, credentials);
         }
-        let (response, _connection) = exchange(stream, request).await?;
-        if !response.status().is_success() {
-            return Err(io::Error::other(format!("status {}", response.status())));
-        }
-        Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
+        exchange(stream, request).await
     }
 
     async fn tcp(&self, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
         let unknown = |reason: String| io::Error::other(Cause::name(host, &reason).observation);
         connect_any(self.resolver.lookup(host).await.map_err(unknown)?, port).await
     }
+}
+
+/// The status with which a proxy answers the request for a tunnel to an HTTP URL. The caller limits the time.
+///
+/// # Errors
+/// If the proxy is malformed or unreachable, or does not answer in HTTP.
+pub fn probe_proxy(proxy: &Proxy, target: &Url) -> BoxFuture<'static, io::Result<StatusCode>> {
+    let upstream = Upstream::new(proxy.clone(), SystemResolver::default(), Failures::default());
+    let (host, port) = host_and_port(target);
+    let target = format!("{host}:{port}");
+    Box::pin(async move { Ok(upstream.ask(&target).await?.0.status()) })
 }
 
 /// Sends a request without a body. Returns the response, and the task that drives the connection.

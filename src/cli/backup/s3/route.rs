@@ -1,72 +1,125 @@
-//! Sends requests to a store through the environment's proxy, or directly if no connection opens that way.
+//! Sends requests to a store through the environment's proxy, or directly if that proxy is dead.
 //!
 //! # Invariants
-//! A request takes the other way only if it was not sent.
+//! A proxy that has answered once, with any status, is never bypassed.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io::Write;
+use std::time::{Duration, Instant};
 
+use aspen_transport::outbound::probe_proxy;
 use aspen_transport::outbound::proxy::Proxy;
-use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, ClientBuilder, Request, RequestBuilder, Response, StatusCode, Url};
+use tokio::sync::Mutex;
 
 use super::response::network;
 use crate::error::storage::Failure;
+
+/// Time after which a dead proxy is asked again. One that hangs then costs less than 2 % of a long upload.
+const DEAD_FOR_MS: u64 = 600_000;
 
 /// Looks up an environment variable.
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(super) struct Route {
     pub(super) direct: Client,
-    /// The client is absent if the variable is malformed.
-    proxy: Option<(Proxy, Option<Client>)>,
-    /// Whether the last request went around the proxy. An unresponsive proxy then costs its timeout only once.
-    is_bypassed: AtomicBool,
+    proxy: Option<Proxy>,
+    /// It is absent if the variable is malformed.
+    proxied: Option<Client>,
+    health: Mutex<Health>,
+    /// A proxy that is silent for this long counts as dead.
+    connect_timeout: Duration,
+}
+
+enum Health {
+    Unknown,
+    Alive,
+    Dead { reason: String, until: Instant },
 }
 
 impl Route {
     pub(super) fn new(
         store: &Url,
+        connect_timeout: Duration,
         builder: impl Fn() -> ClientBuilder,
         variable: Variables<'_>,
     ) -> reqwest::Result<Self> {
         let name = if store.scheme() == "https" { "HTTPS_PROXY" } else { "HTTP_PROXY" };
         let proxy = Proxy::find(&[name, "ALL_PROXY"], variable).filter(|proxy| proxy.is_for(store));
-        let through = |url: &Url| builder().proxy(reqwest::Proxy::all(url.clone()).ok()?).build().ok();
-        let proxy = proxy.map(|proxy| {
-            let client = proxy.url().ok().and_then(through);
-            (proxy, client)
-        });
-        Ok(Self { direct: builder().no_proxy().build()?, proxy, is_bypassed: AtomicBool::new(false) })
+        let through = |url: &Url| builder().proxy(reqwest::Proxy::all(url.clone())?).build();
+        let proxied = proxy.as_ref().and_then(|proxy| proxy.url().ok()).map(through).transpose()?;
+        Ok(Self {
+            direct: builder().no_proxy().build()?,
+            proxy,
+            proxied,
+            health: Mutex::new(Health::Unknown),
+            connect_timeout,
+        })
     }
 
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
-        let Some((proxy, client)) = &self.proxy else { return request.send().await.map_err(network) };
+        let Some(proxy) = &self.proxy else { return request.send().await.map_err(network) };
         let request = request.build().map_err(network)?;
-        let mut ways = [(false, client.as_ref()), (true, Some(&self.direct))];
-        if self.is_bypassed.load(Ordering::Relaxed) {
-            ways.reverse();
-        }
-        let mut of_proxy = proxy.url().err().map(|error| error.to_string()).unwrap_or_default();
-        let mut of_direct = String::new();
-        for (is_direct, client) in ways {
-            let Some(client) = client else { continue };
-            let reason = match client.execute(request.try_clone().expect("no body is a stream")).await {
-                Err(error) if error.is_connect() => network(error).to_string(),
-                Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
-                    format!("status {}", response.status())
-                }
-                result => {
-                    // Plain HTTP has no tunnel, so a useless proxy shows only now. The retry takes the other way.
-                    let has_failed =
-                        !result.as_ref().is_ok_and(|it| !matches!(it.status().as_u16(), 502..=504));
-                    let is_suspect = has_failed && request.url().scheme() == "http";
-                    self.is_bypassed.store(is_direct != is_suspect, Ordering::Relaxed);
-                    return result.map_err(network);
-                }
-            };
-            *(if is_direct { &mut of_direct } else { &mut of_proxy }) = reason;
+        let Some(of_proxy) = self.why_dead(proxy, request.url()).await else {
+            return self.send_through(proxy, request).await;
+        };
+        let of_direct = match self.direct.execute(request).await {
+            Err(error) if error.is_connect() => network(error),
+            result => return result.map_err(network),
+        };
+        // The proxy may be the only way, so the retry asks it again.
+        if let Health::Dead { until, .. } = &mut *self.health.lock().await {
+            *until = Instant::now();
         }
         Err(Failure::Network(format!(
             "it is not reachable through {proxy} ({of_proxy}), nor directly ({of_direct})"
         )))
+    }
+
+    async fn send_through(&self, proxy: &Proxy, request: Request) -> Result<Response, Failure> {
+        let store = request.url().clone();
+        let refused = |status| Failure::Proxy { proxy: proxy.to_string(), status };
+        match self.proxied.as_ref().expect("a malformed proxy is dead").execute(request).await {
+            Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+                Err(refused(response.status()))
+            }
+            // reqwest does not tell the status with which a tunnel was refused.
+            Err(error) if error.is_connect() => Err(match probe(proxy, &store, self.connect_timeout).await {
+                Ok(Some(status)) if !status.is_success() && store.scheme() == "https" => refused(status),
+                _ => Failure::Network(format!("it is not reachable through {proxy} ({})", network(error))),
+            }),
+            result => result.map_err(network),
+        }
+    }
+
+    async fn why_dead(&self, proxy: &Proxy, store: &Url) -> Option<String> {
+        let mut health = self.health.lock().await;
+        match &*health {
+            Health::Alive => return None,
+            Health::Dead { reason, until } if Instant::now() < *until => return Some(reason.clone()),
+            Health::Unknown | Health::Dead { .. } => {}
+        }
+        let Err(reason) = probe(proxy, store, self.connect_timeout).await else {
+            *health = Health::Alive;
+            return None;
+        };
+        if matches!(*health, Health::Unknown) {
+            writeln!(
+                std::io::stderr(),
+                "aspen: connecting to the store directly, because {proxy} failed ({reason}); correct the variable, or add the store to NO_PROXY"
+            )
+            .ok();
+        }
+        let until = Instant::now() + Duration::from_millis(DEAD_FOR_MS);
+        *health = Health::Dead { reason: reason.clone(), until };
+        Some(reason)
+    }
+}
+
+/// The proxy's status, or why it is dead. One that fails TLS is alive without a status: the store's CAs may accept it.
+async fn probe(proxy: &Proxy, store: &Url, limit: Duration) -> Result<Option<StatusCode>, String> {
+    match tokio::time::timeout(limit, probe_proxy(proxy, store)).await {
+        Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => Ok(None),
+        Ok(answer) => answer.map(Some).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {} ms", limit.as_millis())),
     }
 }

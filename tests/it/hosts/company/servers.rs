@@ -1,4 +1,4 @@
-//! A company's servers, on the loopback of a host. They end with the test's runtime.
+//! A company's servers, on a host. They end with the test's runtime.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,9 +26,9 @@ fn serve<F>(host: &Host, handle: impl Fn(TcpStream) -> F + Send + 'static) -> So
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let listener = host.within(|| std::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let listener = host.within(|| std::net::TcpListener::bind("0.0.0.0:0")).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let addr = listener.local_addr().unwrap();
+    let addr = SocketAddr::from(([127, 0, 0, 1], listener.local_addr().unwrap().port()));
     let (mut running, ended) = oneshot::channel::<()>();
     tokio::spawn(async move { running.closed().await });
     let server = async move {
@@ -62,7 +62,8 @@ pub fn serve_tls(host: &Host, ca_file: &Path, backend: SocketAddr) -> SocketAddr
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     std::fs::write(ca_file, ca.pem()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(["company.test", "127.0.0.1"].map(String::from)).unwrap();
+    let params =
+        CertificateParams::new(["company.test", "127.0.0.1", "127.0.0.2"].map(String::from)).unwrap();
     let chain = vec![params.signed_by(&key, &ca).unwrap().der().clone()];
     let config = ServerConfig::builder_with_provider(aspen_client::tls::provider());
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
@@ -85,6 +86,19 @@ pub fn serve_proxy(host: &Host, target: SocketAddr) -> SocketAddr {
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
         copy_bidirectional(&mut stream, &mut TcpStream::connect(target).await?).await.map(drop)
     })
+}
+
+/// A proxy that answers every request with one status.
+pub fn serve_refusal(host: &Host, status: u16) -> SocketAddr {
+    serve(host, move |mut stream| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(format!("HTTP/1.1 {status} No\r\ncontent-length: 0\r\n\r\n").as_bytes()).await
+    })
+}
+
+/// A proxy that accepts connections, and never answers.
+pub fn serve_silence(host: &Host) -> SocketAddr {
+    serve(host, |mut stream| async move { stream.read_to_end(&mut Vec::new()).await.map(drop) })
 }
 
 /// An S3 store whose every listing is empty.
