@@ -145,7 +145,7 @@ pub(super) enum CliError {
     #[error("{} did not fit into one write, starting with {key}; all other changes were made", key_count(*count))]
     TooLargeToRestore { count: u64, key: String },
     #[error("the restore stopped after {done} of {planned} changes: {source}")]
-    PartlyRestored { done: u64, planned: usize, revision: u64, source: Box<CliError> },
+    PartlyRestored { done: u64, planned: usize, revision: u64, previous: u64, source: Box<CliError> },
     #[error("it was interrupted, and one more write may take effect")]
     WritesInterrupted,
     #[error("clients keep creating and deleting its keys or their leases")]
@@ -353,8 +353,10 @@ impl CliError {
             Self::TooLargeToRestore { .. } => {
                 ("request_too_large", "raise kv.max_request_bytes on all members, and repeat the command")
             }
-            Self::PartlyRestored { revision, source, .. } => {
-                let cause = source.body();
+            Self::PartlyRestored { revision, previous, source, .. } => {
+                let mut cause = source.body();
+                cause.details.insert("source_revision".to_owned(), (*revision).into());
+                cause.details.insert("previous_revision".to_owned(), (*previous).into());
                 let action = format!(
                     "{}. To finish the restore, repeat the command, with --rev {revision} in place of any --at",
                     cause.action

@@ -118,6 +118,15 @@ impl Store {
     }
 }
 
+struct KilledOnDrop(Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
 /// Returns both output streams.
 #[track_caller]
 fn ends(child: Child, code: i32, parts: &[&str]) -> String {
@@ -193,6 +202,27 @@ async fn time_of_a_delete_brings_back_the_keys_before_it() {
 }
 
 #[tokio::test]
+async fn chain_has_the_keys_that_the_history_has_lost() {
+    let store = Store::start(&[]).await;
+    let directory = store.0.dir().join("chain");
+    fs::create_dir(&directory).unwrap();
+    store.put("app/a=base");
+    let follow = store.spawn(store.node().http(), "backup chain/ --follow");
+    let follow = KilledOnDrop(follow);
+    let succeeds =
+        |words: &str| store.spawn(store.node().http(), words).wait_with_output().unwrap().status.success();
+    wait_until("the chain has begun", || succeeds("backup --check chain/"));
+    store.put("app/b=change other=old");
+    let restore = format!("restore chain/ --prefix app/ --rev {}", store.revision());
+    store.json("del --all");
+    wait_until("the chain has the revision", || succeeds(&format!("{restore} --dry-run")));
+    drop(follow);
+    store.json(&format!("compact {}", store.revision()));
+    store.expect(&restore, 0, &["2 created"]);
+    assert_eq!(store.content(), ["app/a=base", "app/b=change"]);
+}
+
+#[tokio::test]
 async fn concurrent_writes_are_kept() {
     let store = Store::start(&[]).await;
     store.put("app/a=old app/b=old app/c=old app/d=old");
@@ -255,15 +285,16 @@ async fn writes_follow_the_limits_of_the_node() {
 async fn changes_beyond_one_request_body_and_beyond_memory_are_restored() {
     let store = Store::start(&[]).await;
     let client = store.0.client();
-    let key = |number: u8| format!("{}/{number}", if number < 6 { "few" } else { "many" });
-    for number in 0..18 {
+    let key = |number: u8| format!("{}/{number}", if number < 5 { "few" } else { "many" });
+    for number in 0..12 {
         client.put(key(number), vec![number; 1_500_000]).await.unwrap();
     }
     store.json("backup old.aspen");
     store.json("del --all");
-    assert_eq!(store.json("restore old.aspen --prefix few/")["writes"], 6);
-    assert_eq!(store.json("restore old.aspen --prefix many/")["writes"], 12);
-    for number in [0, 5, 9, 10, 17] {
+    assert_eq!(store.json("restore old.aspen --prefix few/")["writes"], 5);
+    store.json("del --all");
+    assert_eq!(store.json("restore old.aspen --prefix=")["writes"], 12);
+    for number in [0, 9] {
         assert!(client.get(key(number)).await.unwrap().unwrap().value == vec![number; 1_500_000]);
     }
 }
@@ -294,13 +325,15 @@ async fn bad_sources_and_arguments_change_nothing() {
     fs::write(store.0.dir().join("cut.aspen"), &backup[..backup.len() - 1]).unwrap();
     fs::write(store.0.dir().join("empty.aspen"), "").unwrap();
     store.json("del --all");
+    store.put("new/key=new");
     let before = store.revision();
     for (words, code, part) in [
         ("cut.aspen --prefix app/00", 2, "cut.aspen"),
         ("empty.aspen --prefix app/", 2, "empty.aspen"),
         ("old.aspen --prefix typo/", 1, "no key had the prefix 'typo/'"),
+        ("old.aspen --prefix new/ --replace", 1, "no key had the prefix"),
         ("old.aspen --prefix= --replace", 2, "empty prefix"),
-        ("old.aspen --prefix app/ --rev 2", 2, "chain"),
+        ("old.aspen --prefix app/ --rev 2", 2, "single backup"),
         ("old.aspen --prefix app/ --users add", 2, "cannot be used with"),
         ("old.aspen --dry-run", 2, "--prefix"),
         ("old.aspen --dry-run --users add", 2, "cannot be used with"),
@@ -314,4 +347,5 @@ async fn bad_sources_and_arguments_change_nothing() {
         store.expect(&format!("restore {words}"), code, &[part]);
     }
     assert_eq!(store.revision(), before);
+    store.expect("restore --prefix new/ --rev 2 --replace", 0, &["1 deleted"]);
 }

@@ -16,6 +16,7 @@ mod writer;
 use aspen_client::KvClient;
 use aspen_model::{KeyRange, Revision};
 use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use self::comparison::{Action, Comparison};
 use self::keys::{BackupKeys, ClusterKeys, OldKeys};
@@ -42,10 +43,20 @@ pub(super) async fn run(
         return Err(CliError::ReplaceOfEmptyPrefix);
     }
     let range = KeyRange::prefix(prefix.clone());
-    let (old, source_revision) = open(client, terminal, source.as_ref(), range.clone(), args).await?;
-    let current = ClusterKeys::open(client, range, None).await?;
+    let (mut old, source_revision) = open(client, terminal, source.as_ref(), range.clone(), args).await?;
+    let mut current = ClusterKeys::open(client, range, None).await?;
+    let progress = progress_line();
+    // Only the cluster's own history may empty a prefix. A backup without it is more likely the wrong file.
+    let may_empty = args.replace && source.is_none() && !current.page().await?.is_empty();
+    if old.page(|skipped| progress.inc(skipped)).await?.is_empty() && !may_empty {
+        return Err(CliError::NothingToRestore { prefix: readable(&prefix), revision: source_revision.0 });
+    }
+    if args.dry_run {
+        // The keys are printed in its place.
+        progress.finish_and_clear();
+    }
     let mut report = Report::new(json, source_revision, current.first_revision());
-    let mut comparison = Comparison::new(client, old, current, args);
+    let mut comparison = Comparison::new(client, old, current, args, progress);
     let mut spool = Spool::default();
     while let Some(change) = comparison.next().await? {
         if args.dry_run {
@@ -56,9 +67,8 @@ pub(super) async fn run(
             report.count(change.action);
         }
     }
-    if comparison.finish() == 0 && !report.has_listed() && spool.size().changes == 0 {
-        return Err(CliError::NothingToRestore { prefix: readable(&prefix), revision: source_revision.0 });
-    }
+    // This clears its progress line.
+    drop(comparison);
     if args.dry_run {
         return report.print_preview(terminal).map(|()| Exit::Done);
     }
@@ -70,6 +80,13 @@ pub(super) async fn run(
         None if args.replace && report.count_of(Action::Conflict) > 0 => Ok(Exit::NotFound),
         None => printed.map(|()| Exit::Done),
     }
+}
+
+fn progress_line() -> ProgressBar {
+    let style = ProgressStyle::with_template("compare  {pos} keys read in {elapsed}");
+    ProgressBar::no_length()
+        .with_style(style.expect("the template is valid"))
+        .with_finish(ProgressFinish::AndClear)
 }
 
 /// Returns the keys to restore, and their revision.

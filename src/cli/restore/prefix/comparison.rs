@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use aspen_client::KvClient;
 use aspen_model::{KeyValue, Revision};
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::keys::{ClusterKeys, OldKeys};
@@ -55,7 +55,6 @@ pub(super) struct Comparison<'c> {
     current: ClusterKeys<'c>,
     leases: Leases,
     replaces: bool,
-    old_count: u64,
     progress: ProgressBar,
 }
 
@@ -65,13 +64,9 @@ impl<'c> Comparison<'c> {
         old: OldKeys<'c>,
         current: ClusterKeys<'c>,
         args: &RestoreArgs,
+        progress: ProgressBar,
     ) -> Self {
-        let style = ProgressStyle::with_template("compare  {pos} keys read in {elapsed}");
-        // A dry run prints keys as it goes.
-        let progress = if args.dry_run { ProgressBar::hidden() } else { ProgressBar::no_length() };
-        let progress =
-            progress.with_style(style.expect("the template is valid")).with_finish(ProgressFinish::AndClear);
-        Self { client, old, current, leases: Leases::Unknown, replaces: args.replace, old_count: 0, progress }
+        Self { client, old, current, leases: Leases::Unknown, replaces: args.replace, progress }
     }
 
     /// The next key that either side has.
@@ -107,12 +102,6 @@ impl<'c> Comparison<'c> {
         let order =
             old.front().zip(current.front()).map_or(Ordering::Equal, |(old, now)| old.key.cmp(&now.key));
         let old = if order.is_le() { old.pop_front() } else { None };
-        self.old_count += u64::from(old.is_some());
         Ok((old, if order.is_ge() { current.pop_front() } else { None }))
-    }
-
-    /// Clears the progress line, and returns the number of old keys.
-    pub(super) fn finish(self) -> u64 {
-        self.old_count
     }
 }

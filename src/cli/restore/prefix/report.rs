@@ -66,10 +66,6 @@ impl Report {
         self.revision = revision;
     }
 
-    pub(super) fn has_listed(&self) -> bool {
-        self.has_listed
-    }
-
     /// Counts a key of a dry run, and prints it if it differs. Values are not printed, because they can be secrets.
     pub(super) fn list(&mut self, terminal: &mut Terminal<'_>, change: &Change) -> Result<(), CliError> {
         self.count(change.action);
@@ -112,8 +108,8 @@ impl Report {
     pub(super) fn announce_several_writes(&self, terminal: &mut Terminal<'_>, planned: usize) {
         if !self.json {
             terminal.note(&format!(
-                "the {planned} changes do not fit into one write, so the restore of revision {} is not atomic; if it stops, repeat it",
-                self.source_revision
+                "the {planned} changes do not fit into one write, so the restore of revision {} is not atomic; if it stops, repeat it. The cluster was at revision {} before",
+                self.source_revision, self.previous_revision
             ));
         }
     }
@@ -137,7 +133,13 @@ impl Report {
     /// The error of a restore that stopped while it wrote.
     pub(super) fn failure(&self, planned: usize, cause: CliError) -> CliError {
         let (done, revision) = (self.changed_count(), self.source_revision.0);
-        CliError::PartlyRestored { done, planned, revision, source: Box::new(cause) }
+        CliError::PartlyRestored {
+            done,
+            planned,
+            revision,
+            previous: self.previous_revision.0,
+            source: Box::new(cause),
+        }
     }
 
     fn changed_count(&self) -> u64 {
