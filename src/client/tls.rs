@@ -4,6 +4,9 @@
 mod aws_lc;
 mod ca_file;
 mod pinned;
+mod possession;
+mod refusal;
+mod usage;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -13,11 +16,12 @@ use std::time::Duration;
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use rustls::client::WantsClientCert;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{AlertDescription, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+use rustls::sign::SingleCertAndKey;
+use rustls::{AlertDescription, ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
@@ -65,7 +69,7 @@ impl TlsFileError {
     /// The error of a key that TLS refuses together with its certificate.
     pub fn of_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> Self {
         if matches!(error, rustls::Error::InvalidCertificate(_)) {
-            return Self::new(certificate, format!("it is not a valid X.509 v3 certificate ({error})"));
+            return Self::new(certificate, format!("it is not a valid X.509 certificate ({error})"));
         }
         if matches!(error, rustls::Error::General(_)) {
             return Self::new(
@@ -113,7 +117,18 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
         .map_err(|_| TlsFileError::of_pem(path, "unencrypted private key"))
 }
 
-/// Reads the certificates of authorities.
+/// Pairs a chain from [`read_certificates`] with its key. Unlike rustls, it accepts X.509 version 1 and any extension.
+///
+/// # Errors
+/// If they do not match, or one is malformed. [`TlsFileError::of_pair`] names the file.
+pub fn identity(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, rustls::Error> {
+    possession::pair(chain, key, &provider())
+}
+
+/// Reads the certificates of authorities. Unlike [`CaFile`], the result lets each of them sign others.
 ///
 /// # Errors
 /// If the file cannot be read, or one of them is malformed.
@@ -129,7 +144,7 @@ pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsFileError> {
 /// request, which the node has not read.
 pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
     use AlertDescription::{
-        BadCertificate, CertificateExpired, CertificateRequired, DecryptError, UnknownCA,
+        BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, DecryptError, UnknownCA,
         UnsupportedCertificate,
     };
     let causes = std::iter::successors(Some(error), |error| (*error).source());
@@ -140,6 +155,7 @@ pub(crate) fn refuses_certificate(error: &(dyn Error + 'static)) -> bool {
                 BadCertificate,
                 CertificateExpired,
                 CertificateRequired,
+                CertificateUnknown,
                 DecryptError,
                 UnknownCA,
                 UnsupportedCertificate,
@@ -159,15 +175,26 @@ impl Connector {
     /// # Errors
     /// If a file cannot be used.
     pub fn new(files: &TlsFiles, addresses: &[Address]) -> Result<Self, TlsFileError> {
-        if let Some(path) = &files.authorities {
-            let verifier = Arc::new(CaFile::read(path)?);
-            return Self::with(Self::builder().dangerous().with_custom_certificate_verifier(verifier), files);
-        }
-        let mut authorities = RootCertStore::empty();
-        if addresses.iter().any(Address::has_tls) {
-            authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        Self::with(Self::builder().with_root_certificates(authorities), files)
+        Self::with(Self::authorities(files, addresses)?, files, Vec::new())
+    }
+
+    /// The same for a server of gRPC, which requires that TLS negotiates HTTP/2.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn for_grpc(files: &TlsFiles, address: &Address) -> Result<Self, TlsFileError> {
+        Self::with(Self::authorities(files, std::slice::from_ref(address))?, files, vec![b"h2".to_vec()])
+    }
+
+    fn authorities(
+        files: &TlsFiles,
+        addresses: &[Address],
+    ) -> Result<Arc<dyn ServerCertVerifier>, TlsFileError> {
+        Ok(Arc::new(match &files.authorities {
+            Some(path) => CaFile::read(path)?,
+            None if addresses.iter().any(Address::has_tls) => CaFile::of_system(),
+            None => CaFile::default(),
+        }))
     }
 
     /// Trusts only the node that has the first certificate in the file `pinned`, whatever its names, dates and CA.
@@ -175,25 +202,28 @@ impl Connector {
     /// # Errors
     /// If a file cannot be used.
     pub fn pinned(files: &TlsFiles, pinned: &Path) -> Result<Self, TlsFileError> {
-        let verifier = Arc::new(PinnedCertificate::read(pinned)?);
-        Self::with(Self::builder().dangerous().with_custom_certificate_verifier(verifier), files)
-    }
-
-    fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-        let config = ClientConfig::builder_with_provider(provider());
-        config.with_safe_default_protocol_versions().expect("ring supports the default versions")
+        Self::with(Arc::new(PinnedCertificate::read(pinned)?), files, Vec::new())
     }
 
     fn with(
-        config: ConfigBuilder<ClientConfig, WantsClientCert>,
+        verifier: Arc<dyn ServerCertVerifier>,
         files: &TlsFiles,
+        protocols: Vec<Vec<u8>>,
     ) -> Result<Self, TlsFileError> {
-        let config = match &files.identity {
+        let config = ClientConfig::builder_with_provider(provider());
+        let config =
+            config.with_safe_default_protocol_versions().expect("ring supports the default versions");
+        let config = config.dangerous().with_custom_certificate_verifier(verifier);
+        let mut config = match &files.identity {
             None => config.with_no_client_auth(),
-            Some((certificate, key)) => config
-                .with_client_auth_cert(read_certificates(certificate)?, read_key(key)?)
-                .map_err(|error| TlsFileError::of_pair(certificate, key, &error))?,
+            Some((certificate, key)) => {
+                let own = identity(read_certificates(certificate)?, read_key(key)?);
+                config.with_client_cert_resolver(
+                    own.map_err(|error| TlsFileError::of_pair(certificate, key, &error))?,
+                )
+            }
         };
+        config.alpn_protocols = protocols;
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_client::tls::{CaFile, TlsFileError, provider, read_certificates, read_key};
-use rustls::ServerConfig;
+use aspen_client::tls::{CaFile, TlsFileError, identity, provider, read_certificates, read_key};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -148,7 +148,7 @@ impl Tls {
             Ok(stream) => stream,
             Err((error, mut stream)) => {
                 linger(&mut stream).await.ok();
-                return Err(error);
+                return Err(readable(error));
             }
         };
         let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::of);
@@ -163,6 +163,16 @@ impl Tls {
         let (mut in_force, interval) =
             (self.0.in_force.subscribe(), Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
         while tokio::time::timeout(interval, in_force.wait_for(is_refused)).await.is_err() {}
+    }
+}
+
+/// Unwraps the verifier's own error, which rustls would print with `Debug`.
+fn readable(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(own))) => {
+            io::Error::new(error.kind(), own.clone())
+        }
+        _ => error,
     }
 }
 
@@ -193,12 +203,13 @@ impl Loaded {
                 Arc::new(file)
             }
         };
+        let own = identity(chain, read_key(&paths.key)?)
+            .map_err(|error| TlsFileError::of_pair(&paths.certificate, &paths.key, &error))?;
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_client_cert_verifier(verifier.clone())
-            .with_single_cert(chain, read_key(&paths.key)?)
-            .map_err(|error| TlsFileError::of_pair(&paths.certificate, &paths.key, &error))?;
+            .with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self { acceptor: Arc::new(config).into(), verifier, validity, certificates })
     }

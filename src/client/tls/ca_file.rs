@@ -1,37 +1,47 @@
 //! Trusts a file of CAs as etcd does: the certificates that they have signed, and those in the file itself.
 //!
-//! rustls verifies every chain, name and signature. A certificate that the file lists needs no chain.
+//! webpki verifies every chain, name and signature. A certificate that the file lists needs no chain.
 //!
 //! # Invariants
 //! * A listed certificate is still held to its dates, its purposes and its names.
-//! * One that is marked `CA:FALSE` vouches for no other.
+//! * Only a CA signs others, whether it is listed or an intermediate.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::client::verify_server_name;
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-};
-use x509_parser::extensions::ExtendedKeyUsage;
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use webpki::{EndEntityCert, VerifiedPath};
 use x509_parser::parse_x509_certificate;
 
-use super::{TlsFileError, provider, read_certificates};
+use super::usage::{Purpose, check_listed, is_ca};
+use super::{TlsFileError, possession, provider, read_certificates, refusal};
 
-/// Verifies the certificates of servers or of clients against a PEM file.
+/// Verifies the certificates of servers or of clients against a PEM file. The default trusts none.
 #[derive(Debug)]
 pub struct CaFile {
     listed: Vec<CertificateDer<'static>>,
-    subjects: Vec<DistinguishedName>,
-    issuers: Arc<RootCertStore>,
-    /// Absent if there are no issuers.
-    client_chains: Option<Arc<dyn ClientCertVerifier>>,
+    /// Go's clients show a certificate only if its issuer is among these.
+    hints: Vec<DistinguishedName>,
+    issuers: RootCertStore,
+    leaves: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Default for CaFile {
+    fn default() -> Self {
+        Self {
+            listed: Vec::new(),
+            hints: Vec::new(),
+            issuers: RootCertStore::empty(),
+            leaves: RootCertStore::empty(),
+            algorithms: provider().signature_verification_algorithms,
+        }
+    }
 }
 
 impl CaFile {
@@ -40,53 +50,85 @@ impl CaFile {
     /// # Errors
     /// If the file cannot be read, or a certificate in it is malformed.
     pub fn read(path: &Path) -> Result<Self, TlsFileError> {
-        let listed = read_certificates(path)?;
-        let (mut issuers, mut leaves) = (RootCertStore::empty(), RootCertStore::empty());
-        for certificate in &listed {
-            let store = if is_marked_as_leaf(certificate) { &mut leaves } else { &mut issuers };
-            store.add(certificate.clone()).map_err(|error| TlsFileError::new(path, error))?;
+        let mut file = Self::default();
+        for certificate in read_certificates(path)? {
+            file.add(certificate).map_err(|error| TlsFileError::new(path, error))?;
         }
-        let (issuers, provider) = (Arc::new(issuers), provider());
-        Ok(Self {
-            listed,
-            subjects: [issuers.subjects(), leaves.subjects()].concat(),
-            algorithms: provider.signature_verification_algorithms,
-            client_chains: WebPkiClientVerifier::builder_with_provider(issuers.clone(), provider)
-                .build()
-                .ok(),
-            issuers,
-        })
+        Ok(file)
+    }
+
+    /// Reads the system's CAs, and skips those that are malformed. It blocks.
+    pub fn of_system() -> Self {
+        let mut file = Self::default();
+        let system = rustls_native_certs::load_native_certs();
+        if let Some(error) = system.errors.first() {
+            tracing::warn!(
+                "cannot read all CA certificates of the system: {error}. Check SSL_CERT_FILE and SSL_CERT_DIR"
+            );
+        }
+        for certificate in system.certs {
+            file.add(certificate).ok();
+        }
+        file
     }
 
     /// The certificates in the file.
     pub fn certificates(&self) -> &[CertificateDer<'_>] {
         &self.listed
     }
-}
 
-fn is_marked_as_leaf(certificate: &[u8]) -> bool {
-    parse_x509_certificate(certificate).is_ok_and(|(_, certificate)| {
-        matches!(certificate.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca)
-    })
-}
-
-fn check_listed(
-    certificate: &[u8],
-    now: UnixTime,
-    has_purpose: fn(&ExtendedKeyUsage<'_>) -> bool,
-) -> Result<(), CertificateError> {
-    let (_, certificate) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-    let (validity, now_s) = (certificate.validity(), now.as_secs().cast_signed());
-    if now_s < validity.not_before.timestamp() {
-        Err(CertificateError::NotValidYet)
-    } else if now_s > validity.not_after.timestamp() {
-        Err(CertificateError::Expired)
-    } else if usage.is_some_and(|usage| !usage.value.any && !has_purpose(usage.value)) {
-        Err(CertificateError::InvalidPurpose)
-    } else {
+    fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
+        let is_issuer = is_ca(&certificate);
+        let store = if is_issuer { &mut self.issuers } else { &mut self.leaves };
+        store.add(certificate.clone())?;
+        if let Ok((_, parsed)) = parse_x509_certificate(&certificate) {
+            let hint = if is_issuer { parsed.subject() } else { parsed.issuer() }.as_raw();
+            if !self.hints.iter().any(|known| known.as_ref() == hint) {
+                self.hints.push(hint.to_vec().into());
+            }
+        }
+        self.listed.push(certificate);
         Ok(())
     }
+
+    fn verify(
+        &self,
+        shown: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        purpose: Purpose,
+    ) -> Result<(), webpki::Error> {
+        if self.certificates().contains(shown) {
+            return check_listed(shown, now, purpose);
+        }
+        let (shown, algorithms) = (EndEntityCert::try_from(shown)?, self.algorithms.all);
+        let chain_to = |anchors: &RootCertStore| {
+            shown
+                .verify_for_usage(
+                    algorithms,
+                    &anchors.roots,
+                    intermediates,
+                    now,
+                    purpose,
+                    None,
+                    Some(&check_intermediates),
+                )
+                .map(drop)
+        };
+        match chain_to(&self.issuers) {
+            // An operator who has listed the issuer would not understand that it is unknown.
+            Err(webpki::Error::UnknownIssuer) if chain_to(&self.leaves).is_ok() => {
+                Err(webpki::Error::EndEntityUsedAsCa)
+            }
+            result => result,
+        }
+    }
+}
+
+/// webpki ignores their key usage.
+fn check_intermediates(path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
+    let are_cas = path.intermediate_certificates().all(|issuer| is_ca(&issuer.der()));
+    if are_cas { Ok(()) } else { Err(webpki::Error::EndEntityUsedAsCa) }
 }
 
 impl ServerCertVerifier for CaFile {
@@ -98,20 +140,11 @@ impl ServerCertVerifier for CaFile {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(shown)?;
-        if self.certificates().contains(shown) {
-            check_listed(shown, now, |usage| usage.server_auth)?;
-        } else {
-            let algorithms = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.issuers,
-                intermediates,
-                now,
-                algorithms,
-            )?;
-        }
-        verify_server_name(&parsed, name)?;
+        // Even of a listed certificate, webpki must be able to read the names.
+        EndEntityCert::try_from(shown)
+            .and_then(|_| self.verify(shown, intermediates, now, Purpose::Server))
+            .map_err(|cause| refusal::of(cause, shown, Purpose::Server))?;
+        verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -121,7 +154,7 @@ impl ServerCertVerifier for CaFile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        possession::verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -130,7 +163,7 @@ impl ServerCertVerifier for CaFile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        possession::verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -140,7 +173,7 @@ impl ServerCertVerifier for CaFile {
 
 impl ClientCertVerifier for CaFile {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.subjects
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -149,12 +182,9 @@ impl ClientCertVerifier for CaFile {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.certificates().contains(shown) {
-            check_listed(shown, now, |usage| usage.client_auth)?;
-            return Ok(ClientCertVerified::assertion());
-        }
-        let chains = self.client_chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        chains.verify_client_cert(shown, intermediates, now)
+        self.verify(shown, intermediates, now, Purpose::Client)
+            .map_err(|cause| refusal::of(cause, shown, Purpose::Client))?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -163,7 +193,7 @@ impl ClientCertVerifier for CaFile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        possession::verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -172,7 +202,7 @@ impl ClientCertVerifier for CaFile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        possession::verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use aspen_client::tls::provider;
+use aspen_client::tls::{CaFile, provider};
 use iroh_relay::tls::CaTlsConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::failures::{Failures, Step};
 use crate::cause::Cause;
@@ -14,7 +14,7 @@ use crate::cause::Cause;
 #[derive(Debug)]
 pub(super) struct SystemTrust {
     /// Most nodes never need it, and reading the CAs opens hundreds of files.
-    verifier: OnceLock<Arc<dyn ServerCertVerifier>>,
+    verifier: OnceLock<CaFile>,
     failures: Failures,
 }
 
@@ -32,17 +32,8 @@ impl SystemTrust {
         self.for_iroh().client_config(provider()).expect("the verifier exists already")
     }
 
-    fn verifier(&self) -> &Arc<dyn ServerCertVerifier> {
-        self.verifier.get_or_init(|| {
-            let system = rustls_native_certs::load_native_certs();
-            if let Some(error) = system.errors.first() {
-                tracing::warn!(
-                    "cannot read all CA certificates of the system: {error}. Check SSL_CERT_FILE and SSL_CERT_DIR"
-                );
-            }
-            let roots = CaTlsConfig::embedded().with_extra_roots(system.certs);
-            roots.server_cert_verifier(provider()).expect("iroh embeds at least one CA")
-        })
+    fn verifier(&self) -> &CaFile {
+        self.verifier.get_or_init(CaFile::of_system)
     }
 }
 
@@ -55,7 +46,16 @@ impl ServerCertVerifier for SystemTrust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let result = self.verifier().verify_server_cert(certificate, intermediates, name, ocsp_response, now);
+        let verify = |by: &dyn ServerCertVerifier| {
+            by.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+        };
+        let result = verify(self.verifier()).or_else(|of_system| {
+            let embedded = CaTlsConfig::embedded().server_cert_verifier(provider());
+            let result = verify(&*embedded.expect("iroh embeds at least one CA"));
+            result.map_err(|error| {
+                if of_system == CertificateError::UnknownIssuer.into() { error } else { of_system }
+            })
+        });
         let host = name.to_str();
         let cause = result.as_ref().err().map(|error| Cause::certificate(&host, error));
         self.failures.note(&host, Step::Certificate, cause);

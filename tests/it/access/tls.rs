@@ -1,5 +1,7 @@
 //! TLS on the client port.
 
+mod kinds;
+
 use std::path::Path;
 
 use aspen_client::KvClient;
@@ -44,6 +46,13 @@ impl Authority {
         params.not_after = date_time_ymd(until_year, 1, 1);
         write_secret(&dir.join(name), &params.signed_by(&key, &self.0).unwrap().pem());
         write_secret(&dir.join(format!("{name}.key")), &key.serialize_pem());
+    }
+}
+
+fn copy_fixtures(dir: &Path) {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/access/certificates");
+    for file in std::fs::read_dir(fixtures).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
     }
 }
 
@@ -186,10 +195,7 @@ fn the_command_line_finds_the_local_node_and_trusts_only_its_certificate() {
 async fn etcds_kinds_of_certificates_are_accepted_within_their_dates_purposes_and_names() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/access/certificates");
-    for file in std::fs::read_dir(fixtures).unwrap().map(Result::unwrap) {
-        std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
-    }
+    copy_fixtures(dir);
     let self_signed = |name: &str, change: fn(&mut CertificateParams)| {
         let (mut params, key) = (named(name), KeyPair::generate().unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,0 +1,67 @@
+//! Proves, and checks the proof, that one end of a connection has the key of its certificate.
+//!
+//! rustls finds the public key with webpki's parser, which refuses X.509 version 1 and some critical extensions. For those,
+//! x509-parser finds the key, and webpki still verifies the signature. Nothing here decides whether a certificate is trusted.
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, DigitallySignedStruct, Error, InconsistentKeys};
+use webpki::RawPublicKeyEntity;
+use x509_parser::parse_x509_certificate;
+
+/// Pairs a chain with the key of its first certificate.
+pub(super) fn pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<Arc<SingleCertAndKey>, Error> {
+    let pair = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
+    let certified = public_key(pair.end_entity_cert()?)?;
+    if pair.key.public_key().is_some_and(|own| own != certified) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(Arc::new(pair.into()))
+}
+
+pub(super) fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    if ParsedCertificate::try_from(certificate).is_ok() {
+        return crypto::verify_tls12_signature(message, certificate, signed, algorithms);
+    }
+    let key = public_key(certificate)?;
+    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+    // In TLS 1.2 a scheme names no curve, so it has several algorithms.
+    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+    let mut candidates = of_scheme.flat_map(|(_, candidates)| candidates.iter());
+    if candidates.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok()) {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
+}
+
+pub(super) fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    crypto::verify_tls13_signature_with_raw_key(message, &public_key(certificate)?, signed, algorithms)
+}
+
+fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    if let Ok(parsed) = ParsedCertificate::try_from(certificate) {
+        return Ok(parsed.subject_public_key_info());
+    }
+    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(parsed.public_key().raw.to_vec().into())
+}

@@ -1,0 +1,73 @@
+//! Turns webpki's reasons for refusing a certificate into errors that say what to do.
+
+use std::sync::Arc;
+
+use rustls::{CertificateError, OtherError};
+use webpki::Error;
+use x509_parser::parse_x509_certificate;
+
+use super::usage::Purpose;
+
+/// Characters of a subject that an error quotes. An unauthenticated client chooses them.
+const SUBJECT_MAX_CHARS: usize = 200;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate '{subject}' is refused ({cause}): {advice}")]
+struct Refused {
+    subject: String,
+    cause: Error,
+    advice: &'static str,
+}
+
+/// The error for rustls, which chooses the alert by it.
+pub(super) fn of(cause: Error, certificate: &[u8], purpose: Purpose) -> rustls::Error {
+    let error = match cause {
+        Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
+        Error::CertNotValidYet { time, not_before } => {
+            CertificateError::NotValidYetContext { time, not_before }
+        }
+        cause => {
+            let subject = parse_x509_certificate(certificate).map(|(_, parsed)| parsed.subject().to_string());
+            let subject = subject.unwrap_or_default().chars().take(SUBJECT_MAX_CHARS).collect();
+            let refused = OtherError(Arc::new(Refused { subject, advice: advice(&cause, purpose), cause }));
+            match purpose {
+                // rustls would print the other variant with `Debug`.
+                Purpose::Server => return refused.into(),
+                Purpose::Client => CertificateError::Other(refused),
+            }
+        }
+    };
+    error.into()
+}
+
+fn advice(cause: &Error, purpose: Purpose) -> &'static str {
+    match (cause, purpose) {
+        (Error::UnsupportedCertVersion, Purpose::Client) => {
+            "it is X.509 version 1. Add the certificate itself to the CA file, or issue it again with basicConstraints=CA:FALSE"
+        }
+        (Error::UnsupportedCertVersion, Purpose::Server) => {
+            "it is X.509 version 1, which names no host. Issue it again with a subjectAltName"
+        }
+        (Error::CaUsedAsEndEntity, _) => {
+            "it is marked CA:TRUE. Issue it again with basicConstraints=CA:FALSE, or add the certificate itself to the CA file"
+        }
+        (Error::UnsupportedCriticalExtension, Purpose::Client) => {
+            "it or an intermediate CA has an unsupported critical extension. If that is certificatePolicies, add that certificate itself to the CA file. Otherwise issue it again without `critical`"
+        }
+        (Error::UnsupportedCriticalExtension, Purpose::Server) => {
+            "it or an intermediate CA has an unsupported critical extension, such as certificatePolicies. Issue it again without `critical`"
+        }
+        (Error::EndEntityUsedAsCa, _) => {
+            "its issuer is not a CA. Have it signed by a certificate with CA:TRUE and keyCertSign, or add the certificate itself to the CA file"
+        }
+        (Error::RequiredEkuNotFoundContext(_), Purpose::Client) => {
+            "it is not meant for clients. Issue it again with extendedKeyUsage=clientAuth"
+        }
+        (Error::RequiredEkuNotFoundContext(_), Purpose::Server) => {
+            "it is not meant for servers. Issue it again with extendedKeyUsage=serverAuth"
+        }
+        _ => "examine it with `openssl verify`, and issue it again",
+    }
+}
