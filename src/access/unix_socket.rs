@@ -3,24 +3,42 @@
 //! # Invariants
 //! * No client can connect before the file has its group and its mode.
 //! * The only files that are removed are a socket on which no process listens, and the node's own.
+//! * A deleted socket is created again, but not its directory, whose permissions only the operator knows.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use tokio::task::spawn_blocking;
 
 use crate::listener::BACKLOG_MAX_COUNT;
+
+/// Time without a new client after which the socket's file is checked. Clients retry for longer.
+const FILE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A listening socket. Dropping it removes its file.
 #[derive(Debug)]
 pub struct SocketFile {
-    /// Accepts the clients.
-    pub listener: UnixListener,
-    path: PathBuf,
-    inode: u64,
+    listener: UnixListener,
+    settings: Settings,
+    file_id: FileId,
+    /// Why the file could not be created again, as it was last logged.
+    logged: Option<String>,
 }
+
+#[derive(Clone, Debug)]
+struct Settings {
+    path: PathBuf,
+    mode: u32,
+    gid: Option<u32>,
+}
+
+/// A device and an inode.
+type FileId = (u64, u64);
 
 /// Why a socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -50,34 +68,82 @@ impl SocketFile {
     /// # Errors
     /// If the path or the group cannot be used.
     pub async fn listen(path: &Path, mode: u32, group: Option<&str>) -> Result<Self, SocketError> {
-        let gid = group.map(group_id).transpose()?;
-        remove_stale(path).await?;
+        let settings = Settings { path: path.to_owned(), mode, gid: group.map(group_id).transpose()? };
+        spawn_blocking(move || Self::create(settings)).await.map_err(io::Error::from)?
+    }
+
+    /// Waits for a client. Meanwhile it creates the file again if that is deleted, and logs why it cannot.
+    ///
+    /// # Errors
+    /// If the system cannot accept a connection.
+    pub async fn accept(&mut self) -> io::Result<UnixStream> {
+        loop {
+            match tokio::time::timeout(Duration::from_millis(FILE_CHECK_INTERVAL_MS), self.listener.accept())
+                .await
+            {
+                Ok(accepted) => return Ok(accepted?.0),
+                Err(_) => self.restore_file().await,
+            }
+        }
+    }
+
+    async fn restore_file(&mut self) {
+        let (settings, file_id) = (self.settings.clone(), self.file_id);
+        let restore = move || (!is_at(&settings.path, file_id)).then(|| Self::create(settings));
+        let restored = spawn_blocking(restore).await.ok().flatten();
+        let path = self.settings.path.display();
+        match restored {
+            None => self.logged = None,
+            Some(Ok(new)) => {
+                tracing::warn!("the Unix socket {path} was deleted, and the node has created it again");
+                *self = new;
+            }
+            Some(Err(error)) => {
+                if self.logged.replace(error.to_string()) != self.logged {
+                    tracing::error!(
+                        "the Unix socket {path} is gone, and cannot be created again yet: {error}"
+                    );
+                }
+            }
+        }
+    }
+
+    fn create(settings: Settings) -> Result<Self, SocketError> {
+        let Settings { path, mode, gid } = &settings;
+        remove_stale(path)?;
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
         let file = fs::symlink_metadata(path)?;
         // The systemd unit forbids this call, even if it changes nothing.
         if gid.is_some_and(|gid| gid != file.gid()) {
-            lchown(path, None, gid).map_err(SocketError::Group)?;
+            lchown(path, None, *gid).map_err(SocketError::Group)?;
         }
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
-        Ok(Self { listener: socket.listen(BACKLOG_MAX_COUNT)?, path: path.to_owned(), inode: file.ino() })
+        fs::set_permissions(path, Permissions::from_mode(*mode))?;
+        let listener = socket.listen(BACKLOG_MAX_COUNT)?;
+        Ok(Self { listener, settings, file_id: (file.dev(), file.ino()), logged: None })
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if fs::symlink_metadata(&self.path).is_ok_and(|file| file.ino() == self.inode) {
-            fs::remove_file(&self.path).ok();
+        if is_at(&self.settings.path, self.file_id) {
+            fs::remove_file(&self.settings.path).ok();
         }
     }
 }
 
-async fn remove_stale(path: &Path) -> Result<(), SocketError> {
+fn is_at(path: &Path, file_id: FileId) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|file| (file.dev(), file.ino()) == file_id)
+}
+
+fn remove_stale(path: &Path) -> Result<(), SocketError> {
     let Ok(file) = fs::symlink_metadata(path) else { return Ok(()) };
     if !file.file_type().is_socket() {
         return Err(SocketError::NotASocket);
     }
-    match UnixStream::connect(path).await {
+    let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    probe.set_nonblocking(true)?;
+    match probe.connect(&SockAddr::unix(path)?) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(fs::remove_file(path)?),
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error.into()),
         _ => Err(SocketError::InUse),

@@ -41,7 +41,7 @@ pub async fn used_s(nodes: &HttpNodes) -> Result<f64, OperationError> {
 async fn of_node(nodes: &HttpNodes, address: &Address) -> Result<f64, OperationError> {
     let failed = |error: &dyn std::fmt::Display| OperationError(format!("{address}/metrics: {error}"));
     let mut sender = open(&nodes.connector, address).await?;
-    let mut request = Request::get("/metrics").header(header::HOST, address.authority());
+    let mut request = Request::get("/metrics").header(header::HOST, address.host_header());
     if let Some(token) = &nodes.token {
         request = request.header(header::AUTHORIZATION, token.header());
     }

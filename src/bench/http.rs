@@ -106,7 +106,7 @@ impl Session for HttpSession {
         let mut request = Request::builder()
             .method(Method::POST)
             .uri(path)
-            .header(header::HOST, self.address.authority())
+            .header(header::HOST, self.address.host_header())
             .header(header::CONTENT_TYPE, "application/json");
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, token.header());

@@ -17,7 +17,7 @@ pub struct Address {
     has_tls: bool,
     /// For a Unix socket, its path in hexadecimal digits, because connections are pooled by URI.
     authority: Authority,
-    is_unix: bool,
+    pub(crate) is_unix: bool,
 }
 
 /// A string that is no address.
@@ -34,7 +34,7 @@ impl FromStr for Address {
     fn from_str(given: &str) -> Result<Self, Self::Err> {
         let error = |problem| ParseAddressError { given: address_without_password(given), problem };
         let trimmed = given.trim();
-        if let Some(path) = trimmed.strip_prefix("unix://").or_else(|| trimmed.strip_prefix("unix:")) {
+        if let Some(path) = given_socket_path(trimmed) {
             return Self::of_socket(path).ok_or_else(|| {
                 error("it needs a path of up to 107 bytes, as in unix:///run/aspen/client.sock")
             });
@@ -53,6 +53,14 @@ impl FromStr for Address {
             Some(_) => Ok(Self { has_tls: encrypted.is_some(), authority, is_unix: false }),
         }
     }
+}
+
+/// The path in `unix://PATH` or `unix:PATH`. In `unix:4600` and `unix:password@host`, `unix` is a host or a user.
+fn given_socket_path(address: &str) -> Option<&str> {
+    let rest = address.strip_prefix("unix:")?;
+    let is_port = rest.trim_end_matches('/').parse::<u64>().is_ok();
+    let is_path = rest.starts_with('/') || !(is_port || rest.contains('@'));
+    is_path.then(|| rest.strip_prefix("//").unwrap_or(rest))
 }
 
 impl From<SocketAddr> for Address {
@@ -87,6 +95,11 @@ impl Address {
     /// Host and port, or a host name that stands for a Unix socket.
     pub fn authority(&self) -> &str {
         self.authority.as_str()
+    }
+
+    /// The `host` header of a request. Nodes refuse names that they do not know, on a Unix socket too.
+    pub fn host_header(&self) -> &str {
+        if self.is_unix { "localhost" } else { self.authority() }
     }
 
     /// Whether it begins with `https://`.

@@ -406,7 +406,13 @@ impl Http {
             }
             Ok(Err(error)) => {
                 let reason = with_causes(&error);
-                Err(if error.is_connect() || refuses_certificate(&error) {
+                Err(if refuses_certificate(&error) {
+                    Attempt::NotSent {
+                        reason: format!(
+                            "{reason}; the node's log says what is wrong with this client's certificate"
+                        ),
+                    }
+                } else if error.is_connect() {
                     Attempt::NotSent { reason }
                 } else {
                     Attempt::NoAnswer { reason }
@@ -421,6 +427,9 @@ impl Http {
 
     fn request(&self, call: &Call, address: &Address) -> Request<Full<Bytes>> {
         let mut request = Request::builder().method(call.method.clone()).uri(address.uri(&call.path));
+        if address.is_unix {
+            request = request.header(header::HOST, address.host_header());
+        }
         if call.method == Method::POST {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }

@@ -15,11 +15,12 @@ pub(super) fn client_addr(
         return Some(listens);
     }
     let ips = |member: &Member| member.addresses.iter().map(SocketAddr::ip).collect::<Vec<_>>();
-    let ip = match local {
+    // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6, by which the client may have reached another socket.
+    let is_served = |ip: &IpAddr| ip.is_ipv4() || listens.is_ipv6();
+    let ip = match local.filter(is_served) {
         Some(local) if own.is_some_and(|own| own.node_id == member.node_id) => local,
         _ => {
-            // A socket on [::] takes IPv4 too, but one on 0.0.0.0 takes no IPv6.
-            let candidates = ips(member).into_iter().filter(|ip| ip.is_ipv4() || listens.is_ipv6());
+            let candidates = ips(member).into_iter().filter(is_served);
             nearest(candidates, &own.map(ips).unwrap_or_default(), local)?
         }
     };

@@ -26,9 +26,10 @@ pub(crate) fn refuse(head: &Parts, channel: &Channel, names: &[AllowedHost]) -> 
     }
     let text = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let host = text(header::HOST).or_else(|| Some(head.uri.authority()?.as_str().into()));
-    // With TLS, the browser has checked that the name is this node's. No name leads to a Unix socket.
+    // With TLS, the browser has checked that the name is this node's. A Unix socket is no exception, because
+    // `ssh -L` or a proxy can lead a browser there.
     if let Some(host) = &host
-        && !matches!(channel, Channel::Tls(_) | Channel::Unix)
+        && !has_tls
         && !is_address(host)
         && !names.iter().any(|name| name.allows(without_port(host)))
     {

@@ -28,17 +28,13 @@ impl ClientListener {
     /// The endless stream of its connections, each with the address whose limits it counts against.
     pub(super) fn incoming(self) -> BoxStream<'static, io::Result<(Accepted, SocketAddr)>> {
         let this_machine = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        stream::poll_fn(move |context| {
-            let accepted = match &self {
-                Self::Tcp(tcp) => tcp.poll_accept(context).map_ok(|(new, addr)| (Accepted::Tcp(new), addr)),
-                Self::PlainTcp(tcp) => {
-                    tcp.poll_accept(context).map_ok(|(new, addr)| (Accepted::PlainTcp(new), addr))
-                }
-                Self::Unix(file) => {
-                    file.listener.poll_accept(context).map_ok(|(new, _)| (Accepted::Unix(new), this_machine))
-                }
+        stream::unfold(self, move |mut listener| async move {
+            let accepted = match &mut listener {
+                Self::Tcp(tcp) => tcp.accept().await.map(|(new, addr)| (Accepted::Tcp(new), addr)),
+                Self::PlainTcp(tcp) => tcp.accept().await.map(|(new, addr)| (Accepted::PlainTcp(new), addr)),
+                Self::Unix(file) => file.accept().await.map(|new| (Accepted::Unix(new), this_machine)),
             };
-            accepted.map(Some)
+            Some((accepted, listener))
         })
         .boxed()
     }

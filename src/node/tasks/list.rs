@@ -104,6 +104,7 @@ fn storage(
         replica: services.replica.clone(),
         data_dir: matches!(medium, Medium::DataDir).then(|| data_dir.path().to_owned()),
         tls: resources.tls.clone(),
+        unix_socket: resources.config.unix_socket.clone(),
     };
     tasks.keep_fallible("self-check", &check, SelfCheck::run);
     let scrubber = started.scrubber.clone();

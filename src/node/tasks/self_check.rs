@@ -1,6 +1,7 @@
 //! Finds the problems of this machine that no other member can see, and logs each once.
 
 use std::fs;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub(super) struct SelfCheck {
     /// Absent if the node keeps its data in memory on purpose.
     pub data_dir: Option<PathBuf>,
     pub tls: Option<Tls>,
+    pub unix_socket: Option<PathBuf>,
 }
 
 impl SelfCheck {
@@ -53,6 +55,7 @@ impl SelfCheck {
             (self.node_id.named(self.replica.name_of(self.node_id).as_deref()), self.data_dir.as_deref());
         let findings = [
             self.tls.as_ref().and_then(|tls| certificate(&node, tls)),
+            self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
             dir.and_then(|dir| kept_copies(&node, dir)),
         ];
@@ -74,6 +77,16 @@ fn certificate(node: &str, tls: &Tls) -> Option<Finding> {
         format!("the TLS certificate of node {node} {verb} on {expiry}"),
         action,
     ))
+}
+
+fn missing_socket(node: &str, path: &Path) -> Option<Finding> {
+    if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+        return None;
+    }
+    let message =
+        format!("the Unix socket {} of node {node} is gone, so no client can connect there", path.display());
+    let action = "check that its directory exists, that the node may write there, and that no other file has its name. The node then creates it again";
+    Some(Finding::new(Severity::Warning, "unix_socket_missing", message, action))
 }
 
 fn volatile(node: &str, dir: &Path) -> Option<Finding> {

@@ -1,15 +1,18 @@
 //! Further addresses, and the Unix socket.
 
 use std::fs;
+use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::net::UnixStream;
 
 use aspen_access::unix_socket::{SocketError, SocketFile};
+use aspen_client::Address;
 
 use super::{put, write_secret};
-use crate::support::http::request;
+use crate::support::http::{connect, request};
 use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::aspen;
-use crate::support::wait_until;
+use crate::support::{PATIENCE, wait_until};
 
 #[test]
 fn every_port_needs_the_token_and_the_socket_only_for_administration() {
@@ -69,4 +72,58 @@ async fn only_a_stale_socket_is_replaced() {
     fs::rename(&file, &socket).unwrap();
     drop(first);
     assert_eq!(fs::read_to_string(&socket).unwrap(), "kept");
+}
+
+fn health(mut stream: impl Read + Write, host: &str) -> String {
+    write!(stream, "GET /health HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").unwrap();
+    std::io::read_to_string(stream).unwrap()
+}
+
+#[test]
+fn every_socket_checks_the_host_and_a_deleted_one_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let (run, socket, extra) = (dir.path().join("run"), dir.path().join("run/socket"), free_tcp_port());
+    fs::create_dir(&run).unwrap();
+    let mut node = Node::new(1, dir.path(), &["--allowed-hosts=own.example", "--unix-socket-mode=0640"])
+        .with_flags([format!("--extra-http-addrs={extra}"), format!("--unix-socket={}", socket.display())]);
+    node.start_serving();
+    let unix = || {
+        let stream = UnixStream::connect(&socket).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream
+    };
+    for (host, is_refused) in [("localhost", false), ("own.example:80", false), ("other.example", true)] {
+        for answer in [health(connect(node.http()), host), health(connect(extra), host), health(unix(), host)]
+        {
+            assert_eq!(answer.contains("not_from_pages"), is_refused, "{host}: {answer}");
+        }
+    }
+
+    println!("phase: the socket is deleted");
+    fs::remove_file(&socket).unwrap();
+    wait_until("it returns", || node.log().contains("has created it again"));
+    assert!(health(unix(), "localhost").starts_with("HTTP/1.1 200"));
+
+    println!("phase: its directory is gone");
+    let is_reported = || node.get("/doctor").body.contains("unix_socket_missing");
+    fs::rename(&run, dir.path().join("moved")).unwrap();
+    wait_until("it is reported", || is_reported() && node.log().contains("cannot be created again"));
+    fs::create_dir(&run).unwrap();
+    wait_until("it returns", || !is_reported() && UnixStream::connect(&socket).is_ok());
+    assert!(health(unix(), "localhost").starts_with("HTTP/1.1 200"));
+    assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o640);
+    assert!(node.terminate().success());
+    assert!(!socket.exists());
+}
+
+#[test]
+fn a_host_may_be_called_unix() {
+    let parsed = |text: &str| text.parse::<Address>().map(|address| address.to_string());
+    for text in ["unix:4600", "unix:4600/"] {
+        assert_eq!(parsed(text).unwrap(), "http://unix:4600");
+    }
+    for text in ["unix://4600", "unix:./4600", "unix:/run/a@b", "unix:a.sock"] {
+        assert!(parsed(text).unwrap().starts_with("unix:///"), "{text}");
+    }
+    assert!(parsed("unix:99999").is_err() && parsed("unix:secret@host:1").is_err());
 }
