@@ -19,8 +19,7 @@ use aspen_access::declared::Declared;
 use aspen_model::auth_change::Change;
 use aspen_model::request::Op;
 use aspen_model::{
-    AuditRecord, AuthChange, AuthEnabling, ClusterVersion, Finding, KvError, NodeId, Request, Severity,
-    UsersReport,
+    AuthChange, AuthEnabling, ClusterVersion, Finding, KvError, NodeId, Request, Severity, UsersReport,
 };
 use aspen_raft::service::{Services, audit};
 use aspen_store::mvcc::error::StateError;
@@ -180,7 +179,7 @@ impl Rounds {
 
     async fn write(&self, auth_revision: u64, change: Change) -> Result<(), Refusal> {
         let (action, detail) = super::audit::describe(&change);
-        let record = AuditRecord::begin(self.own, "settings", action, &detail).done();
+        let record = self.services.replica.audit_record("settings", action, &detail).done();
         let request = Request {
             auth_revision: Some(auth_revision),
             // This makes members compare the revision even while authentication is off.

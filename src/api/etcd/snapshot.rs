@@ -1,7 +1,6 @@
 //! `etcdctl snapshot save`: the state as etcd's database, followed by its SHA-256.
 
 use aspen_model::BackupOrigin;
-use aspen_model::clock::now_ms;
 use aspen_model::messages::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use aspen_store::etcd_snapshot::Export;
 use bytes::Bytes;
@@ -23,8 +22,11 @@ pub(super) async fn snapshot(
     _: Messages<SnapshotRequest>,
 ) -> Result<Messages<SnapshotResponse>, Refusal> {
     let status = etcd.api.cluster.status();
-    let origin =
-        BackupOrigin { cluster_id: status.cluster_id, node_id: status.node_id, created_ms: now_ms() };
+    let origin = BackupOrigin {
+        cluster_id: status.cluster_id,
+        node_id: status.node_id,
+        created_ms: etcd.api.access.now_ms(),
+    };
     let root_password = match etcd.api.access.node_token() {
         Some(token) => Some(password::hash_for_etcd(token).await?.into()),
         None => None,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aspen_model::request::Op;
-use aspen_model::{Admitted, ClusterVersion, Finding, KvError, NodeId, Request, limits};
+use aspen_model::{Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, Request, limits};
 use aspen_store::disk_space::NoRoom;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
@@ -321,5 +321,13 @@ impl Replica {
         max_count: usize,
     ) -> Result<(Vec<Bytes>, bool), KvError> {
         self.read_in_time(deadline(), self.reader.keys_of_lease(id, max_count)).await?.map_err(unreadable)
+    }
+
+    /// The audit record of an operation that begins now. It has the cluster's time, by which the audit log is ordered.
+    pub fn audit_record(&self, user: &str, action: &str, detail: &str) -> AuditRecord {
+        AuditRecord {
+            at_ms: self.reader.clock().now_ms(),
+            ..AuditRecord::begin(self.node_id(), user, action, detail)
+        }
     }
 }

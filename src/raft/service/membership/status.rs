@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
 };
@@ -102,7 +101,10 @@ pub(super) fn status(
         node_id: metrics.id,
         cluster_id: metadata.cluster_id(),
         cluster_version: replica.reader.cluster_version().ok(),
-        upgrade: Upgrade::of(replica).ok().and_then(|upgrade| upgrade.pending(now_ms())).map(Box::new),
+        upgrade: Upgrade::of(replica)
+            .ok()
+            .and_then(|upgrade| upgrade.pending(replica.reader().clock().now_ms()))
+            .map(Box::new),
         state,
         detail,
         role: observe::role(&metrics),

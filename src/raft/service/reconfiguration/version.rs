@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use aspen_model::clock::now_ms;
 use aspen_model::json::FinalizedForm;
 use aspen_model::request::Op;
 use aspen_model::{Admission, AuditRecord, ClusterError, ClusterVersion, KvError, Noop, Request, limits};
@@ -90,7 +89,7 @@ pub(crate) fn ensure_leader_can_finalize(replica: &Replica) -> Result<(), Cluste
 async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
     let detail = format!("from {} to {to}: {cause}", replica.cluster_version()?);
-    let record = AuditRecord::begin(replica.node_id(), "leader", "cluster version", &detail);
+    let record = replica.audit_record("leader", "cluster version", &detail);
     propose(admissions, Op::Admission(Admission::raise_version(to)), record.clone()).await?;
     // The entry has no effect if a member with an older build was recorded just before it.
     let after = Upgrade::of(replica)?;
@@ -107,7 +106,8 @@ async fn end_window(admissions: &Admissions, to: ClusterVersion, cause: &str) ->
 }
 
 async fn propose(admissions: &Admissions, op: Op, record: AuditRecord) -> Result<(), ClusterError> {
-    let request = Request { accepted_at_ms: now_ms(), audit: Some(Box::new(record)), ..Request::new(op) };
+    let accepted_at_ms = admissions.replica.reader().clock().now_ms();
+    let request = Request { accepted_at_ms, audit: Some(Box::new(record)), ..Request::new(op) };
     let proposed = admissions.changes.leader.propose(encode_request(&request)?).await;
     proposed.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
 }
