@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aspen_client::{Address, ClientError, KnownClusters, KvClient};
+use aspen_client::{Address, ClientError, KnownClusters, KvClient, printable};
 use aspen_model::{
     ClusterOverview, ClusterStatus, KeyRange, Member, MembershipChange, MembershipChanged, NodeId, NodeState,
     RangeRequest, Role,
@@ -235,7 +235,7 @@ fn print_members(terminal: &mut Terminal<'_>, status: &ClusterStatus) -> Result<
     let text = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let row = |member: &Member| {
         let mut addresses: Vec<_> = member.addresses.iter().map(ToString::to_string).collect();
-        addresses.extend(member.relay_url.clone());
+        addresses.extend(member.relay_url.as_deref().map(printable::address_without_password));
         vec![
             member.node_id.to_string(),
             shown_role(status, member).to_string(),

@@ -42,7 +42,9 @@ pub(super) fn hint(arguments: &[OsString]) -> Option<String> {
         _ => call.and_then(|call| connection.etcdctl(&call.words()?)),
     };
     // With its password hidden, the command would do something else when it is pasted.
-    let command = command.filter(|command| printable::without_passwords(command) == *command);
+    let command = command.filter(|command| {
+        printable::without_passwords(&printable::without_passwords_of_arguments(command)) == *command
+    });
     if command.as_ref().is_some_and(|command| command.starts_with("ETCDCTL_USER=")) {
         lines.push("If the file holds a client's token, replace root with the client's name.".to_owned());
     }

@@ -112,13 +112,13 @@ impl Terminal<'_> {
     /// Says what went wrong. There is nobody left to tell if that fails.
     pub(super) fn complain(&mut self, error: &CliError, reach: &Reach, json: bool) {
         let mut body = error.body();
-        body.message = reach.complete(&body.message);
-        body.action = reach.complete(&body.action);
+        let shown = |text: &str| printable::without_passwords_of_arguments(&reach.complete(text));
+        (body.message, body.action) = (shown(&body.message), shown(&body.action));
         if json {
             let text = serde_json::to_string(&ErrorForm { error: body }).expect("an error is JSON");
             writeln!(self.stderr, "{}", printable::json_message(&text)).ok();
         } else {
-            let message = printable::message(&reach.complete(&error.to_string()));
+            let message = printable::message(&shown(&error.to_string()));
             let message = self.colours.err(BAD, &format!("aspen: {message}"));
             writeln!(self.stderr, "{message}\n  {}", printable::message(&body.action)).ok();
         }

@@ -1,6 +1,6 @@
 //! `aspen peer`: the nodes that one node knows, and their addresses.
 
-use aspen_client::KvClient;
+use aspen_client::{KvClient, printable};
 use aspen_model::json::{Connection, KnownPeer};
 
 use crate::args::PeerCommand;
@@ -35,7 +35,11 @@ fn row(peer: &KnownPeer) -> Vec<String> {
         Connection::Connecting => "connecting",
         Connection::None => "none",
     };
-    let addresses = peer.addresses.iter().map(ToString::to_string).chain(peer.relay_url.clone());
+    let addresses = peer
+        .addresses
+        .iter()
+        .map(ToString::to_string)
+        .chain(peer.relay_url.as_deref().map(printable::address_without_password));
     vec![
         peer.node_id.to_string(),
         peer.public_key.short(),

@@ -36,7 +36,7 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
     let Some(hint) = error.use_stderr().then(|| etcdctl::hint(arguments)).flatten() else {
         return print(error, arguments);
     };
-    let text = shown(error);
+    let text = shown(error, arguments);
     let problem = text.split("\n\n").next().unwrap_or_default().trim_end();
     writeln!(io::stderr(), "{}", JoinTicket::hide_in(&format!("{problem}\n\n{}", printable::lines(&hint))))
         .ok();
@@ -44,7 +44,7 @@ pub(super) fn print_with_hint(error: &clap::Error, arguments: &[OsString]) {
 
 /// Prints the help or the error, the latter without colours if the arguments ask for JSON.
 fn print(error: &clap::Error, arguments: &[OsString]) {
-    let shown = JoinTicket::hide_in(&shown(error));
+    let shown = JoinTicket::hide_in(&shown(error, arguments));
     // With colours, clap would also pass on the escape sequences in the values that it quotes.
     let is_changed =
         shown != error.to_string() || quoted(error).any(|value| value.contains(printable::needs_escape));
@@ -56,10 +56,14 @@ fn print(error: &clap::Error, arguments: &[OsString]) {
 }
 
 /// The text of an error, escaped and without passwords.
-fn shown(error: &clap::Error) -> String {
-    let text = quoted(error).fold(error.to_string(), |text, value| {
-        text.replace(value, &printable::address_without_password(value))
+fn shown(error: &clap::Error, arguments: &[OsString]) -> String {
+    // clap quotes only the refused item of a list, which may be a part of a password.
+    let given = arguments.iter().cloned().chain(env::var_os("ASPEN_ADDR"));
+    let text = given.fold(error.to_string(), |text, given| {
+        printable::without_passwords_of(&text, &given.to_string_lossy())
     });
+    let text = quoted(error)
+        .fold(text, |text, value| text.replace(value, &printable::address_without_password(value)));
     printable::lines(&printable::without_passwords(&text))
 }
 

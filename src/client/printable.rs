@@ -7,7 +7,9 @@
 
 mod passwords;
 
-pub use self::passwords::{address_without_password, without_passwords};
+pub use self::passwords::{
+    address_without_password, without_passwords, without_passwords_of, without_passwords_of_arguments,
+};
 
 /// Characters of a server's response that an error quotes. It is enough for any error of etcd or Aspen.
 const EXCERPT_MAX_CHARS: usize = 1_000;

@@ -517,7 +517,7 @@ fn bad_value(figment: &Figment, error: &figment::Error) -> ConfigError {
         reason: match lookalike {
             _ if key.kind == key::Kind::Tables => users::reason(&path, &error.kind),
             Some(found) => format!("it has {found}"),
-            None => reason(&error.kind),
+            None => print::reason(reason(&error.kind), &value),
         },
         allowed: key.allowed().into(),
     }

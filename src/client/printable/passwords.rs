@@ -1,51 +1,129 @@
 //! Hides the password in `scheme://user:password@host` and in `user:password@host:port`.
 //!
 //! No URL parser is used, because the addresses that errors quote are those that a parser has refused.
+//!
+//! In a message alone, a password with spaces or commas cannot be told from other text. Code that reports on a value
+//! therefore passes that value too, to [`without_passwords_of`].
 
 use std::ops::Range;
 
-/// Colons of one word that are examined, which keeps the search linear. A list of 16 IPv6 URLs has 144.
+/// Colons of one address that are examined, which keeps the search linear. A list of 16 IPv6 addresses has 128.
 const COLONS_MAX_COUNT: usize = 256;
+
+const SCHEMES: [&str; 4] = ["http", "https", "s3", "unix"];
 
 /// A message with `***` for the passwords of its addresses. A key such as `user:ann@example.com` stays.
 pub fn without_passwords(message: &str) -> String {
-    let words = message.split_inclusive(char::is_whitespace);
+    let words = message.split_inclusive(char::is_whitespace).flat_map(urls);
     words.map(|word| hide(word, password_in_word(word).or_else(|| truncated_password(word)))).collect()
 }
 
-/// The same for a value that was given as an address, or as a list of them. Its password may have spaces too.
+/// The same for a value that was given as an address, or as a list of them. In doubt it hides too much.
 pub fn address_without_password(address: &str) -> String {
-    hide(address, password(address))
+    urls(address).map(|url| hide(url, password(url))).collect()
+}
+
+/// A message without the passwords in a given value, even if it quotes the value escaped, or only a part of it.
+pub fn without_passwords_of(message: &str, given: &str) -> String {
+    let mut message = message.to_owned();
+    for url in urls(given) {
+        let Some(at) = password(url) else { continue };
+        let user = url[..at.start].rsplit(['/', '=', ',']).next().unwrap_or_default();
+        let (plain, quoted) = (&url[at.clone()], format!("{:?}", &url[at]));
+        let forms = [plain, &quoted[1..quoted.len() - 1], &plain.replace('\'', r"'\''")];
+        message = hide_parts(&message, user, &forms);
+    }
+    message
+}
+
+/// The same for the addresses among this process's arguments. A key such as `user:ann@example.com` stays.
+pub fn without_passwords_of_arguments(message: &str) -> String {
+    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    let is_address = |argument: &String| argument.contains("://") || password_in_word(argument).is_some();
+    arguments
+        .filter(is_address)
+        .fold(message.to_owned(), |message, given| without_passwords_of(&message, &given))
+}
+
+/// Hides each start of a password after `user`, each end of it before an `@`, and each quoted part between its commas.
+fn hide_parts(message: &str, user: &str, forms: &[&str]) -> String {
+    let mut is_hidden = vec![false; message.len()];
+    for form in forms {
+        for start in message.match_indices(user).map(|(at, _)| at + user.len()) {
+            let same = message[start..].bytes().zip(form.bytes()).take_while(|(a, b)| a == b).count();
+            is_hidden[start..start + same].fill(true);
+        }
+        for (end, _) in message.match_indices('@') {
+            let same =
+                message[..end].bytes().rev().zip(form.bytes().rev()).take_while(|(a, b)| a == b).count();
+            is_hidden[end - same..end].fill(true);
+        }
+        let parts = form.split(',').flat_map(|part| [part, part.trim()]);
+        for quoted in parts.flat_map(|part| [format!("'{part}'"), format!("\"{part}\"")]) {
+            message
+                .match_indices(&quoted)
+                .for_each(|(at, _)| is_hidden[at + 1..at + quoted.len() - 1].fill(true));
+        }
+    }
+    let mut shown = String::with_capacity(message.len());
+    for (at, character) in message.char_indices() {
+        if !is_hidden[at] {
+            shown.push(character);
+        } else if !shown.ends_with("***") {
+            shown += "***";
+        }
+    }
+    shown
+}
+
+/// Splits a list at each comma that a URL follows. Any other comma may belong to a password.
+fn urls(list: &str) -> impl Iterator<Item = &str> {
+    let begins_url = move |&at: &usize| {
+        let next = list[at..].trim_start_matches([' ', '"']);
+        SCHEMES.iter().any(|scheme| next.strip_prefix(scheme).is_some_and(|rest| rest.starts_with("://")))
+    };
+    let ends = list.match_indices(',').map(|(at, _)| at + 1).filter(begins_url).chain([list.len()]);
+    ends.scan(0, move |start, end| Some(&list[std::mem::replace(start, end)..end]))
 }
 
 fn hide(text: &str, password: Option<Range<usize>>) -> String {
     password.map_or_else(|| text.to_owned(), |at| format!("{}***{}", &text[..at.start], &text[at.end..]))
 }
 
+/// The password of a word that has a port after its `@`, or that is a URL whose `@` is not in its path.
 fn password_in_word(word: &str) -> Option<Range<usize>> {
     let found = password(word)?;
     let has_port = word[found.end..].split(':').skip(1).any(|rest| after_port(rest).is_some());
-    (has_port || word[..found.end].contains("://")).then_some(found)
+    let is_in_authority = word[..found.start].rsplit_once("://").is_some_and(|(scheme, user)| {
+        let is_port = after_port(&word[found.clone()]).is_some_and(|rest| rest.starts_with('/'));
+        !user.contains('/') && (!is_port || scheme.ends_with("s3"))
+    });
+    (has_port || is_in_authority).then_some(found)
 }
 
 /// From the colon after the user's name to the last `@`.
 fn password(address: &str) -> Option<Range<usize>> {
-    // The tickets of that backend are `hiqlite:ID@ADDRESS@ADDRESS`.
-    let end = address.rfind('@').filter(|_| !address.contains("hiqlite:"))?;
+    let end = address.rfind('@').filter(|_| !is_hiqlite_ticket(address))?;
     let mut colons = address[..end].match_indices(':').map(|(at, _)| at).take(COLONS_MAX_COUNT);
     let colon = colons.find(|&at| separates_credentials(&address[..at], &address[at + 1..end]))?;
     Some(colon + 1..end)
 }
 
-/// Whether a colon between these belongs to no scheme, IPv6 address, port or path.
+/// The tickets of that backend are `hiqlite:ID@ADDRESS@ADDRESS`.
+fn is_hiqlite_ticket(text: &str) -> bool {
+    text.split_once("hiqlite:")
+        .is_some_and(|(before, rest)| !before.contains("://") && rest.matches('@').count() > 1)
+}
+
+/// Whether a colon between these belongs to no scheme and no IPv6 address.
 fn separates_credentials(before: &str, after: &str) -> bool {
     let is_of_ipv6 = |character: char| character.is_ascii_hexdigit() || character == ':';
     let is_in_ipv6 = before.trim_end_matches(is_of_ipv6).ends_with('[')
         && after.trim_start_matches(is_of_ipv6).starts_with(']');
-    let is_port = after_port(after)
-        .is_some_and(|rest| rest.starts_with('/') || rest.starts_with([',', '"']) && rest.contains(':'));
-    let is_in_path = before.rsplit_once("://").is_some_and(|(_, rest)| rest.contains('/'));
-    !(after.is_empty() || after.starts_with("//") || is_in_ipv6 || is_port || is_in_path)
+    let is_scheme = after.starts_with("//")
+        && !before.contains("://")
+        && (after.contains(':') || SCHEMES.iter().any(|scheme| before.ends_with(scheme)));
+    !(after.is_empty() || is_scheme || is_in_ipv6)
 }
 
 /// The end of a quoted URL that has lost its `@`, because it was shortened, or split at a comma in its password.
@@ -83,6 +161,12 @@ mod tests {
         }
         assert_eq!(without_passwords("'http://root:hunt…' is"), "'http://root:***' is");
         assert_eq!(address_without_password("root:two words@host"), "root:***@host");
+    }
+
+    #[test]
+    fn parts_of_a_given_password_are_hidden() {
+        let hidden = without_passwords_of(r#"'u:1 \"é', 'b' and 'c@h' are bad"#, "u:1 \"é,b,c@h");
+        assert_eq!(hidden, "'u:***', '***' and '***@h' are bad");
     }
 
     #[test]

@@ -17,6 +17,10 @@ pub(crate) fn config_file(input: &[u8]) -> bool {
         }
     };
     let printed = loaded.render();
+    // A hidden password cannot be read back.
+    if printed.contains(":***@") {
+        return true;
+    }
     let again =
         load(&printed).unwrap_or_else(|error| panic!("it was printed, and is refused: {error}\n{printed}"));
     assert_eq!(loaded.config, again.config, "settings change when they are printed");

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aspen_client::text;
+use aspen_client::{printable, text};
 use aspen_raft::consensus::start::{
     ELECTION_LAN_TIMEOUT_MS, ELECTION_WAN_TIMEOUT_MS, HEARTBEAT_LAN_INTERVAL_MS, HEARTBEAT_WAN_INTERVAL_MS,
 };
@@ -195,7 +195,10 @@ fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> ConfigError
         return ConfigError::EtcdFile { path };
     }
     let number = source.span().and_then(|span| Some(text.get(..span.start)?.split('\n').count()));
-    let may_have_password = |line: &str| line.replace("password_file", "").contains("password");
+    let may_have_password = |line: &str| {
+        line.replace("password_file", "").contains("password")
+            || printable::address_without_password(line) != line
+    };
     if let Some(line) = number.filter(|line| text.split('\n').nth(line - 1).is_some_and(may_have_password)) {
         return ConfigError::PasswordLine { path, line, reason: source.message().to_owned() };
     }

@@ -12,7 +12,7 @@ use super::keys::KEYS;
 
 impl Loaded {
     /// Every setting with the layer that set it. The outcome is a configuration file with the same
-    /// meaning.
+    /// meaning, except that URLs have `***` for their passwords.
     pub fn render(&self) -> String {
         let mut text = String::from("# The effective settings, each with its source.\n");
         let mut open_table = "";
@@ -23,7 +23,7 @@ impl Loaded {
                 write!(text, "\n[{table}]\n").expect("writing to a string succeeds");
             }
             match self.values.get(key.name) {
-                Some((value, origin)) => writeln!(text, "{name} = {} # {origin}", toml(value)),
+                Some((value, origin)) => writeln!(text, "{name} = {} # {origin}", toml(&shown(key, value))),
                 None => writeln!(text, "# {name} is not set"),
             }
             .expect("writing to a string succeeds");
@@ -42,6 +42,43 @@ impl Loaded {
             config.iroh_addr,
             config.peers.len()
         )
+    }
+}
+
+/// A value without the passwords of its URLs. The tables of users and roles have prefixes of keys, which must stay.
+fn shown(key: &Key, value: &Value) -> Value {
+    match value {
+        _ if key.kind == Kind::Tables => value.clone(),
+        Value::String(_, text)
+            if ["http:", "https:"].iter().any(|scheme| text.to_lowercase().contains(scheme)) =>
+        {
+            printable::address_without_password(text).into()
+        }
+        // With another backend, nothing checks these addresses. A variable is split even at a comma in a password.
+        Value::Array(_, items) if key.name == "hiqlite.nodes" => {
+            let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
+            let hidden = printable::address_without_password(&list);
+            if hidden == list { value.clone() } else { hidden.split(',').collect::<Vec<_>>().into() }
+        }
+        Value::Array(tag, items) => Value::Array(*tag, items.iter().map(|item| shown(key, item)).collect()),
+        Value::Dict(tag, table) => {
+            Value::Dict(*tag, table.iter().map(|(name, item)| (name.clone(), shown(key, item))).collect())
+        }
+        _ => value.clone(),
+    }
+}
+
+/// The reason why a value is refused, without the passwords in that value.
+pub(super) fn reason(text: String, value: &Value) -> String {
+    match value {
+        Value::String(_, given) => printable::without_passwords_of(&text, given),
+        Value::Array(_, items) => {
+            // Flags and variables are split at every comma, even in a password.
+            let list = items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",");
+            items.iter().fold(printable::without_passwords_of(&text, &list), reason)
+        }
+        Value::Dict(_, table) => table.values().fold(text, reason),
+        _ => text,
     }
 }
 

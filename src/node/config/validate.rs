@@ -269,9 +269,13 @@ impl Loaded {
 
     pub(super) fn refused(&self, key: &'static str, reason: String) -> ConfigError {
         let known = schema::find(key).expect("only known keys are checked");
+        let (value, reason) = match self.values.get(key) {
+            Some((value, _)) => (print::refused(known, value), print::reason(reason, value)),
+            None => (String::new(), reason),
+        };
         ConfigError::BadValue {
             key,
-            value: self.values.get(key).map_or_else(String::new, |(value, _)| print::refused(known, value)),
+            value,
             origin: self.origin(key),
             reason,
             allowed: known.allowed().into(),

@@ -51,3 +51,48 @@ fn readable_credentials_and_identities_get_a_warning() {
         }
     }
 }
+
+/// All that a program prints, with `value` in place of the word `URL`.
+fn printed(program: &str, typed: &str, value: &str, dir: &Path) -> String {
+    let words = typed.split(' ').map(|word| word.replace("URL", value));
+    let output = Command::new(program)
+        .args(words)
+        .current_dir(dir)
+        .env_clear()
+        .envs(coverage_file())
+        .output()
+        .unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn passwords_with_odd_characters_are_hidden_with_and_without_a_scheme() {
+    let dir = tempfile::tempdir().unwrap();
+    for password in ["qz/qz@qz#qz", "qz qz", "123/qz", "12,qz, qz", "//qz", r#"qz"qz'qz\ qz"#] {
+        for scheme in ["http://", ""] {
+            let url = format!("{scheme}ann:{password}@127.0.0.1:1");
+            fs::write(dir.path().join("unquoted"), format!("iroh_relay = {url}")).unwrap();
+            for (program, typed) in [
+                (ASPEN, "--addr URL status"),
+                (ASPEN, "--addr 127.0.0.1:1 --endpoints URL get a"),
+                (ASPEN, "--addr 127.0.0.1:1 import URL"),
+                (ASPEN, "--addr 127.0.0.1:1 --json backup --check URL"),
+                (NODE, "--print-config --advertise-client-urls URL"),
+                (NODE, "--print-config --initial-cluster URL"),
+                (NODE, "--print-config --iroh-relay URL"),
+                (NODE, "--print-config --config unquoted"),
+            ] {
+                let text = printed(program, typed, &url, dir.path());
+                assert!(!text.is_empty() && !text.contains("qz"), "{typed} with {url}: {text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn printed_settings_have_no_password_of_a_relay() {
+    let dir = tempfile::tempdir().unwrap();
+    let text =
+        printed(NODE, "--print-config --iroh-relay URL", "https://ann:two words@relay.example", dir.path());
+    assert!(text.contains(r#"iroh_relay = "https://ann:***@relay.example""#), "{text}");
+}
