@@ -18,7 +18,7 @@ use super::replay::Target;
 use crate::args::SourceArgs;
 use crate::backup::source::Source;
 use crate::error::CliError;
-use crate::error::chain::{ChainError, describe};
+use crate::error::chain::{ChainError, Fault, describe};
 use crate::output::Terminal;
 
 /// Opens a backup, or the merge of a chain up to `target`. It blocks until the merge is complete.
@@ -103,7 +103,10 @@ fn merge<'c>(
                 return Ok((chain, merged));
             }
             Err(CliError::Chain(ChainError::Broken { fault, last })) => {
-                first_fault.get_or_insert(fault);
+                // An unfinished chain must not hide the fault of the one that it was to follow.
+                if matches!(first_fault, None | Some(Fault::NoBase { .. })) {
+                    first_fault = Some(fault);
+                }
                 restorable = restorable.max(last);
             }
             Err(error) => return Err(error),
