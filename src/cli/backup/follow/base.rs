@@ -5,11 +5,10 @@
 use aspen_client::BackupBody;
 use aspen_store::backup::{BackupDecoder, BackupHeader, ChainId, Decoded, Position};
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::expiry;
 use super::job::{Halt, Job};
-use super::poll::Clock;
+use super::poll::{Clock, Poll};
 use super::tail::Tail;
 use crate::backup::destination::{Destination, Output};
 use crate::backup::{download_after, report};
@@ -23,9 +22,10 @@ pub(super) async fn start_chain(
     upload: &mut Option<Output>,
 ) -> Result<Tail, Halt> {
     let mut body = job.client.backup().await?;
-    // The node has chosen the state by now, so the backup has no later write.
-    let time_ms = clock.ms_at(Instant::now());
     let (header, front) = read_header(&mut body).await?;
+    // The node has chosen the state by now, so the backup has no write after this reading.
+    let poll = Poll::take(job.client, header.revision).await?;
+    let (time_ms, clock) = (poll.clock.read_ms, poll.correct(clock));
     let cluster_id = header.origin.cluster_id.ok_or(StorageError::NoCluster)?;
     let id = ChainId::new(cluster_id, Position { revision: header.revision, time_ms });
     let (base, mut tail) = (job.base(id), Tail::new(job.client, id, clock));

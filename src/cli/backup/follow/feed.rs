@@ -5,11 +5,12 @@
 //! - Every wait can be cancelled without losing a change.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use aspen_client::{Changes, ClientError, KvClient, Watch};
 use aspen_model::{Event, KeyRange, Revision};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// Changes in memory at which a file is written early. The cluster's history holds the rest meanwhile.
 const PENDING_MAX_BYTES: usize = 8 * 1024 * 1024;
@@ -58,10 +59,13 @@ impl Feed {
         self.receive(Revision(u64::MAX), deadline).await;
     }
 
-    /// The same, but it always returns at the deadline.
-    pub(super) async fn gather_and_wait(&mut self, deadline: Instant) {
-        self.gather(deadline).await;
-        sleep_until(deadline).await;
+    /// Receives changes while other work is awaited, so that the time of their receipt is close to that of their write.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        tokio::select! {
+            done = &mut work => done,
+            () = self.gather(Instant::now() + Duration::from_millis(STALL_MAX_MS)) => work.await,
+        }
     }
 
     /// Receives the changes up to a revision that the cluster has, or as many as arrive in time.

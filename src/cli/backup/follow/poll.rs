@@ -31,20 +31,32 @@ impl Clock {
 pub(super) struct Poll {
     pub(super) revision: Revision,
     pub(super) clock: Clock,
+    sent: Instant,
     times: Option<RevisionTimesForm>,
 }
 
 impl Poll {
     /// Asks for the times of the revisions from `from` on.
     pub(super) async fn take(client: &KvClient, from: Revision) -> Result<Self, ClientError> {
-        let last = Revision(i64::MAX.cast_unsigned());
+        let (sent, last) = (Instant::now(), Revision(i64::MAX.cast_unsigned()));
         if let Some(times) = if_served(client.revision_times(from.max(Revision(1)), last).await)? {
             let clock = Clock { read_ms: times.now_ms, read_at: Instant::now() };
-            return Ok(Self { revision: Revision(times.revision), clock, times: Some(times) });
+            return Ok(Self { revision: Revision(times.revision), clock, sent, times: Some(times) });
         }
         let clock = Clock { read_ms: now_ms(), read_at: Instant::now() };
         let reply = client.read(RangeRequest::get("\0")).await?;
-        Ok(Self { revision: reply.revision, clock, times: None })
+        Ok(Self { revision: reply.revision, clock, sent, times: None })
+    }
+
+    /// Moves an earlier clock no further than this poll proves it wrong, because a slow reply is an imprecise reading.
+    pub(super) fn correct(&self, earlier: Clock) -> Clock {
+        if self.clock.read_ms > earlier.ms_at(self.clock.read_at) {
+            self.clock
+        } else if self.clock.read_ms < earlier.ms_at(self.sent) {
+            Clock { read_at: self.sent, ..self.clock }
+        } else {
+            earlier
+        }
     }
 
     /// The cluster has no time for a revision that is compacted, or was written below cluster version 4.

@@ -28,7 +28,7 @@ use crate::backup::encryption::Encryption;
 const ROUND_MS: u64 = 3_000;
 
 /// Time after which the changes are stored without the poll's reply. The cluster may never answer again.
-const POLL_WAIT_MS: u64 = 2_000;
+const POLL_WAIT_MS: u64 = 4_000;
 
 /// Time after a complete round in which that is done.
 const FRESH_MS: u64 = 10_000;
@@ -46,6 +46,11 @@ const CLOSE_TIMEOUT_MS: u64 = 5_000;
 
 /// How far a chain may be ahead of the cluster's clock. Its times cannot go back, so they are wrong by that much.
 const AHEAD_MAX_MS: u64 = 30_000;
+
+/// How far a revision's recorded time may be after its receipt. The clocks of members differ by less.
+const RECORDED_AHEAD_MAX_MS: u64 = 5_000;
+
+const _: () = assert!(RECORDED_AHEAD_MAX_MS < AHEAD_MAX_MS);
 
 pub(super) struct Tail {
     id: ChainId,
@@ -195,10 +200,7 @@ impl Tail {
         let (seen, from) =
             (self.feed.seen(), self.witness.map_or(self.end.revision, |witness| witness.revision));
         let mut asking = pin!(ask(job.client, self.complete_at.take(), from, self.checksum));
-        let early = tokio::select! {
-            reply = &mut asking => Some(reply),
-            () = self.feed.gather_and_wait(Instant::now() + Duration::from_millis(POLL_WAIT_MS)) => None,
-        };
+        let early = self.feed.during(timeout(Duration::from_millis(POLL_WAIT_MS), &mut asking)).await.ok();
         if !matches!(early, Some(Ok(_))) {
             if Instant::now() < self.fresh_until && self.feed.seen() > self.end.revision {
                 self.append(job, self.feed.seen(), None).await?;
@@ -207,7 +209,7 @@ impl Tail {
         }
         let (poll, catalog) = match early {
             Some(reply) => reply?,
-            None => asking.await?,
+            None => self.feed.during(asking).await?,
         };
         let is_contradicted = |own: Witness| witness(&poll, own.revision).is_some_and(|other| other != own);
         if poll.revision < seen || self.witness.is_some_and(is_contradicted) {
@@ -216,7 +218,7 @@ impl Tail {
         if self.end.time_ms > poll.clock.ms_at(Instant::now()).saturating_add(AHEAD_MAX_MS) {
             return Err(Halt::Ended(End::Clock));
         }
-        self.clock = poll.clock;
+        self.clock = poll.correct(self.clock);
         if let Some(form) = catalog {
             let checksum = Some(form.checksum);
             if let Some(catalog) = form.into_catalog().map_err(ClientError::from)? {
@@ -252,9 +254,9 @@ impl Tail {
             is_encrypted: job.recipients.any(),
             bytes: content.len() as u64,
         };
-        job.directory.join(&file.name(self.id)).put(content.into()).await?;
+        self.feed.during(job.directory.join(&file.name(self.id)).put(content.into())).await?;
         // Another copy, or a lifecycle rule of the store, may have deleted the chain.
-        if self.has_base && !job.base(self.id).exists().await? {
+        if self.has_base && !self.feed.during(job.base(self.id).exists()).await? {
             return Err(Halt::Ended(End::Incomplete));
         }
         if catalog.is_some() {
@@ -277,8 +279,11 @@ impl Tail {
         for pending in self.feed.through(revision) {
             let revision = pending.changes.revision;
             // After a clock was ahead, the cluster goes on recording that future time.
-            let recorded_ms = poll.and_then(|poll| poll.time_ms(revision)).unwrap_or(u64::MAX);
-            time_ms = time_ms.max(recorded_ms.min(self.clock.ms_at(pending.received)));
+            let received_ms = self.clock.ms_at(pending.received);
+            let is_plausible =
+                |recorded_ms: &u64| recorded_ms.saturating_sub(received_ms) <= RECORDED_AHEAD_MAX_MS;
+            let recorded_ms = poll.and_then(|poll| poll.time_ms(revision)).filter(is_plausible);
+            time_ms = time_ms.max(recorded_ms.unwrap_or(received_ms));
             writer.revision(Position { revision, time_ms })?;
             pending.changes.events.iter().try_for_each(|event| add(&mut writer, event))?;
         }
