@@ -185,7 +185,7 @@ async fn below_version_4_revisions_work_and_times_wait_for_the_upgrade() {
     node.put("k", "second");
     assert_eq!(last_time(&node, "k"), "-");
     assert!(run(&node, "backup --rev 2 then").contains("at revision 2"));
-    assert_refused(&node, "get k --at 1s", "aspen upgrade finalize");
+    assert_refused(&node, "get k --at 1s", "upgrade finalize`");
 
     std::fs::write(&settings, "").unwrap();
     node.signal("HUP");
