@@ -6,6 +6,7 @@ import random
 import sys
 from base64 import b64decode, b64encode
 from http.client import HTTPConnection
+from typing import Any
 
 VALUE_BYTES = 2048
 PUTS_PER_TRANSACTION = 64
@@ -16,10 +17,10 @@ def text(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def call(node: HTTPConnection, method: str, body: dict) -> dict:
+def call(node: HTTPConnection, method: str, body: dict[str, Any]) -> dict[str, Any]:
     node.request("POST", f"/v3/kv/{method}", json.dumps(body), {"Content-Type": "application/json"})
     response = node.getresponse()
-    reply = json.load(response)
+    reply: dict[str, Any] = json.load(response)
     assert response.status == 200, reply
     return reply
 
@@ -33,7 +34,7 @@ def write(node: HTTPConnection, mebibytes: int) -> str:
         operations = [{"request_put": {"key": key, "value": text(source.randbytes(VALUE_BYTES))}} for key in keys]
         reply = call(node, "txn", {"success": [*operations, {"request_delete_range": {"key": deleted}}]})
     print(f"wrote {puts} values", file=sys.stderr)
-    return reply["header"]["revision"]
+    return str(reply["header"]["revision"])
 
 
 def digest(node: HTTPConnection) -> str:
