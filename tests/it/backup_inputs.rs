@@ -66,6 +66,7 @@ async fn zipped_snapshot_is_restored_and_a_bad_archive_is_named() {
         (&ZIPPED[..ZIPPED.len() - 30], 2, "cannot be unzipped"),
         (&flipped[..], 2, "corrupt or incomplete"),
         (TWO_FILES, 2, "zip archive with several files"),
+        (&b"\x1f\x8b\x08\0"[..], 2, "pipe it through zcat"),
         (ZIPPED, 0, "44 keys"),
     ] {
         fs::write(cluster.dir().join("saved"), archive).unwrap();

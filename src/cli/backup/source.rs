@@ -24,6 +24,8 @@ use crate::error::CliError;
 use crate::error::storage::StorageError;
 use crate::etcd_snapshot::{Converted, temporary_file};
 
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
 /// A backup that can be opened any number of times. Only the newest reader may be used.
 pub(crate) struct Source {
     path: PathBuf,
@@ -130,6 +132,9 @@ impl Source {
             return Ok((open(unzipped)?, None));
         }
         let input = self.decrypt(self.open_stored()?)?;
+        if input.start.starts_with(&GZIP_MAGIC) {
+            return Err(StorageError::Gzip { path: self.path.clone() }.into());
+        }
         if !zip::is_archive(&input.start) {
             return Ok((input, None));
         }

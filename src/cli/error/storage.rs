@@ -15,7 +15,7 @@ pub(crate) enum StorageError {
     KeepWithoutDirectory { path: PathBuf },
     #[error("--follow needs a directory, but {} is none", path.display())]
     FollowWithoutDirectory { path: PathBuf },
-    #[error("{} is a directory, not a backup", path.display())]
+    #[error("{} is a directory, not a backup, and holds no chain", path.display())]
     Directory { path: PathBuf },
     #[error("the node did not name its cluster, so the backup cannot be given a name")]
     NoCluster,
@@ -35,6 +35,8 @@ pub(crate) enum StorageError {
     Archive { path: PathBuf, reason: &'static str },
     #[error("cannot read a backup from {}: {reason}", path.display())]
     NoInput { path: PathBuf, reason: &'static str },
+    #[error("{} is compressed with gzip", path.display())]
+    Gzip { path: PathBuf },
     #[error("no S3 store is named")]
     NoEndpoint,
     #[error("invalid S3 endpoint or region: {reason}")]
@@ -172,6 +174,7 @@ impl StorageError {
                 ("bad_backup", "use another backup, and verify new backups with `aspen backup --check FILE`")
             }
             Self::Archive { .. } => ("bad_backup", "unzip it, and pass the backup or the snapshot itself"),
+            Self::Gzip { .. } => ("bad_backup", "pipe it through zcat, and pass - as the file"),
             Self::NoInput { .. } => {
                 ("bad_input", "pass a file, or check the program that writes to the pipe")
             }

@@ -42,9 +42,10 @@ impl Scratch {
     }
 
     pub(crate) fn create(&self) -> io::Result<RunWriter> {
-        let file = tempfile::tempfile_in(&self.directory)?;
+        // The buffer also takes age's header, whose write errors age would turn into debug text.
+        let file = BufWriter::with_capacity(SCRATCH_BUFFER_BYTES, tempfile::tempfile_in(&self.directory)?);
         let output = match &self.key {
-            None => Output::Plain(BufWriter::with_capacity(SCRATCH_BUFFER_BYTES, file)),
+            None => Output::Plain(file),
             Some(key) => {
                 let recipient: &dyn Recipient = &key.to_public();
                 let encryptor =
@@ -58,7 +59,7 @@ impl Scratch {
 
 enum Output {
     Plain(BufWriter<File>),
-    Encrypted(StreamWriter<File>),
+    Encrypted(StreamWriter<BufWriter<File>>),
 }
 
 pub(crate) struct RunWriter {
@@ -84,7 +85,7 @@ impl RunWriter {
     pub(crate) fn finish(self) -> io::Result<Run> {
         let file = match self.output {
             Output::Plain(out) => out.into_inner()?,
-            Output::Encrypted(out) => out.finish()?,
+            Output::Encrypted(out) => out.finish()?.into_inner()?,
         };
         Ok(Run { file: Rc::new(file), key: self.key, records: self.records, bytes: self.bytes })
     }
