@@ -29,11 +29,15 @@ pub(super) async fn run(
     json: bool,
     args: RestoreArgs,
 ) -> Result<Exit, CliError> {
-    let source = args.file.as_ref().map(|path| open(terminal, json, path, &args)).transpose()?;
-    match (args.prefix.clone().map(super::kv::bytes), source) {
-        (Some(prefix), source) => Box::pin(prefix::run(client, terminal, json, prefix, source, &args)).await,
-        (None, Some(source)) => replace_all(client, terminal, json, source, args).await,
-        (None, None) => abort(client, terminal, json).await,
+    let open_source = |terminal: &mut Terminal<'_>| {
+        args.file.as_ref().map(|path| open(terminal, json, path, &args)).transpose()
+    };
+    if let Some(prefix) = args.prefix.clone().map(super::kv::bytes) {
+        return Box::pin(prefix::run(client, terminal, json, prefix, open_source, &args)).await;
+    }
+    match open_source(terminal)? {
+        Some(source) => replace_all(client, terminal, json, source, args).await,
+        None => abort(client, terminal, json).await,
     }
 }
 

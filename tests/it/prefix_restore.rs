@@ -237,6 +237,12 @@ async fn concurrent_writes_are_kept() {
     ends(restore, 1, &["restored 2 keys", "in one write", "3 written by a client", "1 left out"]);
     assert_eq!(store.content().join(" "), "app/a=theirs app/b=theirs app/c=old app/d=old app/e=theirs");
 
+    // The writes come while the source is opened.
+    let restore = format!("restore --prefix app/ --replace --rev {}", store.revision());
+    store.put("app/a=wrong");
+    let restore = store.race(&restore, "POST /read", 2, |_| store.put("app/a=early app/f=early"));
+    ends(restore, 1, &["nothing was changed", "1 written by a client"]);
+
     // The write comes between the first and the second page of the comparison.
     let restore = format!("restore --prefix app/ --replace --rev {}", store.fill(2_100));
     let restore = store.race(&restore, "POST /read", 3, |_| store.put("app/2099=theirs"));

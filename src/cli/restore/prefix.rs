@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Nothing is written before the source has been read to its end. A corrupt backup therefore changes nothing, and a
 //!   compaction cannot stop a restore halfway.
-//! - A value that a client writes after the comparison has begun is never overwritten or deleted.
+//! - A value that a client writes after the command has begun is never overwritten or deleted.
 //! - No lease is granted, and no key is written without the lease that it had.
 
 mod comparison;
@@ -29,13 +29,13 @@ use crate::error::{CliError, Exit};
 use crate::history;
 use crate::output::{Terminal, readable};
 
-/// Restores a prefix from `source`, or from the history if there is none.
+/// Restores a prefix from what `open_source` returns, or from the history if there is none.
 pub(super) async fn run(
     client: &KvClient,
     terminal: &mut Terminal<'_>,
     json: bool,
     prefix: Bytes,
-    source: Option<Source>,
+    open_source: impl FnOnce(&mut Terminal<'_>) -> Result<Option<Source>, CliError>,
     args: &RestoreArgs,
 ) -> Result<Exit, CliError> {
     // An unset shell variable must not roll back the whole store.
@@ -43,8 +43,10 @@ pub(super) async fn run(
         return Err(CliError::ReplaceOfEmptyPrefix);
     }
     let range = KeyRange::prefix(prefix.clone());
-    let (mut old, source_revision) = open(client, terminal, source.as_ref(), range.clone(), args).await?;
-    let mut current = ClusterKeys::open(client, range, None).await?;
+    // This read comes first, because later writes are kept, and a chain or a snapshot can take minutes to open.
+    let mut current = ClusterKeys::open(client, range.clone(), None).await?;
+    let source = open_source(terminal)?;
+    let (mut old, source_revision) = open(client, terminal, source.as_ref(), range, args).await?;
     let progress = progress_line();
     // Only the cluster's own history may empty a prefix. A backup without it is more likely the wrong file.
     let may_empty = args.replace && source.is_none() && !current.page().await?.is_empty();
