@@ -23,7 +23,7 @@ use aspen_model::Revision;
 use aspen_store::backup::ChainId;
 use tokio::time::sleep;
 
-use self::job::{Halt, Job, is_transient};
+use self::job::{Halt, Job, is_disk_full, is_transient};
 use self::poll::Poll;
 use self::tail::Tail;
 use super::destination::Output;
@@ -88,6 +88,11 @@ async fn follow(job: &Job<'_, '_>, current: &mut Option<Tail>, upload: &mut Opti
         };
         *current = tokio::select! {
             halt = tail.run(job) => match halt {
+                Halt::Failed(error) if is_disk_full(&error) => {
+                    // The same chain is resumed once there is space.
+                    previous = None;
+                    None
+                }
                 Halt::Failed(error) => return error,
                 Halt::Ended(reason) => {
                     job.announce_end(id, tail.end(), &reason);
@@ -117,7 +122,7 @@ async fn first_chain(
     loop {
         match Box::pin(next_chain(job, previous, upload)).await {
             Ok(tail) => return Ok(tail),
-            Err(Halt::Failed(error)) if !is_transient(&error) => return Err(error),
+            Err(Halt::Failed(error)) if !is_transient(&error) && !is_disk_full(&error) => return Err(error),
             Err(halt) => job.warn_of_start(&halt),
         }
         sleep(Duration::from_millis(pause_ms)).await;

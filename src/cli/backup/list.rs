@@ -68,6 +68,7 @@ fn chain_row(chain: &Chain, path: String) -> Vec<String> {
     let (from, to) = (time(chain.id.base.time_ms.div_ceil(1_000)), time(chain.end().time_ms / 1_000));
     let to = match chain.base {
         None => "no full backup".to_owned(),
+        Some(_) if chain.is_complete() && to < from => "less than a second".to_owned(),
         Some(_) if chain.is_complete() => to,
         Some(_) => format!("{to}, then a gap"),
     };

@@ -69,6 +69,11 @@ pub(super) fn is_transient(error: &CliError) -> bool {
     }
 }
 
+pub(super) fn is_disk_full(error: &CliError) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error, CliError::OutputFile { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+}
+
 impl<'j, 't> Job<'j, 't> {
     pub(super) fn new(
         client: &'j KvClient,
@@ -142,6 +147,6 @@ impl<'j, 't> Job<'j, 't> {
             Halt::Ended(reason) => reason.to_string(),
             Halt::Failed(error) => error.to_string(),
         };
-        self.note(&format!("cannot start a chain: {reason}; still trying"));
+        self.note(&format!("cannot start or resume a chain: {reason}; still trying"));
     }
 }
