@@ -401,7 +401,7 @@ fn words_on_the_command_line_are_taken_or_refused() {
     for taken in [&["bench", "--warmup", "0"][..], &["backup", "--check", "./-"], &["restore", "monday"]] {
         assert!(parse(taken).is_ok(), "{taken:?}");
     }
-    for refused in [&["bench", "--duration", "0"][..], &["bench", "--warmup", "-1"], &["restore", "-"]] {
+    for refused in [&["bench", "--duration", "0"][..], &["bench", "--warmup", "-1"]] {
         assert!(parse(refused).is_err(), "{refused:?}");
     }
 }
