@@ -73,7 +73,7 @@ fn only_a_ca_signs_others_whether_it_is_listed_or_an_intermediate() {
     signed(dir, &ca, "sub", |params| params.is_ca = CA).issue(dir, "of-sub", VALID);
     signed(dir, &ca, "unmarked", |_| ()).issue(dir, "of-unmarked", VALID);
     signed(dir, &ca, "usage", |params| {
-        (params.is_ca, params.key_usages) = (CA, vec![KeyUsagePurpose::DigitalSignature])
+        (params.is_ca, params.key_usages) = (CA, vec![KeyUsagePurpose::DigitalSignature]);
     })
     .issue(dir, "of-usage", VALID);
     let name = ServerName::try_from("127.0.0.1").unwrap();
