@@ -298,9 +298,10 @@ impl CliError {
                 "the node has probably lost its data directory. Put the directory back, or run `aspen member remove ID` and `aspen ticket new` on another member, and start this node on an empty directory with `aspen-node --join TICKET`. To bootstrap a new cluster anyway, run `aspen init --force`",
             ),
             Self::FileExists { .. } => ("file_exists", "choose another file, or add --force to overwrite it"),
-            Self::WouldReplace { .. } => {
-                ("not_empty", "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead")
-            }
+            Self::WouldReplace { .. } => (
+                "not_empty",
+                "back up the cluster first, then repeat the command with --replace. To bring back only some keys, add --prefix instead",
+            ),
             Self::FileChanged { .. } => ("bad_backup", "try again when no process is writing to the file"),
             Self::Program { .. } => {
                 ("no_program", "check that the command after -- is installed and executable")
@@ -339,13 +340,13 @@ impl CliError {
             Self::SameCluster { .. } => {
                 ("same_cluster", "pass the destination with --addr, and the source as the argument of import")
             }
-            Self::ReplaceOfEmptyPrefix => (
-                "empty_prefix",
-                "name a prefix, or omit --replace to bring back only the missing keys",
-            ),
-            Self::NothingToRestore { .. } => {
-                ("no_such_key", "check the prefix, or choose a time, revision or backup from before the deletion")
+            Self::ReplaceOfEmptyPrefix => {
+                ("empty_prefix", "name a prefix, or omit --replace to bring back only the missing keys")
             }
+            Self::NothingToRestore { .. } => (
+                "no_such_key",
+                "check the prefix, or choose a time, revision or backup from before the deletion",
+            ),
             Self::HistoryGone(_) => (
                 "compacted",
                 "restore the prefix from a backup or a backup chain: `aspen restore FILE --prefix PREFIX`",
