@@ -143,7 +143,7 @@ fn administration(call: &Call) -> Translation {
         "snapshot status" => aspen(BACKUPS, Words::of(&["backup", "--check"]).operands(&file)),
         "snapshot restore" => aspen(
             &format!(
-                "{BACKUPS}\nA snapshot that was taken from etcd cannot be restored; `aspen import` copies a running etcd."
+                "{BACKUPS}\n`aspen restore` also reads a snapshot that was taken from etcd, and `aspen import` copies a running etcd."
             ),
             Words::of(&["restore"]).operands(&file),
         ),
