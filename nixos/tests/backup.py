@@ -1,7 +1,7 @@
 DIRECTORY = "/var/lib/aspen-backup"
 
 start_all()
-wait_until_serving(source, fresh)
+wait_until_serving(source, fresh, node)
 for number in range(10):
     put(source, f"key/{number}", number)
 
@@ -50,3 +50,13 @@ with subtest("an invalid setting is explained in the service's terms"):
     source.succeed("systemctl daemon-reload")
     source.fail("systemctl start aspen-backup.service")
     wait(source, "journalctl --unit aspen-backup | grep 'takes no flags.*BACKUP_KEEP'")
+
+with subtest("a chain has the last write before its service stops"):
+    wait(node, "journalctl --unit aspen-backup-follow | grep 'started.*chain-'")
+    put(node, "followed", "yes")
+    node.succeed("systemctl stop aspen-backup-follow.service")
+    assert unit_property(node, "aspen-backup-follow", "Result") == "success"
+    node.succeed(f"test -z \"$(find {DIRECTORY} -type f -perm /077)\"")
+    put(node, "followed", "no")
+    node.succeed(f"aspen --timeout 60 restore {DIRECTORY}/ --replace")
+    assert get(node, "followed") == "yes"

@@ -245,5 +245,12 @@ lib.mapAttrs scenario {
         systemd.timers.aspen-backup.timerConfig.RandomizedDelaySec = lib.mkForce 0;
       };
     fresh = mkNode { nodeId = 1; };
+    node = mkNode {
+      nodeId = 1;
+      backup = {
+        enable = true;
+        follow = true;
+      };
+    };
   };
 }

@@ -179,6 +179,7 @@ def backup() -> dict[str, Host]:
             units=("aspen-backup.timer",),
         ),
         "fresh": Host(2, {"node_id": 1}),
+        "node": Host(3, {"node_id": 1}, units=("aspen-backup-follow.service",)),
     }
 
 
