@@ -123,6 +123,16 @@ in
           or use Aspen 0.1.3 or later.
         '';
       }
+      {
+        assertion =
+          follow && cfg.settings.auth_enabled == true
+          -> cfg.httpTokenFile != null || cfg.backup.clientCertFile != null;
+        message = ''
+          services.aspen.backup.follow watches the keys, and with settings.auth_enabled even root needs credentials for
+          that. Set services.aspen.httpTokenFile, or set backup.clientCertFile to the certificate of a user with the
+          role root.
+        '';
+      }
     ];
 
     systemd.services.aspen-backup = service;

@@ -127,6 +127,12 @@ let
       };
     }
   );
+  chainsWithAuth = {
+    settings.auth_enabled = true;
+    users.root = { };
+    backup.enable = true;
+    backup.follow = true;
+  };
   withConnect = lib.recursiveUpdate {
     enable = false;
     connect = {
@@ -276,6 +282,14 @@ let
       says = ''
         services.aspen.tls.clientCaFile is set, so a backup needs services.aspen.backup.clientCertFile. Unless the node
         listens on loopback or has settings.auth_enabled, also set services.aspen.httpTokenFile.
+      '';
+    };
+    "chains with authentication and no credentials" = {
+      given = chainsWithAuth;
+      says = ''
+        services.aspen.backup.follow watches the keys, and with settings.auth_enabled even root needs credentials for
+        that. Set services.aspen.httpTokenFile, or set backup.clientCertFile to the certificate of a user with the
+        role root.
       '';
     };
     "backups to S3 without credentials" = {
@@ -581,6 +595,20 @@ let
             "aspen-connect.service"
             "aspen-ready.service"
           ];
+      "test: authentication allows chains with credentials, and single backups without" = expect (
+        lib.concatMap
+        (more: sentences (lib.recursiveUpdate chainsWithAuth more))
+        [
+          { httpTokenFile = "/run/secrets/token"; }
+          (withTls {
+            httpTokenFile = null;
+            tls.clientCaFile = "/run/tls/clients.pem";
+            backup.url = "https://berlin.example.com:4600";
+            backup.clientCertFile = "/run/secrets/backup.pem";
+          })
+          { backup.follow = false; }
+        ]
+      ) [ ];
       "test: chains replace the timer" = expect (masked withChains) [
         "aspen-backup.timer"
         "aspen-connect.service"
