@@ -41,7 +41,7 @@ impl ChainError {
         let (code, action) = match self {
             Self::SingleBackup { .. } => (
                 "bad_input",
-                "omit --at and --rev, or pass a directory that `aspen backup --follow` has written",
+                "omit --at and --rev, or pass a directory that `aspen backup --follow DIRECTORY` has written",
             ),
             Self::NoSuchChain { .. } | Self::NotCovered { last: None, .. } => {
                 ("bad_input", "list the chains with `aspen backup --list DIRECTORY`")

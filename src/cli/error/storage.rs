@@ -120,7 +120,7 @@ impl Failure {
                 "pass the bucket's region with --s3-region, or its endpoint with --s3-endpoint"
             }
             Self::NotVisible => {
-                "check the store, and verify the backup with `aspen backup --check` if it appears"
+                "check the store, and verify the backup with `aspen backup --check FILE` if it appears"
             }
             Self::Refused { status: 412, .. } => "try again when no process is replacing the object",
             _ => "check --s3-endpoint, --s3-region and --s3-ca-cert, and that the store is healthy",
