@@ -1,4 +1,4 @@
-//! The times of revisions, in [`Table::Meta`]: a row for each second in which a key changed.
+//! The times of revisions, in the table `meta`: a row for each second in which a key changed.
 //!
 //! The leader's time comes with some requests, and holds for all revisions until the next one comes. With revisions 2 to 4
 //! in second 7, and those from 5 on in second 9, the rows are:
