@@ -41,6 +41,7 @@ pub(crate) struct FakeStore {
     on_write: OnWrite,
     reads: Reads,
     hangs: bool,
+    yields: bool,
     /// Told of each call.
     pub(crate) started: Arc<Notify>,
 }
@@ -70,7 +71,7 @@ impl FakeStore {
         on_write: impl Fn(Request) -> Result<Reply, KvError> + Send + Sync + 'static,
     ) -> Self {
         let reads = Reads::Find(any_kv(b"a", b"1"));
-        Self { on_write: Box::new(on_write), reads, hangs: false, started: Arc::default() }
+        Self { on_write: Box::new(on_write), reads, hangs: false, yields: false, started: Arc::default() }
     }
 
     pub(crate) fn reading(kv: KeyValue) -> Self {
@@ -90,10 +91,18 @@ impl FakeStore {
         Self { hangs: true, ..Self::default() }
     }
 
+    /// A store that answers at the second poll.
+    pub(crate) fn yielding() -> Self {
+        Self { yields: true, ..Self::default() }
+    }
+
     async fn begin(&self) {
         self.started.notify_one();
         if self.hangs {
             std::future::pending::<()>().await;
+        }
+        if self.yields {
+            tokio::task::yield_now().await;
         }
     }
 }
@@ -132,7 +141,7 @@ impl KeyValueStore for FakeStore {
 }
 
 /// A cluster of the leader 1 and the learner 2, as node 1 sees it.
-pub(crate) struct FakeCluster(pub(crate) ClusterStatus);
+pub(crate) struct FakeCluster(pub(crate) Mutex<ClusterStatus>);
 
 pub(crate) fn status(state: NodeState) -> ClusterStatus {
     let member = |node_id, role, address: &str| Member {
@@ -172,7 +181,7 @@ pub(crate) fn status(state: NodeState) -> ClusterStatus {
 
 impl FakeCluster {
     pub(crate) fn serving() -> Self {
-        Self(status(NodeState::Serving))
+        Self(status(NodeState::Serving).into())
     }
 }
 
@@ -220,11 +229,11 @@ impl ClusterController for FakeCluster {
     }
 
     fn status(&self) -> ClusterStatus {
-        self.0.clone()
+        self.0.lock().unwrap().clone()
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.0.cluster_id
+        self.status().cluster_id
     }
 }
 

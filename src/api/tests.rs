@@ -457,7 +457,7 @@ async fn health_and_readiness_follow_the_node() {
         (NodeState::NoLeader, 503),
         (NodeState::Stopping, 503),
     ] {
-        let cluster = Arc::new(FakeCluster(status(node_state)));
+        let cluster = Arc::new(FakeCluster(status(node_state).into()));
         let router = router(ApiState { cluster, ..state(FakeStore::default()) });
         let (health, body) = answer(&router, get("/health")).await;
         assert_eq!((health, &body["state"]), (code, &json!(node_state.as_str())));
@@ -466,6 +466,18 @@ async fn health_and_readiness_follow_the_node() {
         assert_eq!(answer(&router, get("/readyz")).await.0, code);
         assert_eq!(answer(&router, get("/livez")).await.0, 200);
     }
+}
+
+#[tokio::test]
+async fn a_probe_judges_the_state_in_which_it_chose_its_checks() {
+    let cluster = Arc::new(FakeCluster(status(NodeState::NoLeader).into()));
+    let router = router(ApiState { cluster: cluster.clone(), ..state(FakeStore::yielding()) });
+    let mut probe = Box::pin(text(&router, get("/readyz?verbose")));
+    assert!(futures::poll!(&mut probe).is_pending());
+    // A learner that finds its leader now would pass without the check `non_learner`.
+    *cluster.0.lock().unwrap() = status(NodeState::Serving);
+    assert_eq!(probe.await.0, 503);
+    assert_eq!(text(&router, get("/readyz?verbose")).await.0, 200);
 }
 
 #[tokio::test]

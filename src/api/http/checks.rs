@@ -2,11 +2,11 @@
 //!
 //! # Invariants
 //! They need no token, so a failure names only the node's state or an error code. At most [`READS_MAX_COUNT`] of them
-//! wait for a read.
+//! wait for a read. All checks of a probe judge one status, because the node's state can change between two of them.
 
 use std::sync::atomic::Ordering;
 
-use aspen_model::{KvError, NodeState, RangeRequest, Role};
+use aspen_model::{ClusterStatus, KvError, NodeState, RangeRequest, Role};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 
@@ -44,9 +44,8 @@ impl Check {
         }
     }
 
-    async fn run(self, shared: &Shared) -> Result<(), &'static str> {
+    async fn run(self, shared: &Shared, status: &ClusterStatus) -> Result<(), &'static str> {
         use NodeState::{DiskExhausted, NoLeader, Recovering, Removed, Serving, WaitingForInit};
-        let status = shared.api.cluster.status();
         let serializable = match (self, status.state) {
             (Self::NonLearner, _) if status.role == Role::Learner || shared.api.cluster.awaits_vote() => {
                 return Err("the member is a learner");
@@ -84,27 +83,27 @@ pub(crate) async fn all_if_asked(shared: &Shared, checks: &[Check], uri: &Uri) -
     if excluded.is_empty() && values(uri, "verbose").next().is_none() {
         return None;
     }
+    let status = shared.api.cluster.status();
     // Permanent learners serve all requests, so they are ready.
-    let awaits_vote =
-        shared.api.cluster.status().state == NodeState::Serving && shared.api.cluster.awaits_vote();
+    let awaits_vote = status.state == NodeState::Serving && shared.api.cluster.awaits_vote();
     let is_wanted =
         |check: &&Check| (awaits_vote || **check != Check::NonLearner) && !excluded.contains(&check.name());
     let wanted: Vec<Check> = checks.iter().filter(is_wanted).copied().collect();
-    Some(answer(shared, &wanted, uri).await)
+    Some(answer(shared, &status, &wanted, uri).await)
 }
 
 /// Runs the check that the path names.
 pub(crate) async fn one(shared: &Shared, checks: &[Check], name: &str, uri: &Uri) -> Response {
     match checks.iter().find(|check| check.name() == name) {
-        Some(check) => answer(shared, &[*check], uri).await,
+        Some(check) => answer(shared, &shared.api.cluster.status(), &[*check], uri).await,
         None => ApiError::UnknownPath { path: uri.path().to_owned() }.into_response(),
     }
 }
 
-async fn answer(shared: &Shared, checks: &[Check], uri: &Uri) -> Response {
+async fn answer(shared: &Shared, status: &ClusterStatus, checks: &[Check], uri: &Uri) -> Response {
     let (mut lines, mut passes) = (String::new(), true);
     for check in checks {
-        let (name, result) = (check.name(), check.run(shared).await);
+        let (name, result) = (check.name(), check.run(shared, status).await);
         passes &= result.is_ok();
         lines += &match result {
             Ok(()) => format!("[+]{name} ok\n"),
