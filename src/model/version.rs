@@ -50,7 +50,7 @@ impl ClusterVersion {
     pub const THIRD: Self = Self(3);
 
     /// The version whose state records departures and machines, so that any leader can complete the removal or replacement of a member.
-    /// Its revisions have times.
+    /// Its revisions have times, and its values may be compressed.
     pub const FOURTH: Self = Self(4);
 
     /// The newest one that this program supports, and all before it.
@@ -90,6 +90,7 @@ impl Request {
             renewed_leases,
             nonce,
             proposed_at_ms,
+            original_bytes,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -101,7 +102,7 @@ impl Request {
             return NEXT;
         }
         let of_op = of_op(op.as_ref());
-        if *proposed_at_ms != 0 {
+        if *proposed_at_ms != 0 || *original_bytes != 0 {
             return of_op.max(ClusterVersion::FOURTH);
         }
         if *nonce != 0 || !renewed_leases.is_empty() {

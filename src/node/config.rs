@@ -291,6 +291,18 @@ pub struct KvConfig {
     pub max_txn_ops: usize,
     /// Longest encoded request.
     pub max_request_bytes: usize,
+    /// How the values that this node accepts are compressed.
+    pub compression: Compression,
+}
+
+/// How a node compresses new values. It reads those of all kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Compression {
+    /// Each value that shrinks becomes one LZ4 block.
+    Lz4,
+    /// Values stay as they are.
+    Off,
 }
 
 impl KvConfig {

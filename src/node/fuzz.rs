@@ -3,7 +3,7 @@
 //! A target is a function that `fuzz/` feeds with what a fuzzer makes up, and the tests with what stands in
 //! `fuzz/corpus`: it panics where a property does not hold. It is no part of a node.
 
-use aspen_store::fuzz::{Seeds, changes};
+use aspen_store::fuzz::{Seeds, changes, values};
 
 use crate::config;
 
@@ -64,6 +64,7 @@ const fn target(name: &'static str, feed: fn(&[u8]) -> bool, seeds: fn() -> Seed
 pub const TARGETS: &[Target] = &[
     target("backup_file", aspen_store::fuzz::backup_file, aspen_store::fuzz::backup_seeds).of_file(),
     target("change_file", changes::change_file, changes::change_seeds).of_file(),
+    target("compressed_value", values::compressed_value, values::value_seeds),
     target("config_file", config::fuzz::config_file, config::fuzz::config_seeds),
     target("etcd_json", aspen_api::fuzz::etcd_json, aspen_api::fuzz::json_seeds).streaming(),
     target("etcd_message", aspen_api::fuzz::etcd_message, aspen_api::fuzz::message_seeds),

@@ -33,6 +33,7 @@ pub mod membership;
 pub mod offload;
 pub mod own_findings;
 pub mod past;
+mod poll_pace;
 pub mod reconfiguration;
 pub mod replica;
 pub mod replicated_state;
@@ -105,6 +106,8 @@ pub struct ServiceParts {
     pub disk: Arc<DiskHealth>,
     /// The limits of the requests that this node accepts from clients.
     pub limits: limits::RequestLimits,
+    /// Whether this node compresses the values of those requests.
+    pub compresses_values: bool,
 }
 
 /// The services of one member, from the lowest to the highest. Clones share them.
@@ -151,6 +154,7 @@ impl Services {
             voters,
             disk,
             limits,
+            compresses_values,
         } = parts;
         let replica = Arc::new(Replica {
             raft,
@@ -160,6 +164,7 @@ impl Services {
             disk,
             peers,
             limits,
+            compresses_values,
             disk_reports: DiskReports::default(),
             started_at: std::time::Instant::now(),
             recovered: AtomicBool::new(false),

@@ -27,7 +27,7 @@ use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 /// Entries that are applied together.
 pub(crate) const APPLY_BATCH_MAX_ENTRIES: usize = 4_096;
 
-/// Bytes of requests that are applied together.
+/// Bytes of requests that are applied together, before compression.
 pub(crate) const APPLY_BATCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// Operations of transactions at which a batch is full. A decoded operation can take a hundred times its encoded length.
@@ -82,6 +82,12 @@ pub(crate) enum BatchPayload {
 }
 
 impl BatchPayload {
+    /// Zero unless it is a request with compressed values.
+    fn original_bytes(&self) -> usize {
+        let Self::Request(request) = self else { return 0 };
+        u32::try_from(request.original_bytes).unwrap_or(u32::MAX) as usize
+    }
+
     fn decode(entry: Entry) -> Result<Self, StateError> {
         Ok(match entry.payload {
             EntryPayload::Blank => Self::Blank,
@@ -105,6 +111,8 @@ pub(crate) struct Batch {
     pub(crate) responders: VecDeque<Option<Responder>>,
     /// Length of the encoded requests.
     pub(crate) bytes: usize,
+    /// Their length before compression.
+    original_bytes: usize,
     /// Comparisons and operations of the transactions.
     pub(crate) operations: usize,
 }
@@ -128,6 +136,7 @@ impl Batch {
                 runtime::blocking(move || BatchPayload::decode(entry)).await??
             };
             batch.bytes += bytes;
+            batch.original_bytes += bytes.max(payload.original_bytes());
             batch.push(log_id, payload, responder);
             // What comes behind a new version may be unknown to this program, which then stops with the raise applied.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
@@ -151,7 +160,7 @@ impl Batch {
 
     fn is_full(&self) -> bool {
         self.entries.len() >= APPLY_BATCH_MAX_ENTRIES
-            || self.bytes >= APPLY_BATCH_MAX_BYTES
+            || self.original_bytes >= APPLY_BATCH_MAX_BYTES
             || self.operations >= APPLY_BATCH_MAX_OPERATIONS
     }
 

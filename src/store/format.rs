@@ -2,4 +2,5 @@
 
 pub(crate) mod blocks;
 pub(crate) mod legacy_backup;
+pub(crate) mod packed;
 pub mod record;

@@ -4,6 +4,7 @@
 //! Behind a checksum no fuzzer comes by itself. So each input is also taken with its checksums set right.
 
 pub mod changes;
+pub mod values;
 
 use std::fmt::Debug;
 use std::ops::Bound;
@@ -464,7 +465,7 @@ pub fn request(proposal: &Proposal) -> bool {
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
     // Whatever a log holds is applied, or refused the same way by every member.
-    if request.validate().is_ok() {
+    if crate::compression::expand(request.clone()).is_ok_and(|original| original.validate().is_ok()) {
         Store::seeded().apply(request).ok();
     }
     true
@@ -572,7 +573,12 @@ pub fn record_seeds() -> Seeds {
     };
     let entry = Entry::new(log_id(7), EntryPayload::Normal(proposal.clone()));
     let log_write = wal::write_of(&entry, &Vote::new_committed(3, NodeId(2)), log_id(5));
-    let changed = Changed { key: b"key", live: Some(live), previous: encoding::Previous::Put(change) };
+    let changed = Changed {
+        key: b"key",
+        live: Some(live),
+        is_compressed: false,
+        previous: encoding::Previous::Put(change),
+    };
     vec![
         ("entry", sealed(0, &entry)),
         ("entry-membership", sealed(0, &Entry::new(log_id(8), EntryPayload::Membership(membership.clone())))),

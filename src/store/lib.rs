@@ -13,6 +13,7 @@ mod background;
 pub mod backup;
 mod batch;
 pub mod cluster_clock;
+pub mod compression;
 pub mod corruption;
 pub mod db;
 pub mod disk;

@@ -16,3 +16,4 @@ pub(crate) mod table;
 pub mod tables;
 pub mod tight;
 pub mod times;
+pub(crate) mod value;

@@ -132,7 +132,7 @@ impl StateMachine {
     }
 
     async fn apply_batch(&self, batch: Batch) -> io::Result<()> {
-        let Batch { mut entries, mut responders, bytes, operations } = batch;
+        let Batch { mut entries, mut responders, bytes, operations, .. } = batch;
         self.state.count_applied(bytes);
         let mut may_wait = operations > IN_TASK_MAX_OPERATIONS;
         while !entries.is_empty() {

@@ -454,6 +454,7 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
     let (router, services) = three(storage).await;
     let before = router.metrics(1).last_log_index;
     let garbage = |bytes: &[u8]| Proposal(Bytes::copy_from_slice(bytes));
+    let packed = |value| encode_request(&Request { original_bytes: 100, ..put("k", value) }).unwrap();
     let no_sequence = Session::of(Uuid::new_v4(), 0, Revision(0));
     let revocation = Admission::revoke(TicketId::of(&SecretHash([7; 32])));
     for (proposal, reason) in [
@@ -462,6 +463,9 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
         (garbage(&[]), "cannot decode a request"),
         (garbage(&vec![1; limits::ENTRY_MAX_BYTES + 1]), "the write is too large"),
         (encode_request(&put("k", "v").within(no_sequence)).unwrap(), "sequence is 0"),
+        (packed("\x07"), "unknown or incomplete header"),
+        (packed("\x01\x20\0\0\0\x70cut"), "does not expand"),
+        (packed("\0short"), "it expands to"),
         (encode_request(&Request::new(revocation)).unwrap(), "internal to the leader"),
     ] {
         let refused = services[0].forwarded.handle(ForwardRequest::Propose(proposal)).await.unwrap_err();

@@ -39,6 +39,10 @@ pub struct Request {
     /// here on. Only the leader sets it, on the first requests of each second.
     #[prost(uint64, tag = "32")]
     pub proposed_at_ms: u64,
+    /// The encoded length of the request before its values were compressed, or zero if none is. Otherwise each value that it
+    /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
+    #[prost(uint64, tag = "33")]
+    pub original_bytes: u64,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]

@@ -420,6 +420,11 @@ pub const KEYS: &[Key] = &[
             so use the same value on all members.")
         .flag("--max-request-bytes BYTES", "Maximum size of a write in bytes; sets kv.max_request_bytes \
             [default: {default}]"),
+    Key::new("kv.compression", Kind::Text, Default::Text("lz4"))
+        .allows("lz4 or off")
+        .description("Whether the node compresses the values that it accepts from clients, from cluster \
+            version 4 on. Stored values stay as they are, and every node reads both kinds. The backend \
+            hiqlite never compresses."),
     Key::new("hiqlite.mode", Kind::Text, Default::Text("embedded"))
         .allows("embedded or remote")
         .description("Whether this process is a node of the Hiqlite cluster (`embedded`) or a client of one \

@@ -28,6 +28,10 @@ use crate::backend::BackupStream;
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
 const BACKUPS_MAX_COUNT: usize = 1;
 
+/// A backup has original values, so it can be longer than the state's file. With this many times the file's size free, it
+/// begins without being measured. If it is longer still, it ends before it fills the disk.
+const UNMEASURED_SPACE_FACTOR: u64 = 8;
+
 /// Makes backups of this node's state.
 pub(super) struct Backups {
     replica: Arc<Replica>,
@@ -89,14 +93,14 @@ impl Backups {
         let reader = self.replica.reader.clone();
         let space = self.replica.disk.space().clone();
         let checked = runtime::blocking(move || {
-            let most = reader.file_bytes()?;
-            if space.fits_now(most).is_ok() {
+            let file_bytes = reader.file_bytes()?;
+            if space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
                 return Ok(Ok(()));
             }
             // The file may be mostly empty, after deletes. To read it all takes a while.
-            let bytes = match most <= SNAPSHOT_MEASURE_MAX_BYTES {
+            let bytes = match file_bytes <= SNAPSHOT_MEASURE_MAX_BYTES {
                 true => measure(&reader)?,
-                false => most,
+                false => file_bytes,
             };
             Ok::<_, io::Error>(space.fits_now(bytes))
         });

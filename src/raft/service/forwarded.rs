@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::{ClusterError, JoinCall, KvError, LeaderHint, NodeId, TicketId, limits};
+use aspen_store::compression;
 use aspen_store::mvcc::encoding::decode_request;
 use aspen_store::runtime::DECODE_IN_TASK_MAX_BYTES;
 use aspen_store::types::Proposal;
@@ -58,11 +59,11 @@ impl ForwardedRequests {
     }
 
     async fn check_proposal(&self, proposal: &Proposal, until: Instant) -> Result<(Instant, bool), KvError> {
-        if proposal.0.len() <= DECODE_IN_TASK_MAX_BYTES {
+        if compression::original_bytes(proposal) <= DECODE_IN_TASK_MAX_BYTES {
             return Self::check_request(&self.state, proposal, until).await;
         }
         let (state, proposal) = (self.state.clone(), proposal.clone());
-        self.offload.run(async move { Self::check_request(&state, &proposal, until).await }).await?
+        Box::pin(self.offload.run(async move { Self::check_request(&state, &proposal, until).await })).await?
     }
 
     /// Checks a write that another member has encoded, which may run another version. A log entry that cannot be
@@ -82,7 +83,12 @@ impl ForwardedRequests {
         if request.proposed_at_ms != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
-        request.validate().map_err(|error| refusal(error.to_string()))?;
+        let checked = match request.original_bytes {
+            0 => request.validate(),
+            // The expanded copy is dropped before any wait, because it can be far longer than the message.
+            _ => compression::expand(request.clone()).map_err(|error| refusal(error.to_string()))?.validate(),
+        };
+        checked.map_err(|error| refusal(error.to_string()))?;
         state.ensure_supported(&request, until).await?;
         Ok((if request.may_delete_many() { deadline_of(&request) } else { until }, request.nonce != 0))
     }

@@ -41,6 +41,7 @@ pub struct Replica {
     pub(super) disk: Arc<DiskHealth>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) limits: limits::RequestLimits,
+    pub(super) compresses_values: bool,
     /// What other members have reported about their disks while this node led.
     pub(super) disk_reports: DiskReports,
     pub(super) started_at: std::time::Instant,

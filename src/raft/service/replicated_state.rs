@@ -4,14 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aspen_model::{ClusterError, KvError, Reply, Request, limits};
+use aspen_model::{ClusterError, ClusterVersion, KvError, Reply, Request, limits};
 use aspen_store::awaited_writes::AwaitedWrite;
+use aspen_store::compression::Values;
 use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::types::Proposal;
 use tokio::time::Instant;
 
 use super::coalesce::Rounds;
 use super::distant_writes::ANSWERED_TOTAL;
 use super::lag::Lag;
+use super::offload::Offload;
 use super::replica::Replica;
 use super::router::Router;
 use super::{deadline, kv_error, left, millis, upgrade};
@@ -20,6 +23,9 @@ use crate::forward::{ForwardReply, ForwardRequest};
 /// How long the answer to a write waits for this node, once the leader has applied the write.
 const OWN_APPLY_TIMEOUT_MS: u64 = 1_000;
 
+/// Bytes of values that a task compresses itself, in less than a millisecond.
+const COMPRESS_IN_TASK_MAX_BYTES: usize = 128 * 1024;
+
 /// Orders this node's requests with those of all other members.
 pub struct ReplicatedState {
     pub(super) replica: Arc<Replica>,
@@ -27,13 +33,21 @@ pub struct ReplicatedState {
     pub(super) lag: Lag,
     /// The log index that a read which begins now must wait for.
     read_index: Rounds<(), u64>,
+    /// Compresses long values.
+    offload: Offload,
 }
 
 impl ReplicatedState {
     pub(super) fn start(router: Arc<Router>) -> Self {
         let confirming = router.clone();
         let read_index = Rounds::start(move |reads| confirm_read_index(confirming.clone(), reads));
-        Self { replica: router.replica.clone(), lag: Lag::new(router.replica.clone()), router, read_index }
+        Self {
+            replica: router.replica.clone(),
+            lag: Lag::new(router.replica.clone()),
+            router,
+            read_index,
+            offload: Offload::default(),
+        }
     }
 
     /// Waits until this node has applied all that was committed when the call began.
@@ -50,7 +64,7 @@ impl ReplicatedState {
         Ok(self.run_at_index(&mut request, until).await?.1)
     }
 
-    /// The same with the request's log index. The request is left as it was logged.
+    /// The same with the request's log index. The request is left as it was logged, but with its original values.
     pub(crate) async fn run_at_index(
         &self,
         request: &mut Request,
@@ -58,11 +72,12 @@ impl ReplicatedState {
     ) -> Result<(u64, Reply), KvError> {
         let repeatable = request.session.is_some() || request.is_idempotent();
         request.accepted_at_ms = self.replica.reader.clock().now_ms();
+        request.original_bytes = 0;
         self.replica.choose_rules(request)?;
         self.ensure_supported(request, until).await?;
         let awaited = self.router.distant_writes.register(request);
         request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
-        let proposed = ForwardRequest::Propose(encode_request(request)?);
+        let proposed = ForwardRequest::Propose(self.encode(request).await?);
         let answer = tokio::select! {
             biased;
             Some(written) = async { awaited?.applied().await } => {
@@ -84,6 +99,21 @@ impl ReplicatedState {
             }
             Ok(other) => panic!("a proposal was answered with {other:?}"),
             Err(error) => Err(kv_error(error)),
+        }
+    }
+
+    /// Encodes a request for the log, with compressed values if all members can read them.
+    async fn encode(&self, request: &mut Request) -> Result<Proposal, KvError> {
+        let values = if self.replica.compresses_values { Values::of(request) } else { None };
+        let packed = match values {
+            None => None,
+            Some(_) if self.replica.cluster_version()? < ClusterVersion::FOURTH => None,
+            Some(values) if values.bytes() <= COMPRESS_IN_TASK_MAX_BYTES => values.compress(),
+            Some(values) => self.offload.run(async move { values.compress() }).await?,
+        };
+        match packed {
+            Some(packed) => packed.encode(request),
+            None => encode_request(request),
         }
     }
 
@@ -150,7 +180,7 @@ impl ReplicatedState {
             return Ok(());
         }
         // This node may lag behind the one that raised the version.
-        self.await_linearizable(until).await?;
+        Box::pin(self.await_linearizable(until)).await?;
         Box::pin(upgrade::await_first_version(&self.replica)).await;
         self.replica.ensure_supported(request)
     }

@@ -12,7 +12,7 @@ use super::{Applier, COMPACT_STEP_MAX_RECORDS, Failure};
 use crate::mvcc::encoding::{self, Change, Changed, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::table::Table;
-use crate::mvcc::{head, times};
+use crate::mvcc::{head, times, value};
 
 /// A change that is compacted, and what goes with it.
 struct ToPurge {
@@ -89,7 +89,7 @@ impl Applier<'_> {
                 return Ok((changes, true));
             }
             let (key, sealed) = row?;
-            bytes += sealed.len();
+            bytes += value::original_row_bytes(&sealed);
             let (changed, _): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &key, &sealed)?;
             changes.push(ToPurge {
                 change: Change::from_key(&key)?,

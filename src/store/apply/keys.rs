@@ -17,11 +17,13 @@ use bytes::Bytes;
 
 use super::budget::Budget;
 use super::{Applier, Failure, comparison, whole_range};
+use crate::format::packed::Value;
 use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
-use crate::mvcc::error::StateError;
+use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::listing::{Allowance, Listing, Source};
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
+use crate::mvcc::value::seal_change;
 
 /// What the reads of a write may take before their keys are deferred. Thousands of such replies are in flight at a time.
 const INLINE: Allowance =
@@ -39,6 +41,8 @@ pub(crate) struct Run {
     /// Present if keys may be deferred.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
+    /// The field of the request: not zero if its values are packed.
+    original_bytes: u64,
 }
 
 impl Run {
@@ -49,7 +53,16 @@ impl Run {
             budget: Budget::of(request),
             inline: request.may_defer_keys.then_some(INLINE),
             stores_value_lengths: request.follows_version_2,
+            original_bytes: request.original_bytes,
         }
+    }
+
+    /// The value that a field of the request holds.
+    pub(super) fn value<'v>(&self, field: &'v [u8]) -> Result<Value<'v>, StateError> {
+        if self.original_bytes == 0 {
+            return Ok(Value::Plain(field));
+        }
+        Ok(Value::unpack(field).map_err(|error| DecodeRequestError::of_value(self.original_bytes, &error))?)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -134,7 +147,8 @@ impl Applier<'_> {
             return Err(KvError::KeyNotFound { key: String::from_utf8_lossy(key).into_owned() }.into());
         }
         let mut response = PutResponse::default();
-        let mut value = put.value.clone();
+        let row;
+        let mut value = run.value(&put.value)?;
         let may_defer = put.prev_kv && run.inline.is_some();
         if may_defer {
             let RangeResponse { header, mut kvs, .. } =
@@ -143,14 +157,15 @@ impl Applier<'_> {
         }
         let returns = put.prev_kv && !may_defer;
         if let Some(before) = before.filter(|_| returns || put.ignore_value) {
-            let before = read::key_value(key, before, read::value(self.tables, key, &before)?);
+            row = read::ValueRow::find(self.tables, key, &before)?;
+            let previous = read::key_value(key, before, row.open(key, &before)?);
             // A value that is kept is written once more, so it counts as one that is returned.
-            run.budget.give(read::cost(&before))?;
+            run.budget.give(read::cost(&previous))?;
             if put.ignore_value {
-                value.clone_from(&before.value);
+                value = row.verify(key, &before)?.form;
             }
             if returns {
-                response.prev_kv = Some(before);
+                response.prev_kv = Some(previous);
             }
         }
         let lease = match before.filter(|_| put.ignore_lease) {
@@ -159,7 +174,7 @@ impl Applier<'_> {
         };
         let (create_revision, version) =
             before.map_or((change.revision, 1), |before| (before.create_revision, before.version + 1));
-        self.set_key(key, before, Live { create_revision, changed: change, version, lease }, &value, run)?;
+        self.set_key(key, before, Live { create_revision, changed: change, version, lease }, value, run)?;
         Ok(response)
     }
 
@@ -169,7 +184,7 @@ impl Applier<'_> {
         key: &[u8],
         before: Option<Live>,
         live: Live,
-        value: &[u8],
+        value: Value<'_>,
         run: &mut Run,
     ) -> Result<(), StateError> {
         self.attach(key, before.map_or(0, |before| before.lease), live.lease);
@@ -183,8 +198,7 @@ impl Applier<'_> {
             self.tables.put_header(Table::Keys, key, &live);
         }
         self.head.keys += u64::from(before.is_none());
-        let (row, changed) = (live.changed.to_key(), Changed { key, live: Some(live), previous });
-        self.tables.put(Table::Changes, &row, encoding::seal(Table::Changes, &row, &changed, value));
+        self.tables.put(Table::Changes, &live.changed.to_key(), seal_change(key, live, previous, value));
         run.next.sub += 1;
         Ok(())
     }
@@ -246,7 +260,8 @@ impl Applier<'_> {
         self.tables.remove(Table::Keys, key);
         self.tables.put_header(Table::Tombstones, key, &run.next);
         self.head.keys -= 1;
-        let changed = Changed { key, live: None, previous: Previous::Put(before.changed) };
+        let changed =
+            Changed { key, live: None, is_compressed: false, previous: Previous::Put(before.changed) };
         self.tables.put_header(Table::Changes, &run.next.to_key(), &changed);
         run.next.sub += 1;
     }

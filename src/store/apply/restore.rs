@@ -38,15 +38,18 @@ use bytes::Bytes;
 
 use super::lease_clock::LeaseChange;
 use super::{Applier, RESTORE_REVISION_GAP};
-use crate::backup::{BackupRow, RowLimits, take_rows};
+use crate::backup::{BackupRow, RowLimits, rows_of, take_rows};
+use crate::compression::expand_rows;
 use crate::format::blocks::Totals;
 use crate::format::legacy_backup;
-use crate::mvcc::encoding::{self, Change, Changed, Live, Previous};
-use crate::mvcc::error::StateError;
+use crate::format::packed::Value;
+use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::error::{DecodeRequestError, StateError};
 use crate::mvcc::head::{self, Restored, Restoring};
 use crate::mvcc::leases::{Lease, lease_key};
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::table::Table;
+use crate::mvcc::value::seal_change;
 
 /// Highest revision that a restore begins at. Writes never reach it in the life of a cluster, so a backup
 /// beyond it is damaged or forged. The writes that follow have as many revisions again below
@@ -64,7 +67,7 @@ impl Applier<'_> {
         let id = || step.restore_id().expect("a request is validated before it is logged");
         match step.step.as_ref().expect("a request is validated before it is logged") {
             Step::Begin(begin) => self.begin_restore(id(), begin.revision.into(), begin.replace),
-            Step::Chunk(chunk) => self.stage_chunk(id(), chunk, RowLimits::of(request)),
+            Step::Chunk(chunk) => self.stage_chunk(id(), chunk, request),
             Step::Catalog(catalog) => self.stage_catalog(id(), catalog),
             Step::Mirror(mirror) => self.mirror(id(), mirror, request),
             Step::Commit(totals) => self.commit_restore(id(), *totals),
@@ -104,7 +107,7 @@ impl Applier<'_> {
         Ok(Ok(self.restore_reply(false)))
     }
 
-    fn stage_chunk(&mut self, id: RestoreId, chunk: &RestoreChunk, limits: RowLimits) -> Outcome {
+    fn stage_chunk(&mut self, id: RestoreId, chunk: &RestoreChunk, request: &Request) -> Outcome {
         let RestoreChunk { number, checksum, rows } = chunk;
         let (number, checksum) = (*number, *checksum);
         let Some(mut restoring) = self.restoring(id)? else {
@@ -117,11 +120,19 @@ impl Applier<'_> {
         if number > expected {
             return Ok(Err(KvError::RestoreOutOfOrder { given: number, expected }));
         }
+        // The checksum and the limits are those of the original rows.
+        let packed = (request.original_bytes != 0).then_some(rows);
+        let malformed = |error| DecodeRequestError::of_value(request.original_bytes, &error);
+        let expanded = packed
+            .map(|packed| expand_rows(packed, limits::ENTRY_MAX_BYTES))
+            .transpose()
+            .map_err(malformed)?;
+        let (rows, limits) = (expanded.as_ref().unwrap_or(rows), RowLimits::of(request));
         if crc32c::crc32c(rows) != checksum {
             return Ok(Err(bad(format!("chunk {number} fails its checksum"))));
         }
         // The commit names the checksums of the chunks as they were sent, so old rows cannot be converted before the log.
-        let is_old = limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
+        let is_old = packed.is_none() && limits.allows_old_rows && legacy_backup::is_old_chunk(rows);
         let converted = is_old.then(|| legacy_backup::convert(rows)).flatten();
         let rows = converted.as_deref().unwrap_or(&rows[..]);
         let taken = match take_rows(rows, &restoring.last_key, restoring.backup_revision, limits) {
@@ -133,6 +144,7 @@ impl Applier<'_> {
         };
         let first = first - u32::try_from(taken.len()).expect("the sum fits");
         let mut catalog = head::load_staged_catalog(self.tables)?;
+        let mut packed_rows = packed.into_iter().flat_map(|packed| rows_of(packed));
         for (sub, row) in (first..).zip(&taken) {
             let mut revision = restoring.revision;
             if let Some(catalog) = catalog.as_mut().filter(|catalog| catalog.keeps_after.is_some()) {
@@ -141,7 +153,9 @@ impl Applier<'_> {
                     false => catalog.has_renumbered = true,
                 }
             }
-            self.stage(row, Change { revision, sub });
+            let value =
+                packed_rows.next().map_or(Ok(Value::Plain(row.value)), |row| Value::unpack(row.value));
+            self.stage(row, value.map_err(malformed)?, Change { revision, sub });
             restoring.staged_leases += u64::from(self.stage_lease_of(row)?);
         }
         if catalog.is_some() {
@@ -155,16 +169,14 @@ impl Applier<'_> {
     }
 
     /// Stages a key of a backup. Its rows are sealed for the tables whose rows they will be.
-    pub(crate) fn stage(&mut self, row: &BackupRow<'_>, change: Change) {
+    pub(crate) fn stage(&mut self, row: &BackupRow<'_>, value: Value<'_>, change: Change) {
         let BackupRow { create_revision, version, lease, .. } = *row;
         let live = Live { create_revision, changed: change, version, lease };
         self.tables.put(Table::StagedKeys, row.key, encoding::seal(Table::Keys, row.key, &live, &[]));
-        let changed = Changed { key: row.key, live: Some(live), previous: Previous::None };
-        let key = change.to_key();
         self.tables.put(
             Table::StagedChanges,
-            &key,
-            encoding::seal(Table::Changes, &key, &changed, row.value),
+            &change.to_key(),
+            seal_change(row.key, live, Previous::None, value),
         );
     }
 

@@ -12,10 +12,11 @@ use prost::Message;
 use super::bolt::Meta;
 use super::bolt::writer::{Database, Tree};
 use super::buckets::{self, ChangeKey, Lease};
-use crate::mvcc::encoding::{self, Change, Changed};
+use crate::mvcc::encoding::{self, Change};
 use crate::mvcc::head::{Head, Revisions};
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
+use crate::mvcc::value::open_change;
 use crate::mvcc::{auth, leases, read};
 
 /// bbolt reads the page size from the file, so this one works on every machine.
@@ -95,9 +96,9 @@ fn write_changes(tables: &Tables, tree: &mut Tree<'_, impl Write>, last: &mut Re
     for row in tables.all_rows(Table::Changes)? {
         let (key, sealed) = row?;
         let Change { revision, sub } = Change::from_key(&key)?;
-        let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &key, &sealed)?;
+        let (changed, value) = open_change(&key, &sealed)?;
         let kv = match changed.live {
-            Some(live) => read::key_value(changed.key, live, sealed.part(value)),
+            Some(live) => read::key_value(changed.key, live, value.to_bytes(&sealed)?),
             None => KeyValue { key: sealed.part(changed.key), ..KeyValue::default() },
         };
         let key = ChangeKey { revision, sub: sub.into(), is_deletion: changed.live.is_none() };

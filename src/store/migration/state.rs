@@ -284,7 +284,7 @@ impl Conversion<'_, '_, '_> {
                 }
             }
         };
-        self.put(Table::Changes, &row, &Changed { key, live, previous }, value)
+        self.put(Table::Changes, &row, &Changed { key, live, is_compressed: false, previous }, value)
     }
 
     /// The order of use is rebuilt from the sessions, which have checksums.
@@ -321,7 +321,8 @@ impl Conversion<'_, '_, '_> {
             self.each(STAGING, "converting the keys of a restore", |this, key, live: Live, value| {
                 let live = without_lease(live);
                 this.put(Table::StagedKeys, key, &live, &[])?;
-                let changed = Changed { key, live: Some(live), previous: Previous::None };
+                let changed =
+                    Changed { key, live: Some(live), is_compressed: false, previous: Previous::None };
                 this.put(Table::StagedChanges, &live.changed.to_key(), &changed, value)
             });
         staged.map(drop)

@@ -14,13 +14,14 @@
 use aspen_model::Revision;
 use bytes::Bytes;
 
-use super::encoding::{self, Change, Changed, Live, Previous};
+use super::encoding::{self, Change, Live, Previous};
 use super::error::StateError;
 use super::head::{Head, Revisions};
 use super::leases::{Lease, lease_id, lease_key};
 use super::sessions::{Answer, SessionRow};
 use super::table::Table;
 use super::tables::Tables;
+use super::value::open_change;
 use super::{admissions, auth, read};
 
 /// A scan of a table, which must see its rows in order, and all of them.
@@ -128,9 +129,7 @@ pub(crate) fn check_row(
             let (live, _): (Live, _) = encoding::unseal_open(table.sealed_for(), key, value)?;
             check_versions(table, key, live)?;
         }
-        Table::StagedChanges => {
-            encoding::unseal_open::<Changed<'_>>(table.sealed_for(), key, value)?;
-        }
+        Table::StagedChanges => open_change(key, value)?.1.check()?,
         Table::Admissions => admissions::check(key, value)?,
         Table::Leases | Table::StagedLeases => {
             lease_id(key)?;
@@ -180,7 +179,8 @@ fn check_changed(tables: &Tables, head: &Head, key: &[u8], value: &[u8]) -> Resu
     let table = Table::Changes;
     let malformed = |reason| StateError::Malformed { table, key: Bytes::copy_from_slice(key), reason };
     let at = Change::from_key(key)?;
-    let (changed, _): (Changed<'_>, _) = encoding::unseal_open(table, key, value)?;
+    let (changed, stored) = open_change(key, value)?;
+    stored.check()?;
     let Revisions { current, compacted } = head.revisions;
     if at.revision > current || at.revision == Revision(0) {
         let reason = format!(

@@ -18,6 +18,9 @@ use super::table::Table;
 use super::tight::Tight;
 use crate::types::Proposal;
 
+/// Length of the checksum at the start of a row.
+pub(super) const CHECKSUM_BYTES: usize = size_of::<u32>();
+
 /// Encodes a request for the log.
 ///
 /// # Errors
@@ -99,14 +102,54 @@ pub(crate) struct Live {
     pub(crate) lease: u64,
 }
 
-/// Header of a change's row. The value that the key got stands behind it.
+/// Header of a change's row. The value that the key got follows it, and is read through [`super::value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredChanged<'k>", into = "StoredChanged<'k>")]
 pub(crate) struct Changed<'k> {
-    #[serde(borrow, serialize_with = "as_bytes")]
     pub(crate) key: &'k [u8],
     /// What the key became; none if it was deleted.
     pub(crate) live: Option<Live>,
+    pub(crate) is_compressed: bool,
     pub(crate) previous: Previous,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredChanged<'k> {
+    #[serde(borrow, serialize_with = "as_bytes")]
+    key: &'k [u8],
+    effect: Effect,
+    previous: Previous,
+}
+
+/// The order must stay stable. Builds without compression read it as an `Option`, so they refuse a compressed value
+/// instead of serving its bytes.
+#[derive(Serialize, Deserialize)]
+enum Effect {
+    Deleted,
+    Put(Live),
+    PutCompressed(Live),
+}
+
+impl<'k> From<StoredChanged<'k>> for Changed<'k> {
+    fn from(StoredChanged { key, effect, previous }: StoredChanged<'k>) -> Self {
+        let (live, is_compressed) = match effect {
+            Effect::Deleted => (None, false),
+            Effect::Put(live) => (Some(live), false),
+            Effect::PutCompressed(live) => (Some(live), true),
+        };
+        Self { key, live, is_compressed, previous }
+    }
+}
+
+impl<'k> From<Changed<'k>> for StoredChanged<'k> {
+    fn from(Changed { key, live, is_compressed, previous }: Changed<'k>) -> Self {
+        let effect = match live {
+            None => Effect::Deleted,
+            Some(live) if is_compressed => Effect::PutCompressed(live),
+            Some(live) => Effect::Put(live),
+        };
+        Self { key, effect, previous }
+    }
 }
 
 fn as_bytes<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -137,7 +180,6 @@ pub(crate) fn seal_in<H: Serialize>(
     header: &H,
     tail: &[u8],
 ) -> Vec<u8> {
-    const CHECKSUM_BYTES: usize = size_of::<u32>();
     const ENCODES: &str = "a header has only types that postcard can encode";
     let header_bytes = postcard::experimental::serialized_size(header).expect(ENCODES);
     sealed.clear();
@@ -308,7 +350,7 @@ mod tests {
             comes_back(Table::Keys, &key, &live, &[])?;
             comes_back(Table::Tombstones, &key, &changed, &[])?;
             let previous = [Previous::None, Previous::Put(changed), Previous::Deleted(changed)][kind];
-            let header = Changed { key: &key, live: (kind > 0).then_some(live), previous };
+            let header = Changed { key: &key, live: (kind > 0).then_some(live), is_compressed: kind > 1, previous };
             let sealed = seal(Table::Changes, &changed.to_key(), &header, &value);
             let opened: (Changed<'_>, _) = unseal_open(Table::Changes, &changed.to_key(), &sealed).unwrap();
             prop_assert_eq!(opened, (header, &value[..]));

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::table::Table;
 use crate::corruption::{Corruption, Kind, Place, is_io_failure};
 use crate::db::checksummed_file::ChecksummedFile;
+use crate::format::packed::ExpandError;
 
 /// The state cannot be read or written any more: the node must stop.
 #[derive(Debug, thiserror::Error)]
@@ -128,4 +129,11 @@ pub struct DecodeRequestError {
     pub bytes: usize,
     /// What the decoder said.
     pub reason: String,
+}
+
+impl DecodeRequestError {
+    /// For a request of an original length that has a malformed packed value.
+    pub(crate) fn of_value(original_bytes: u64, error: &ExpandError) -> Self {
+        Self { bytes: usize::try_from(original_bytes).unwrap_or(usize::MAX), reason: error.to_string() }
+    }
 }

@@ -4,12 +4,13 @@
 //! of ranges and of older revisions on these.
 
 use aspen_model::{KeyRange, KeyValue, limits};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::encoding::{self, Change, Changed, Live, Previous};
 use super::error::StateError;
 use super::table::Table;
 use super::tables::{Slice, Tables};
+use super::value::{StoredValue, open_change, original_row_bytes};
 
 /// The row of a key; none if it does not exist.
 pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<Live>, StateError> {
@@ -29,11 +30,14 @@ pub(crate) fn stored_value_length(
     live: &Live,
 ) -> Result<Option<usize>, StateError> {
     let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
-    let (newest, length): (Live, _) = encoding::unseal_open(Table::Keys, key, &sealed)?;
-    if newest != *live || length.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(encoding::open(Table::Keys, key, length)?.0))
+    let (newest, length) = open_key_row(key, &sealed)?;
+    Ok(length.filter(|_| newest == *live))
+}
+
+/// Verifies a key's row. Returns it with the length of the value, if it has that.
+pub(crate) fn open_key_row(key: &[u8], sealed: &[u8]) -> Result<(Live, Option<usize>), StateError> {
+    let (live, length) = encoding::unseal_open(Table::Keys, key, sealed)?;
+    Ok((live, if length.is_empty() { None } else { Some(encoding::open(Table::Keys, key, length)?.0) }))
 }
 
 /// The row that holds a value. Its length is known before it is verified and copied.
@@ -41,23 +45,33 @@ pub(crate) struct ValueRow(Slice);
 
 impl ValueRow {
     pub(crate) fn find(tables: &Tables, key: &[u8], live: &Live) -> Result<Self, StateError> {
-        let sealed = tables.get(Table::Changes, &live.changed.to_key())?;
+        Self::find_in(&mut BytesMut::new(), tables, key, live)
+    }
+
+    /// [`Self::find`] with the buffer of [`Tables::get_in`].
+    pub(crate) fn find_in(
+        buffer: &mut BytesMut,
+        tables: &Tables,
+        key: &[u8],
+        live: &Live,
+    ) -> Result<Self, StateError> {
+        let sealed = tables.get_in(buffer, Table::Changes, &live.changed.to_key())?;
         sealed.map(Self).ok_or_else(|| broken(key, live.changed))
     }
 
-    /// A little more than the length of the key and the value.
+    /// A little more than the length of the key and the original value.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.len()
+        original_row_bytes(&self.0)
     }
 
     pub(crate) fn open(&self, key: &[u8], live: &Live) -> Result<Bytes, StateError> {
-        Ok(self.0.part(self.verify(key, live)?))
+        self.verify(key, live)?.to_bytes(&self.0)
     }
 
     /// The value, without a copy.
-    pub(crate) fn verify(&self, key: &[u8], live: &Live) -> Result<&[u8], StateError> {
+    pub(crate) fn verify(&self, key: &[u8], live: &Live) -> Result<StoredValue<'_>, StateError> {
         let change = live.changed.to_key();
-        let (changed, value): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, &change, &self.0)?;
+        let (changed, value) = open_change(&change, &self.0)?;
         if changed.key != key || changed.live != Some(*live) {
             return Err(broken(key, live.changed));
         }

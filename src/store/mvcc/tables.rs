@@ -15,7 +15,7 @@ use std::iter::Peekable;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::error::StateError;
 use super::table::Table;
@@ -132,6 +132,16 @@ impl Tables {
 
     /// The value of a key.
     pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Slice>, StateError> {
+        self.get_in(&mut BytesMut::new(), table, key)
+    }
+
+    /// [`Self::get`] for one row after another. A row that is stored in two parts is joined in `buffer`.
+    pub(crate) fn get_in(
+        &self,
+        buffer: &mut BytesMut,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<Slice>, StateError> {
         let mut table = table;
         for Stacked { layer, below, .. } in &*self.layers {
             if let Some(found) = layer.get(table, key, self.at) {
@@ -143,7 +153,7 @@ impl Tables {
         match &self.disk {
             OnDisk::Nothing => Ok(None),
             OnDisk::OutOfReach => Err(StateError::NotInMemory),
-            OnDisk::There(disk) => Ok(disk.get(table, key)?.map(Slice::Disk)),
+            OnDisk::There(disk) => Ok(disk.get_in(buffer, table, key)?.map(Slice::Disk)),
         }
     }
 

@@ -11,13 +11,14 @@ use bytes::Bytes;
 
 use super::StateReader;
 use super::store::Turn;
-use crate::mvcc::encoding::{self, Change, Changed};
+use crate::mvcc::encoding::{Change, Changed};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Revisions;
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
 use crate::mvcc::times::{NoRevision, Times};
+use crate::mvcc::value::open_change;
 
 /// Changes of any keys that one page visits. That takes some tens of milliseconds.
 const VISITED_MAX_COUNT: usize = 50_000;
@@ -112,13 +113,13 @@ fn page(tables: &Tables, query: &HistoryQuery) -> Result<Result<HistoryPage, KvE
             break;
         }
         visited_bytes += sealed.len();
-        let (Changed { key, live, .. }, value) = encoding::unseal_open(Table::Changes, &row, &sealed)?;
+        let (Changed { key, live, .. }, value) = open_change(&row, &sealed)?;
         if !query.range.contains(key) {
             continue;
         }
         let kv = match live {
             Some(live) if query.keys_only => read::key_value(key, live, Bytes::new()),
-            Some(live) => read::key_value(key, live, sealed.part(value)),
+            Some(live) => read::key_value(key, live, value.to_bytes(&sealed)?),
             None => KeyValue { key: sealed.part(key), mod_revision: revision.into(), ..KeyValue::default() },
         };
         page.bytes += read::cost(&kv);

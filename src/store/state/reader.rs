@@ -89,7 +89,29 @@ impl StateReader {
         max_bytes: usize,
         map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
     ) -> Result<(Box<Listing>, T), KvError> {
-        self.state.step(view, listing, max_bytes, map).await.map_err(|error| unreadable(&error))
+        let step = self.state.step(view, listing, max_bytes, |listing, source, allowance| {
+            let mut kvs = Vec::new();
+            listing.step(source, allowance, &mut kvs)?;
+            Ok(map(kvs))
+        });
+        step.await.map_err(|error| unreadable(&error))
+    }
+
+    /// [`Self::step`] that returns the keys as the repeated protobuf field with this number, which is below 16.
+    ///
+    /// # Errors
+    /// Those of [`Self::step`].
+    pub async fn step_encoded(
+        &self,
+        view: View,
+        listing: Box<Listing>,
+        max_bytes: usize,
+        field: u32,
+    ) -> Result<(Box<Listing>, Vec<u8>), KvError> {
+        let step = self.state.step(view, listing, max_bytes, move |listing, source, allowance| {
+            listing.step_encoded(source, allowance, field)
+        });
+        step.await.map_err(|error| unreadable(&error))
     }
 
     /// The nodes that were let into the cluster, as of the newest applied state.
@@ -345,8 +367,8 @@ impl StateReader {
     /// # Errors
     /// Where the state cannot be read, or the file for it cannot be made.
     pub async fn backup(&self, origin: BackupOrigin) -> io::Result<BackupPieces> {
-        let state = self.state.clone();
-        let (write, pieces) = runtime::blocking(move || state.begin_backup(origin)).await??;
+        let (state, space) = (self.state.clone(), self.space.clone());
+        let (write, pieces) = runtime::blocking(move || state.begin_backup(space, origin)).await??;
         // How it ends, its reader is told.
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
@@ -373,8 +395,9 @@ impl StateReader {
     /// # Errors
     /// Those of [`Self::backup`].
     pub async fn backup_at(&self, origin: BackupOrigin, revision: Revision) -> io::Result<BackupPieces> {
-        let state = self.state.clone();
-        let (write, pieces) = runtime::blocking(move || state.begin_backup_at(origin, revision)).await??;
+        let (state, space) = (self.state.clone(), self.space.clone());
+        let (write, pieces) =
+            runtime::blocking(move || state.begin_backup_at(space, origin, revision)).await??;
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
     }
@@ -392,8 +415,8 @@ impl StateReader {
     /// # Errors
     /// Those of [`Self::backup`].
     pub async fn export(&self, export: Export) -> io::Result<BackupPieces> {
-        let state = self.state.clone();
-        let (write, pieces) = runtime::blocking(move || state.begin_export(export)).await??;
+        let (state, space) = (self.state.clone(), self.space.clone());
+        let (write, pieces) = runtime::blocking(move || state.begin_export(space, export)).await??;
         tokio::spawn(runtime::blocking(write));
         Ok(pieces)
     }

@@ -93,6 +93,7 @@ impl Member {
             voters,
             disk: pressure.clone(),
             limits: Default::default(),
+            compresses_values: true,
         });
         let forward = service.forwarded.clone();
         let handlers = Handlers {

@@ -58,6 +58,7 @@ impl Served {
             voters: voters.clone(),
             disk: Arc::new(DiskHealth::new(Arc::new(Space::endless()), Arc::default(), reader.clone())),
             limits: Default::default(),
+            compresses_values: true,
         });
         fabric.serve_forwarded(node_id, service.forwarded.clone());
         let recovering = service.clone();

@@ -24,7 +24,7 @@ use crate::chance;
 use crate::cluster::Cluster;
 use crate::history::RegisterOp;
 use crate::network::{CLIENTS, CallError, ClientReply, ClientRequest};
-use crate::oracle::{Began, Oracle, value_of};
+use crate::oracle::{Began, Oracle, bytes_of, value_of};
 use crate::world::{Violation, lock};
 
 /// Time for one attempt, a little more than the nodes take for a request.
@@ -366,14 +366,6 @@ fn register_name(register: u64) -> String {
 
 fn pair_key(pair: u64, half: &str) -> String {
     format!("{PAIR_PREFIX}{pair}/{half}")
-}
-
-/// A value: its number, and a few bytes so that records differ in length.
-fn bytes_of(value: u64) -> Bytes {
-    let mut bytes = value.to_be_bytes().to_vec();
-    let padding = usize::try_from(value % 97).expect("a small number fits");
-    bytes.resize(8 + padding, b'.');
-    Bytes::from(bytes)
 }
 
 fn draw_uuid() -> Uuid {

@@ -333,6 +333,8 @@ impl Machine {
             voters,
             disk: disk.clone(),
             limits: Default::default(),
+            // Replicas must agree although their settings differ.
+            compresses_values: !self.id.0.is_multiple_of(3),
         });
         let own = self.peer();
         let cluster =

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use aspen_model::{Event, EventType, KeyValue, NodeId, ReadReply, Reply, Revision};
+use bytes::Bytes;
 
 use crate::history::{History, RegisterOp};
 use crate::invariants::watches;
@@ -237,13 +238,25 @@ impl Oracle {
     }
 }
 
+/// A value: its number, and padding so that records differ in length. One in four is long enough to be compressed.
+pub fn bytes_of(value: u64) -> Bytes {
+    let padding = usize::try_from(value % 97).expect("a small number fits");
+    let length = 8 + padding + if padding % 4 == 3 { 512 } else { 0 };
+    let mut bytes = value.to_be_bytes().to_vec();
+    bytes.resize(length, b'.');
+    Bytes::from(bytes)
+}
+
 /// The number in a value.
 ///
 /// # Panics
 /// If the value is none that a client has written.
 pub fn value_of(kv: &KeyValue) -> u64 {
     let number = kv.value.get(..8).and_then(|bytes| bytes.try_into().ok());
-    u64::from_be_bytes(number.unwrap_or_else(|| panic!("{kv:?} has a value that nobody wrote")))
+    // Probes and holders of leases write a number without padding.
+    let number =
+        number.map(u64::from_be_bytes).filter(|number| kv.value.len() == 8 || kv.value == bytes_of(*number));
+    number.unwrap_or_else(|| panic!("{kv:?} has a value that nobody wrote"))
 }
 
 /// An operation on a register whose answer says what it did.

@@ -3,7 +3,7 @@
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use redb::{
     AccessGuard, CursorError, Database, Range, ReadOnlyTable, ReadableDatabase, ReadableTable,
     ReadableTableMetadata, WriteTransaction,
@@ -41,7 +41,12 @@ impl Deref for DiskSlice {
 struct Bodies(Table, Option<Arc<ReadOnlyTable<Raw, Raw>>>);
 
 impl Bodies {
-    fn whole_row(&self, key: &[u8], stored: AccessGuard<'static, Raw>) -> Result<DiskSlice, StateError> {
+    fn whole_row(
+        &self,
+        buffer: &mut BytesMut,
+        key: &[u8],
+        stored: AccessGuard<'static, Raw>,
+    ) -> Result<DiskSlice, StateError> {
         let Self(table, Some(bodies)) = self else { return Ok(DiskSlice::Page(stored)) };
         let Some(rest) = split_rows::rest_of(stored.value()) else { return Ok(DiskSlice::Page(stored)) };
         let body = bodies.get(key).map_err(StateError::database)?.ok_or_else(|| StateError::Malformed {
@@ -49,7 +54,7 @@ impl Bodies {
             key: Bytes::copy_from_slice(key),
             reason: "the first part of the row is missing".to_owned(),
         })?;
-        Ok(DiskSlice::Joined(split_rows::join(body.value(), rest)))
+        Ok(DiskSlice::Joined(split_rows::join(buffer, body.value(), rest)))
     }
 }
 
@@ -62,7 +67,7 @@ pub(crate) struct DiskRows(Range<'static, Raw, Raw>, Bodies);
 impl DiskRows {
     fn row(&self, pair: Pair) -> DiskRow {
         let (key, stored) = pair.map_err(StateError::database)?;
-        let row = self.1.whole_row(key.value(), stored)?;
+        let row = self.1.whole_row(&mut BytesMut::new(), key.value(), stored)?;
         Ok((DiskSlice::Page(key), row))
     }
 }
@@ -105,10 +110,15 @@ impl DiskTables {
         Ok(Arc::new(Self { tables, _database: keeps_open }))
     }
 
-    pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<DiskSlice>, StateError> {
+    pub(super) fn get_in(
+        &self,
+        buffer: &mut BytesMut,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<DiskSlice>, StateError> {
         let (rows, bodies) = &self.tables[table.index()];
         let found = rows.get(key).map_err(StateError::database)?;
-        found.map(|stored| bodies.whole_row(key, stored)).transpose()
+        found.map(|stored| bodies.whole_row(buffer, key, stored)).transpose()
     }
 
     /// The rows of a range of keys.

@@ -7,7 +7,7 @@
 //! # Invariants
 //! A row has a body exactly if it begins with the marker. Nothing above the tables on disk sees the parts.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::mvcc::encoding::Change;
 use crate::mvcc::table::Table;
@@ -44,9 +44,12 @@ pub(super) fn rest_of(stored: &[u8]) -> Option<&[u8]> {
     stored.strip_prefix(&MARKER)
 }
 
-/// The whole row.
-pub(super) fn join(body: &[u8], rest: &[u8]) -> Bytes {
-    [body, rest].concat().into()
+/// The whole row. It takes the memory of the last row that was joined in `buffer`, if that row was dropped.
+pub(super) fn join(buffer: &mut BytesMut, body: &[u8], rest: &[u8]) -> Bytes {
+    buffer.reserve(body.len() + rest.len());
+    buffer.extend_from_slice(body);
+    buffer.extend_from_slice(rest);
+    buffer.split().freeze()
 }
 
 #[cfg(test)]
@@ -61,10 +64,19 @@ mod tests {
     }
 
     #[test]
+    fn a_joined_row_reuses_the_memory_of_a_dropped_one_only() {
+        let mut buffer = BytesMut::new();
+        let dropped = join(&mut buffer, &[1; 4_000], &[1; 100]).as_ptr();
+        let kept = join(&mut buffer, &[2; 4_000], &[2; 50]);
+        assert_eq!(join(&mut buffer, &[3; 4_000], &[3; 10]), vec![3; 4_010]);
+        assert_eq!((kept.as_ptr(), &kept[..]), (dropped, &[2; 4_050][..]));
+    }
+
+    #[test]
     fn the_parts_join_to_the_row_even_if_it_begins_like_the_marker() {
         for row in [(0..5_000_u32).map(|at| at.to_le_bytes()[0]).collect(), MARKER.to_vec()] {
             let (body, stored) = split(&row).unwrap();
-            assert_eq!(join(body, rest_of(&stored).unwrap()), row);
+            assert_eq!(join(&mut BytesMut::new(), body, rest_of(&stored).unwrap()), row);
         }
     }
 }

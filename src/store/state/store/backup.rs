@@ -9,7 +9,9 @@ use super::Store;
 use super::snapshots::Counted;
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
+use crate::backup::within_space::WithinSpace;
 use crate::backup::{self, BackupPieces};
+use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::mvcc::tables::Tables;
 
@@ -18,37 +20,41 @@ impl Store {
     /// the disk needs; the second reads it meanwhile.
     pub(crate) fn begin_backup(
         self: &Arc<Self>,
+        space: Arc<Space>,
         origin: BackupOrigin,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(move |tables, mut out| backup::write(tables, origin, &mut out))
+        self.begin_copy(space, move |tables, mut out| backup::write(tables, origin, &mut out))
     }
 
     /// The same for the keys of an earlier revision.
     pub(crate) fn begin_backup_at(
         self: &Arc<Self>,
+        space: Arc<Space>,
         origin: BackupOrigin,
         revision: Revision,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(move |tables, mut out| backup::write_at(tables, origin, revision, &mut out))
+        self.begin_copy(space, move |tables, mut out| backup::write_at(tables, origin, revision, &mut out))
     }
 
     /// The same for a snapshot in etcd's format.
     pub(crate) fn begin_export(
         self: &Arc<Self>,
+        space: Arc<Space>,
         export: Export,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(move |tables, out| export.write(tables, out))
+        self.begin_copy(space, move |tables, out| export.write(tables, out))
     }
 
     fn begin_copy<C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Send>(
         self: &Arc<Self>,
+        space: Arc<Space>,
         copy: C,
     ) -> io::Result<(impl FnOnce() + Send + use<C>, BackupPieces)> {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
         let paced = PacedWriter::new(temporary.writer(), move || file.sync());
-        let (published, pieces) = growing(temporary, paced);
+        let (published, pieces) = growing(temporary, WithinSpace::new(paced, space));
         let write = move || {
             let mut out = BufWriter::new(published);
             let written = store.watched_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));

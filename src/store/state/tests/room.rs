@@ -93,3 +93,20 @@ async fn applying_waits_for_no_checkpoint_when_a_snapshot_begins_on_a_roomy_disk
     builder.build_snapshot().await.unwrap();
     assert_eq!(disk.progress.durable(), Some(9));
 }
+
+#[tokio::test]
+async fn backup_of_compressed_values_ends_before_it_fills_the_disk() {
+    use futures::TryStreamExt;
+
+    let disk = Disk::new();
+    // The last reserve is 4 MiB.
+    let probe = || Ok(Room { total_bytes: 64 * MIB, free_bytes: 4 * MIB + MIB / 2 });
+    let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
+    let mut state = disk.open().within(space);
+    let proposal = crate::compression::encode_compressed(&put("k", &"x".repeat(1_000_000))).unwrap();
+    apply(&mut state, vec![Entry::new(log_id(0), EntryPayload::Normal(proposal))]).await;
+    let origin = aspen_model::BackupOrigin { cluster_id: None, node_id: NodeId(1), created_ms: 0 };
+    let pieces = state.reader().backup(origin).await.unwrap().stream();
+    let error = pieces.try_collect::<Vec<_>>().await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("the backup was stopped"), "{error}");
+}

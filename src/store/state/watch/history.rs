@@ -6,12 +6,13 @@ use aspen_model::{Event, EventType, KeyValue, Revision};
 use bytes::Bytes;
 
 use super::shared::SharedBytes;
-use crate::mvcc::encoding::{self, Change, Live, Previous};
+use crate::mvcc::encoding::{Change, Live, Previous};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, Head};
 use crate::mvcc::read;
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::Tables;
+use crate::mvcc::value::open_change;
 
 /// Rows that one piece visits, whether a watch wants them or not. That takes a few milliseconds.
 const PIECE_MAX_ROWS: usize = 10_000;
@@ -164,14 +165,13 @@ impl History<'_> {
             if row_count >= PIECE_MAX_ROWS || bytes >= max_bytes || earlier == Some(at.revision) {
                 return Ok(Some(Piece { changes, rest: Some(Span { first: at, ..span }) }));
             }
-            let (changed, value): (encoding::Changed<'_>, _) =
-                encoding::unseal_open(Table::Changes, &row, &sealed)?;
+            let (changed, value) = open_change(&row, &sealed)?;
             let interest = interest(Candidate { at, key: changed.key, is_put: changed.live.is_some() });
             if interest == Interest::Nothing {
                 continue;
             }
             let (key, value) =
-                (self.shared.part(at, &sealed, changed.key), self.shared.part(at, &sealed, value));
+                (self.shared.part(at, &sealed, changed.key), self.shared.value(at, &sealed, value)?);
             let previous = match changed.previous {
                 Previous::Put(before)
                     if interest == Interest::EventAndPrevious && at.revision > compacted =>
@@ -191,9 +191,8 @@ impl History<'_> {
     fn put_at(&self, at: Change, key: &Bytes) -> Result<KeyValue, StateError> {
         let row = at.to_key();
         let sealed = self.tables.get(Table::Changes, &row)?.ok_or_else(|| read::broken(key, at))?;
-        let (changed, value): (encoding::Changed<'_>, _) =
-            encoding::unseal_open(Table::Changes, &row, &sealed)?;
+        let (changed, value) = open_change(&row, &sealed)?;
         let live = changed.live.filter(|_| changed.key == key).ok_or_else(|| read::broken(key, at))?;
-        Ok(key_value(key, live, self.shared.part(at, &sealed, value)))
+        Ok(key_value(key, live, self.shared.value(at, &sealed, value)?))
     }
 }

@@ -1,12 +1,15 @@
-//! Keeps one copy of each long key or value that watches have read from the disk, for as long as any of them holds it.
+//! Keeps one copy of each long key or value that watches have read from the disk or expanded, while any of them holds it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 
 use crate::mvcc::encoding::Change;
+use crate::mvcc::error::StateError;
 use crate::mvcc::tables::Slice;
+use crate::mvcc::value::StoredValue;
 
 /// Length from which bytes are shared. Shorter ones add little to the piece that a watch holds anyway.
 const SHARED_MIN_BYTES: usize = 64 * 1024;
@@ -31,11 +34,24 @@ impl SharedBytes {
         if part.len() < SHARED_MIN_BYTES || matches!(row, Slice::Memory(_)) {
             return row.part(part);
         }
+        self.share(at, part.into())
+    }
+
+    /// The original bytes of the value in the row of a change.
+    pub(super) fn value(&self, at: Change, row: &Slice, value: StoredValue<'_>) -> Result<Bytes, StateError> {
+        match value.plain() {
+            Some(plain) => Ok(self.part(at, row, plain)),
+            None if value.len() < SHARED_MIN_BYTES => value.to_bytes(row),
+            None => Ok(self.share(at, value.to_vec()?.into())),
+        }
+    }
+
+    fn share(&self, at: Change, part: Cow<'_, [u8]>) -> Bytes {
         let name = (at, part.len());
         let known = self.copies().get(&name).and_then(Weak::upgrade);
         // The bytes are compared because a restore can put another row under the same change.
-        let copy = known.filter(|known| **known == part).unwrap_or_else(|| {
-            let copy = Arc::new(part.to_vec());
+        let copy = known.filter(|known| known[..] == part[..]).unwrap_or_else(|| {
+            let copy = Arc::new(part.into_owned());
             let mut copies = self.copies();
             copies.retain(|_, copy| copy.strong_count() > 0);
             copies.insert(name, Arc::downgrade(&copy));

@@ -18,14 +18,15 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftSnapshotBu
 use openraft::testing::log_id;
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, Membership};
-use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
 use uuid::Uuid;
 
 use super::model::{Model, count};
 use super::store::Store;
 use super::{Planted, Step};
 use crate::apply::tests::restore_steps;
+use crate::compression::encode_compressed;
 use crate::disk::SimulatedDisk;
 use crate::disk_space::Space;
 use crate::mvcc::encoding::encode_request;
@@ -340,7 +341,8 @@ impl Workload<'_> {
             }
             _ => {
                 let request = self.new_request();
-                let proposal = encode_request(&request).expect("the workload's requests are small");
+                let encode = if id.index.is_multiple_of(3) { encode_request } else { encode_compressed };
+                let proposal = encode(&request).expect("the workload's requests are small");
                 Entry::new(id, EntryPayload::Normal(proposal))
             }
         }
@@ -377,7 +379,10 @@ impl Workload<'_> {
                     1..4 => 5_000,
                     _ => self.rng.random_range(0..200),
                 };
-                let value = Bytes::from(vec![self.rng.random(); bytes]);
+                // The noise keeps a compressed value as long as `bytes`, and the zeros make it shrink.
+                let mut value =
+                    vec![0; if bytes % 2 == 0 && bytes > 0 { bytes + bytes / 4 + 512 } else { bytes }];
+                Xoshiro256PlusPlus::seed_from_u64(self.rng.random()).fill(&mut value[..bytes]);
                 PutRequest::new(key(self.rng), value).into()
             }
         };

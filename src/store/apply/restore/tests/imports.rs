@@ -140,3 +140,17 @@ fn after_a_write_of_a_client_the_revision_jumps_and_its_key_is_not_overwritten()
         assert_eq!(kvs(&tables), before);
     }
 }
+
+#[test]
+fn compressed_values_are_mirrored() {
+    let mut source = source();
+    let mut tables = imported(&source);
+    apply(&mut source, &put("long", &"v".repeat(5_000))).unwrap();
+    let long = Event { kv: kvs(&source).pop(), ..Event::default() };
+    let events = vec![long, delete_in(&mut source, "c"), put_in(&mut source, "a")];
+    let proposal =
+        crate::compression::encode_compressed(&Request::new(RestoreStep::mirror(id(1), 0, events))).unwrap();
+    assert!(proposal.0.len() < 500);
+    apply(&mut tables, &crate::mvcc::encoding::decode_request(&proposal).unwrap()).unwrap();
+    assert_eq!(kvs(&tables), kvs(&source));
+}

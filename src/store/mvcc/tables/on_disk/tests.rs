@@ -42,7 +42,7 @@ impl Twins {
         let rows = dump(&self.in_memory);
         assert!(dump(&Tables::on(disk.clone())) == rows);
         for (table, key, row) in rows {
-            assert!(*disk.get(table, &key).unwrap().unwrap() == *row);
+            assert!(*disk.get_in(&mut bytes::BytesMut::new(), table, &key).unwrap().unwrap() == *row);
         }
         disk.tables[Table::Changes.index()].1.1.as_ref().map(|bodies| bodies.len().unwrap())
     }

@@ -19,11 +19,11 @@ use openraft::{EntryPayload, Membership};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use tempfile::TempDir;
 
+use crate::compression::encode_compressed;
 use crate::db::checksummed_file::BLOCK_BYTES;
 use crate::durability::watermarks::Progress;
 use crate::format::record;
 use crate::metadata::Metadata;
-use crate::mvcc::encoding::encode_request;
 use crate::mvcc::table::Table;
 use crate::snapshot::format;
 use crate::state::{StateMachine, store};
@@ -118,12 +118,14 @@ fn entry(index: u64) -> Entry {
         25 => Request::compact(Revision(10)),
         // Each time another key, which the next round writes again.
         _ if index % 10 == 8 => Request::delete(KeyRange::key(Bytes::from(format!("key-{}", index / 10)))),
+        // These are long enough to be compressed.
+        _ if index.is_multiple_of(3) => Request::put(key, format!("value {index} {}", "x".repeat(40_000))),
         _ => Request::put(key, Bytes::from(format!("value {index} {}", "x".repeat(200)))),
     };
     let session = index
         .is_multiple_of(7)
         .then(|| Session::of(uuid::Uuid::from_u128(u128::from(index % 3)), index, Revision(0)));
-    Entry::new(id(index), EntryPayload::Normal(encode_request(&Request { session, ..request }).unwrap()))
+    Entry::new(id(index), EntryPayload::Normal(encode_compressed(&Request { session, ..request }).unwrap()))
 }
 
 impl Open {

@@ -281,7 +281,7 @@ fn damage_that_a_snapshot_or_a_backup_meets_raises_the_alarm() {
         ("the length of a snapshot", |state, _| state.measure_snapshot().is_err()),
         ("the length of a backup", |state, origin| state.measure_backup(origin).is_err()),
         ("a backup", |state, origin| {
-            let (write, _pieces) = state.begin_backup(origin).unwrap();
+            let (write, _pieces) = state.begin_backup(Arc::new(Space::endless()), origin).unwrap();
             write();
             true
         }),

@@ -1,0 +1,32 @@
+//! The fuzz target for compressed values.
+
+use aspen_model::Request;
+
+use super::Seeds;
+use crate::compression::{encode_compressed, expand};
+use crate::format::packed::{COMPRESSED_MIN_BYTES, Value};
+use crate::mvcc::encoding::decode_request;
+
+/// As a client's value, any input survives compression. As a packed value, it expands to the same bytes whatever the
+/// buffer held before, or is an error.
+pub fn compressed_value(input: &[u8]) -> bool {
+    let long: Vec<u8> = input.iter().copied().cycle().take(input.len() + COMPRESSED_MIN_BYTES).collect();
+    let put = Request::put("k", long);
+    if let Ok(proposal) = encode_compressed(&put) {
+        assert_eq!(decode_request(&proposal).and_then(expand), Ok(put), "a value changes on its way");
+    }
+    let Ok(value) = Value::unpack(input) else { return false };
+    let Ok(original) = value.to_vec() else { return false };
+    let mut used = vec![0xa5; value.len()];
+    value.write_to(&mut used).expect("it has expanded before");
+    assert!(used == original, "an expanded value shows what its buffer held before");
+    true
+}
+
+/// Packed values of both kinds.
+pub fn value_seeds() -> Seeds {
+    vec![
+        ("lz4", b"\x01\x00\x02\x00\x00\x1fa\x01\x00\xff\xe7\x60aaaaaa".to_vec()),
+        ("plain", b"\0hi".to_vec()),
+    ]
+}

@@ -1,0 +1,93 @@
+//! The value in the row of a change, which may be compressed.
+//!
+//! # Invariants
+//! Every length here is the original one. A value that does not expand is corruption of its row.
+
+use bytes::Bytes;
+
+use super::encoding::{self, CHECKSUM_BYTES, Change, Changed, Live, Previous};
+use super::error::StateError;
+use super::table::Table;
+use super::tables::Slice;
+use crate::format::packed::{ExpandError, Value};
+
+/// A value whose row has passed its checksum. It is expanded only when its bytes are needed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoredValue<'a> {
+    at: Change,
+    pub(crate) form: Value<'a>,
+}
+
+impl StoredValue<'_> {
+    pub(crate) fn len(self) -> usize {
+        self.form.len()
+    }
+
+    /// The original bytes. `row` is the row that holds the value.
+    pub(crate) fn to_bytes(self, row: &Slice) -> Result<Bytes, StateError> {
+        match self.form {
+            Value::Plain(plain) => Ok(row.part(plain)),
+            Value::Compressed(..) => self.to_vec().map(Bytes::from),
+        }
+    }
+
+    pub(crate) fn to_vec(self) -> Result<Vec<u8>, StateError> {
+        self.form.to_vec().map_err(|error| corrupt(self.at, &error))
+    }
+
+    /// Appends the original bytes.
+    pub(crate) fn append_to(self, out: &mut Vec<u8>) -> Result<(), StateError> {
+        self.form.append_to(out).map_err(|error| corrupt(self.at, &error))
+    }
+
+    /// The bytes, if they are not compressed.
+    pub(crate) fn plain(&self) -> Option<&[u8]> {
+        if let Value::Plain(plain) = self.form { Some(plain) } else { None }
+    }
+
+    /// Checks that a read would get the value.
+    pub(crate) fn check(self) -> Result<(), StateError> {
+        if self.plain().is_some() { Ok(()) } else { self.to_vec().map(drop) }
+    }
+}
+
+fn corrupt(at: Change, error: &ExpandError) -> StateError {
+    let key = Bytes::copy_from_slice(&at.to_key());
+    StateError::Malformed { table: Table::Changes, key, reason: error.to_string() }
+}
+
+/// The row of the change that sets a key.
+pub(crate) fn seal_change(key: &[u8], live: Live, previous: Previous, value: Value<'_>) -> Vec<u8> {
+    let (is_compressed, tail) = match value {
+        Value::Plain(plain) => (false, plain),
+        Value::Compressed(_, packed) => (true, packed),
+    };
+    let changed = Changed { key, live: Some(live), is_compressed, previous };
+    encoding::seal(Table::Changes, &live.changed.to_key(), &changed, tail)
+}
+
+/// Verifies the row of a change, and splits it into its header and its value.
+pub(crate) fn open_change<'a>(
+    row_key: &[u8],
+    sealed: &'a [u8],
+) -> Result<(Changed<'a>, StoredValue<'a>), StateError> {
+    let (changed, tail): (Changed<'_>, _) = encoding::unseal_open(Table::Changes, row_key, sealed)?;
+    let at = Change::from_key(row_key)?;
+    let form = if changed.is_compressed {
+        Value::unpack(tail).map_err(|error| corrupt(at, &error))?
+    } else {
+        Value::Plain(tail)
+    };
+    Ok((changed, StoredValue { at, form }))
+}
+
+/// The length that the row of a change would have without compression. The row is not verified, but even a corrupt one
+/// claims no more than a log entry can hold.
+pub(crate) fn original_row_bytes(sealed: &[u8]) -> usize {
+    match postcard::take_from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()) {
+        Ok((Changed { is_compressed: true, .. }, tail)) => {
+            sealed.len() - tail.len() + Value::unpack(tail).map_or(tail.len(), Value::len)
+        }
+        _ => sealed.len(),
+    }
+}
