@@ -16,8 +16,8 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::eventually;
 use crate::support::node::{Node, coverage_file};
+use crate::support::{eventually, noise};
 
 /// Keys that take up several chunks of a backup together.
 const KEYS: u64 = 40;
@@ -288,7 +288,7 @@ async fn restore_survives_its_leader_and_one_that_is_cut_leaves_the_keys_alone()
     }
     // Many chunks, so that there is a middle.
     for number in 0..150 {
-        client.put(key(format!("more/{number}")), value(vec![b'm'; 100_000])).await.unwrap();
+        client.put(key(format!("more/{number}")), value(noise(number, 100_000))).await.unwrap();
     }
     assert_ends(&run(&cluster, &["backup", path(&file)]).await, 0, &[]);
     let backed_up = content(&client).await;

@@ -10,7 +10,7 @@ use std::slice;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::{eventually, skipped, wait_until};
+use crate::support::{eventually, noise, skipped, wait_until};
 
 /// The file that holds the log, as long as it is short.
 const LOG: &str = "raft-log/1.segment";
@@ -356,7 +356,7 @@ async fn a_snapshot_damaged_at_the_leader_is_made_anew_before_it_is_sent() {
     while cluster.nodes[leader].status().await.purged_index <= known {
         number += 1;
         // Large ones: behind a snapshot as many stay as 64 MiB hold.
-        cluster.nodes[leader].put("key", &format!("{number} {}", "x".repeat(900_000)));
+        cluster.nodes[leader].put("key", &noise(number, 900_000));
         assert!(number < 1_000, "nothing is purged");
     }
     cluster.nodes[leader].put("last", "key");

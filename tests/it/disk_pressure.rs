@@ -13,14 +13,14 @@ use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
 use crate::support::http::Answer;
 use crate::support::node::{Node, free_tcp_port};
-use crate::support::{eventually, wait_until};
+use crate::support::{eventually, noise, wait_until};
 
 const MIB: u64 = 1024 * 1024;
 const VALUE_BYTES: usize = 200_000;
 const WRITES_MAX: usize = 1_000;
 
 fn value(index: usize) -> String {
-    format!("{index:06}").repeat(VALUE_BYTES / 6)
+    noise(index, VALUE_BYTES)
 }
 
 fn write(node: &Node, index: usize) -> Answer {

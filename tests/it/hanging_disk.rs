@@ -15,7 +15,7 @@ use crate::support::cluster::Cluster;
 use crate::support::disk::FreezableDisk;
 use crate::support::http::Answer;
 use crate::support::node::Node;
-use crate::support::{PATIENCE, eventually, skipped, wait_until};
+use crate::support::{PATIENCE, eventually, noise, skipped, wait_until};
 
 /// Longer than a disk may hang before it counts as stalled.
 const FROZEN_FOR: Duration = Duration::from_secs(8);
@@ -35,7 +35,7 @@ const LOGGED_REQUESTS: usize = 5_000;
 const LOG_EACH_REQUEST: [&str; 2] = ["--log-filter", "warn,aspen_api::middleware=debug"];
 
 fn write(node: &Node, key: &str, bytes: usize) -> Option<Answer> {
-    let body = json!({ "put": { "key": key, "value": "x".repeat(bytes) } });
+    let body = json!({ "put": { "key": key, "value": noise(0, bytes) } });
     node.try_post("/write", &body).ok()
 }
 

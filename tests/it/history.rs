@@ -12,7 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
 use crate::support::http::Answer;
 use crate::support::node::Node;
-use crate::support::wait_until;
+use crate::support::{noise, wait_until};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -22,7 +22,7 @@ fn status(node: &Node, field: &str) -> u64 {
 
 /// Overwrites one key with values of a quarter of a megabyte, and returns the last one.
 fn overwrite(node: &Node, times: usize) -> String {
-    let value = |time: usize| format!("{time:04}").repeat(64 * 1024);
+    let value = |time: usize| noise(time, 256 * 1024);
     (0..times).for_each(|time| node.put("state", &value(time)));
     value(times - 1)
 }
@@ -83,7 +83,7 @@ fn defragment_without_space_for_a_copy_says_so() {
         return;
     };
     node.start_serving();
-    let value = "x".repeat(512 * 1024);
+    let value = noise(0, 512 * 1024);
     (0..10).for_each(|key| node.put(&format!("k{key}"), &value));
     node.post("/nodes/1/snapshot", &json!({})).ok();
     disk.fill_up_to(5 * MIB);

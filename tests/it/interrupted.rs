@@ -15,14 +15,14 @@ use crate::support::disk::Disk;
 use crate::support::http::connect;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
-use crate::support::wait_until;
+use crate::support::{noise, wait_until};
 
 const MIB: u64 = 1024 * 1024;
 const VALUE_BYTES: usize = 256 * 1024;
 
 /// Uploads so many keys, and returns the commit without sending it.
 async fn stage(client: &KvClient, keys: u8) -> RestoreStep {
-    let (id, revision, value) = (RestoreId::random(), Revision(2), vec![b'v'; VALUE_BYTES]);
+    let (id, revision, value) = (RestoreId::random(), Revision(2), noise(0, VALUE_BYTES).into_bytes());
     client.restore_step(&RestoreStep::begin(id, revision, true)).await.unwrap();
     let mut steps = ChunkSteps::new(id, revision);
     for key in 0..keys {
@@ -140,7 +140,7 @@ fn a_download_is_undone_and_a_defragmentation_is_completed_when_their_callers_di
     let mut node = Node::new(1, dir.path(), &[]);
     node.start_serving();
     // This is more than the buffers of a connection hold.
-    (0..40).for_each(|key| node.put(&format!("k{key}"), &"v".repeat(VALUE_BYTES)));
+    (0..40).for_each(|key| node.put(&format!("k{key}"), &noise(key, VALUE_BYTES)));
 
     for (request, body) in [("GET /backup", ""), ("POST /v3/maintenance/snapshot", "{}")] {
         wait_until("a download begins", || {

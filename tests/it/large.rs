@@ -24,6 +24,7 @@ use crate::support::cluster::Cluster;
 use crate::support::grpc::{self, Grpc, Status};
 use crate::support::http::request;
 use crate::support::node::Node;
+use crate::support::noise;
 
 async fn single(flags: &[&str]) -> (TempDir, Node, Grpc) {
     let dir = tempfile::tempdir().unwrap();
@@ -33,9 +34,13 @@ async fn single(flags: &[&str]) -> (TempDir, Node, Grpc) {
     (dir, node, client)
 }
 
-/// A value that differs from those of other numbers.
+/// A value that differs from those of other numbers. Only those of odd numbers can be compressed.
 fn value(number: usize, bytes: usize) -> Bytes {
-    vec![u8::try_from(number % 251).unwrap(); bytes].into()
+    if number.is_multiple_of(2) {
+        noise(number, bytes).into()
+    } else {
+        vec![u8::try_from(number % 251).unwrap(); bytes].into()
+    }
 }
 
 fn key(prefix: &str, number: usize) -> String {
@@ -128,6 +133,32 @@ async fn reply_above_64_mib_is_of_one_revision_although_that_is_deleted_and_comp
     assert!(others.len() > 30 && others.iter().all(|chunk| chunk.header.is_none() && chunk.count == 0));
     assert_eq!((last.count, last.more, last.header.unwrap().revision), (72, false, revision - 1));
     assert_filled(&chunks.into_iter().flat_map(|chunk| chunk.kvs).collect::<Vec<_>>(), "s/", 0..72, BYTES);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_list_from_disk_has_values_of_every_stored_form() {
+    let (_dir, mut node, client) = single(&[]).await;
+    // Rows of 4 KiB and 70 KB are stored in two parts, unless they are compressed. The list is longer than what is kept
+    // from its first pass.
+    let noise: Bytes = (0..80_000).map(|_| rand::random::<u8>()).collect();
+    let value_of = |number: usize| match [0, 100, 4_096, 3_000, 70_000, 4_500, 600_000][number % 7] {
+        bytes if bytes > noise.len() || number.is_multiple_of(3) => value(number, bytes),
+        bytes => noise.slice(number..number + bytes),
+    };
+    for first in (0..126).step_by(14) {
+        let puts =
+            (first..first + 14).map(|number| PutRequest::new(key("f/", number), value_of(number)).into());
+        txn(&client, &all_of(puts.collect())).await.unwrap();
+    }
+    drop(client);
+    assert!(node.terminate().success());
+    node.start_serving();
+
+    let list = range(&Grpc::connect(node.http()).await, &KeyRange::prefix("f/").into()).await;
+    assert_eq!(list.kvs.len(), 126);
+    for (number, kv) in list.kvs.iter().enumerate() {
+        assert!(kv.key == key("f/", number) && kv.value == value_of(number), "key {number}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,7 @@ mod chain;
 mod clock;
 mod command_line;
 mod compatibility;
+mod compression;
 #[cfg(feature = "hiqlite")]
 mod conformance;
 mod connections;

@@ -11,7 +11,7 @@ use aspen_transport::ticket::node::NodeTicket;
 use serde_json::{Value, json};
 
 use crate::support::node::Node;
-use crate::support::wait_until;
+use crate::support::{noise, wait_until};
 
 const FORGOTTEN: &str = "has lost its log and its votes";
 
@@ -233,7 +233,7 @@ async fn a_full_node_refuses_writes_until_keys_are_deleted() {
     let free_bytes = |node: &Node| cluster(node)["disk"]["free_bytes"].as_u64().unwrap();
     assert!((CAPACITY - 16 * MIB..CAPACITY).contains(&free_bytes(&node)), "{}", cluster(&node));
 
-    let (client, value) = (node.client(), "v".repeat(500_000));
+    let (client, value) = (node.client(), noise(0, 500_000));
     let mut written = 0;
     let refused = loop {
         match client.put(format!("key/{written}"), value.clone()).await {

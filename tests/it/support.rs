@@ -15,7 +15,12 @@ pub mod tunnel;
 pub mod writers;
 
 use std::io::Write;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::Xoshiro256PlusPlus;
 
 /// The longest that anything in these tests waits for something to become true.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -52,4 +57,13 @@ pub async fn eventually_within(patience: Duration, what: &str, condition: impl A
 /// passes, and `scripts/test.sh` is to name it.
 pub fn skipped(test: &str, reason: &str) {
     writeln!(std::io::stderr(), "skipped: {test}: {reason}").ok();
+}
+
+/// Text that a node cannot compress, for values that must fill a disk, a log or a link. Each number gives another one.
+pub fn noise(number: usize, bytes: usize) -> String {
+    // LZ4 finds no repetition that is more than 64 KiB away.
+    static LETTERS: LazyLock<String> =
+        LazyLock::new(|| Alphanumeric.sample_string(&mut Xoshiro256PlusPlus::seed_from_u64(1), 70_000));
+    let start = number % LETTERS.len();
+    LETTERS.repeat((start + bytes).div_ceil(LETTERS.len()))[start..start + bytes].to_owned()
 }

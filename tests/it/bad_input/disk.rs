@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{FAILED, assert_data_kept, assert_ends, assert_says, temporary_directory};
 use crate::support::disk::Disk;
 use crate::support::node::Node;
-use crate::support::wait_until;
+use crate::support::{noise, wait_until};
 
 #[test]
 fn read_only_directory_is_refused_and_serves_again_once_it_is_writable() {
@@ -51,7 +51,7 @@ fn fill_up_and_make_room(size: &str) {
     node.start_serving();
     node.put("kept", "what was written before");
 
-    let value = |index: usize| format!("{index:06}").repeat(VALUE_BYTES / 6);
+    let value = |index: usize| noise(index, VALUE_BYTES);
     let mut acknowledged = 0;
     let refusal = thread::scope(|scope| {
         let filling = scope.spawn(|| disk.fill_up_to(0));

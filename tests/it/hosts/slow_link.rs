@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::hosts::Hosts;
 use crate::support::writers::{Load, check};
-use crate::support::{eventually, wait_until};
+use crate::support::{eventually, noise, wait_until};
 
 const SNAPSHOT_EVERY_ENTRIES: u64 = 100;
 const RECEIVED: &str = "aspen_snapshot_received_bytes_total";
@@ -22,7 +22,7 @@ async fn new_member_needs_one_snapshot_although_it_is_killed_and_writes_go_on() 
     leader.start_serving();
     let client = leader.client();
     for number in 0..8 {
-        leader.put(&format!("large/{number}"), &"x".repeat(1_000_000));
+        leader.put(&format!("large/{number}"), &noise(number, 1_000_000));
     }
     let puts =
         (0..LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES + 2 * SNAPSHOT_EVERY_ENTRIES).map(|_| client.put("log", ""));
@@ -71,7 +71,7 @@ async fn append_that_takes_longer_than_any_timeout_arrives() {
     let mut leader = hosts[0].node(1, dir.path(), &[]);
     leader.start_serving();
     for number in 0..4 {
-        leader.put(&format!("large/{number}"), &"x".repeat(1_000_000));
+        leader.put(&format!("large/{number}"), &noise(number, 1_000_000));
     }
     // One message has all four values, and takes 13 s.
     hosts[0].limit_rate("2500kbit");

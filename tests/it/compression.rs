@@ -1,0 +1,88 @@
+//! Compressed values in real clusters. The log's files show whether a value was compressed.
+
+use std::fs;
+
+use aspen_model::ClusterVersion;
+use serde_json::json;
+
+use crate::support::bearer::{begin, read_until};
+use crate::support::cluster::Cluster;
+use crate::support::eventually;
+use crate::support::node::Node;
+
+/// A value that shrinks. The longer ones are compressed on another thread.
+fn value(key: &str) -> String {
+    format!("<{key}>").repeat(if key == "long" { 50_000 } else { 500 })
+}
+
+/// Whether a node's log has the original bytes of a key's value.
+fn is_logged_plain(node: &Node, key: &str) -> bool {
+    // The log's framing interrupts anything longer.
+    let part = &value(key)[..100];
+    fs::read_dir(node.dir.join(aspen_store::wal::LOG_DIR)).unwrap().any(|file| {
+        let bytes = fs::read(file.unwrap().path()).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).contains(part)
+    })
+}
+
+fn assert_serves(node: &Node, keys: &[&str]) {
+    for key in keys {
+        assert!(node.value(key) == Some(value(key)), "{key} on node {}", node.id);
+    }
+}
+
+async fn await_version(node: &Node, version: ClusterVersion) {
+    eventually("the version has risen", async || node.status().await.cluster_version == Some(version)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_with_different_settings_hold_and_serve_the_same_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = [(1, "off"), (2, "lz4")]
+        .map(|(id, setting)| Node::new(id, dir.path(), &[]).with_env("ASPEN_KV__COMPRESSION", setting));
+    let mut cluster = Cluster::form(dir, nodes.into()).await;
+    await_version(&cluster.nodes[1], ClusterVersion::NEWEST).await;
+    let mut events = begin(cluster.nodes[0].http(), "", "GET", "/watch?key=short", &json!({}));
+    read_until(&mut events, "id: ");
+    let keys = ["plain", "short", "long"];
+    for (key, through) in keys.into_iter().zip([0, 1, 1]) {
+        cluster.nodes[through].put(key, &value(key));
+    }
+    read_until(&mut events, &value("short")[..1_000]);
+    for node in &cluster.nodes {
+        assert_serves(node, &keys);
+        assert_eq!(keys.map(|key| is_logged_plain(node, key)), [true, false, false]);
+    }
+
+    println!("a backup has the original bytes, and its restore compresses them");
+    let backup = cluster.dir().join("backup");
+    cluster.nodes[0].aspen(&format!("backup {}", backup.display()));
+    assert!(String::from_utf8_lossy(&fs::read(&backup).unwrap()).contains(&value("short")));
+    cluster.nodes[1].aspen(&format!("restore {} --replace", backup.display()));
+
+    println!("the values survive a kill");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_serving();
+    cluster.nodes[0].wait_until_writable();
+    for node in &cluster.nodes {
+        assert_serves(node, &keys);
+        assert!(!is_logged_plain(node, "short"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_compressed_before_version_4() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_CLUSTER_VERSION_MAX", "3");
+    node.start_serving();
+    await_version(&node, ClusterVersion::THIRD).await;
+    node.put("old", &value("old"));
+    assert!(node.terminate().success());
+
+    let mut node = Node::new(1, dir.path(), &[]).with_env("ASPEN_RAFT__VERSION_RAISED_AFTER_MS", "1000");
+    node.start_serving();
+    await_version(&node, ClusterVersion::NEWEST).await;
+    node.put("new", &value("new"));
+    assert_eq!(["old", "new"].map(|key| is_logged_plain(&node, key)), [true, false]);
+    assert_serves(&node, &["old", "new"]);
+}
