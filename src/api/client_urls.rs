@@ -117,7 +117,7 @@ impl ClientUrls {
                         Err(error) => tracing::debug!("cannot write {FILE_NAME}, retrying: {error}"),
                     }
                 }
-                tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+                aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             }
         })
     }

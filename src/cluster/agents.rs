@@ -28,6 +28,9 @@ use super::reachability::Lost;
 /// Pause between two updates of the cluster's time. A node that has just started uses its own clock for so long.
 const CLOCK_INTERVAL_MS: u64 = 250;
 
+/// The same once this node serves and has read all voters. The time advances by itself in between.
+const CLOCK_SETTLED_INTERVAL_MS: u64 = 1_000;
+
 /// Longest log filter that can be set.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
 
@@ -64,9 +67,11 @@ impl Agents {
             loop {
                 let status = self.cluster.status();
                 let unread = self.clocks.unread(&status).into_iter();
+                let is_settled = unread.len() == 0 && status.state == NodeState::Serving;
                 futures::future::join_all(unread.map(|node_id| self.view(node_id))).await;
                 self.replica.reader().clock().confine(self.clocks.range_ms(&status));
-                tokio::time::sleep(Duration::from_millis(CLOCK_INTERVAL_MS)).await;
+                let pause_ms = if is_settled { CLOCK_SETTLED_INTERVAL_MS } else { CLOCK_INTERVAL_MS };
+                aspen_raft::ticks::pause(Duration::from_millis(pause_ms)).await;
             }
         })
     }

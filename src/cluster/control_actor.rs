@@ -8,7 +8,7 @@
 //!   Reports wait for nothing, and are never refused.
 //! - Every call has a timeout. A call that was sent and not answered is reported as of unknown outcome.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, KvError, NodeId, TicketId};
@@ -25,6 +25,7 @@ use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
 use super::messages::{ANSWER_MAX_BYTES, AgentAnswer, ControlMessage, Json, LeaderAnswer, LeaderCall};
 use super::node_server::NodeServerHandle;
+use super::report_delta::{Base, Encoder};
 
 /// Calls of one kind that run at a time. Operators and joining nodes make a few.
 pub(crate) const CALLS_MAX_COUNT: usize = 64;
@@ -107,8 +108,28 @@ impl ControlRef {
 
     /// Asks for a report or an operation.
     pub async fn operate(&self, request: AgentRequest, timeout: Duration) -> AgentAnswer {
-        let (node_id, began) = (self.node_id, Instant::now());
-        match self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await {
+        let began = Instant::now();
+        self.agent_answer(
+            self.call(|reply| ControlMessage::Agent(Json::new(request), reply), timeout).await,
+            began,
+        )
+    }
+
+    /// Asks for a report as its difference from `base`, which the answer may replace.
+    pub(crate) async fn report(&self, base: &mut Option<Base>, timeout: Duration) -> AgentAnswer {
+        let (known, began) = (base.as_ref().map(|base| base.id), Instant::now());
+        let delta = self.call(|reply| ControlMessage::Report(Json::new(known), reply), timeout).await;
+        let answer = delta.and_then(|delta| {
+            let misfit = || CallError::Undecodable("its changes do not fit the earlier report".to_owned());
+            let text = delta.apply(base).ok_or_else(misfit)?;
+            serde_json::from_str(&text).map_err(|error| CallError::Undecodable(error.to_string()))
+        });
+        self.agent_answer(answer, began)
+    }
+
+    fn agent_answer(&self, called: Result<AgentAnswer, CallError>, began: Instant) -> AgentAnswer {
+        let node_id = self.node_id;
+        match called {
             Ok(answer) => answer,
             Err(CallError::NotSent) => {
                 let since_ms = aspen_model::clock::now_ms();
@@ -186,6 +207,7 @@ struct ControlState {
     handler: futures::future::Shared<oneshot::Receiver<Arc<dyn ControlHandler>>>,
     operations: Arc<Semaphore>,
     leader_calls: Arc<Semaphore>,
+    reports: Arc<Mutex<Encoder>>,
     /// The calls in flight. They are aborted when the actor stops.
     calls: JoinSet<()>,
 }
@@ -201,7 +223,13 @@ impl Actor for ControlActor {
         handler: Self::Arguments,
     ) -> Result<ControlState, ActorProcessingErr> {
         let [operations, leader_calls] = [(); 2].map(|()| Arc::new(Semaphore::new(CALLS_MAX_COUNT)));
-        Ok(ControlState { handler: handler.shared(), operations, leader_calls, calls: JoinSet::new() })
+        Ok(ControlState {
+            handler: handler.shared(),
+            operations,
+            leader_calls,
+            reports: Arc::default(),
+            calls: JoinSet::new(),
+        })
     }
 
     async fn handle(
@@ -225,6 +253,15 @@ impl Actor for ControlActor {
                 state.spawn(reply, async move {
                     let _permit = permit.ok()?;
                     handler.hash(call.ok()?).await
+                });
+            }
+            ControlMessage::Report(Json(known), reply) => {
+                let reports = state.reports.clone();
+                state.spawn(reply, async move {
+                    let answer = handler.operate(AgentRequest::Report).await;
+                    let text = serde_json::to_string(&answer).expect("payloads are JSON");
+                    let mut reports = reports.lock().expect("no code panics while it holds this lock");
+                    reports.encode(text, known.ok().flatten())
                 });
             }
             ControlMessage::Init(reply) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::clock::now_ms;
-use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, NodeId, limits};
+use aspen_model::{AgentError, AgentRequest, ClusterError, ClusterStatus, ClusterVersion, NodeId, limits};
 use aspen_raft::forward::{ControlPlane, ForwardError, ForwardRequest};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -61,6 +61,14 @@ impl ActorCluster {
         }
         let (is_report, began_ms) = (request == AgentRequest::Report, now_ms());
         let answer = match (self.control_actor_of(node_id), self.members.connection(node_id)) {
+            (Some(actor), _)
+                if is_report && self.dialer.version_supported_by(node_id) >= Some(ClusterVersion::FOURTH) =>
+            {
+                let mut base = self.members.report_base(node_id);
+                let answer = actor.report(&mut base, timeout).await;
+                self.members.set_report_base(node_id, base);
+                answer
+            }
             (Some(actor), _) => actor.operate(request, timeout).await,
             (None, Some(open)) if legacy::is_spoken_on(&open) => {
                 legacy::operate(node_id, &open, request, timeout).await

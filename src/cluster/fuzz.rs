@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use super::hashes::HashCall;
 use super::hashes::chunk::{Chunk, Hashed};
 use super::messages::{AgentAnswer, Json, LeaderAnswer, LeaderCall};
+use super::report_delta::Delta;
 
 /// A payload, whose kind the first byte chooses. What is accepted survives another encoding.
 pub fn wire_agent(input: &[u8]) -> bool {
@@ -21,6 +22,10 @@ pub fn wire_agent(input: &[u8]) -> bool {
         b'l' => survives::<LeaderAnswer>(bytes),
         b'h' => survives::<HashCall>(bytes),
         b'd' => survives::<Option<Hashed>>(bytes),
+        b'r' => {
+            let delta = Json::<Delta>::from_bytes(bytes.to_vec()).0;
+            survives::<Delta>(bytes) && delta.is_ok_and(|delta| delta.apply(&mut None).is_some())
+        }
         _ => false,
     }
 }
@@ -51,6 +56,7 @@ pub fn agent_seeds() -> Seeds {
         ),
         ("chunk", of(b'h', HashCall::Hash(Chunk::default()))),
         ("hashed", of(b'd', Some(Hashed::default()))),
+        ("delta", br#"r[{"id":1,"text":"a,bc"},[[1,1,"d"]]]"#.to_vec()),
         ("refusal", of(b'l', LeaderAnswer::Err(ClusterError::ChangeInProgress))),
     ]
 }

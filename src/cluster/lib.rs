@@ -26,6 +26,7 @@ mod operations;
 pub mod placement;
 mod reachability;
 mod report;
+pub mod report_delta;
 mod sessions;
 #[cfg(test)]
 mod test_reports;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hashes::HashCall;
 use super::hashes::chunk::Hashed;
+use super::report_delta::Delta;
 
 /// Largest encoded answer. The largest one is a support bundle, most of which is metrics.
 pub const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
@@ -31,6 +32,9 @@ pub enum ControlMessage {
     /// Take part in a comparison of keys.
     #[rpc]
     Hash(Json<HashCall>, RpcReplyPort<Json<Option<Hashed>>>),
+    /// Report on the node, to a caller that has the base with this ID. Builds that support cluster version 4 know it.
+    #[rpc]
+    Report(Json<Option<u64>>, RpcReplyPort<Json<Delta>>),
 }
 
 /// What an agent answers.

@@ -35,7 +35,7 @@ pub fn keep<'a>(
         let mut policy = Policy::default();
         let mut idle: Option<(u64, Instant)> = None;
         loop {
-            tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(POLL_INTERVAL_MS)).await;
             let Some((own, term, voters)) = leadership(raft, services) else {
                 policy.forget_polls();
                 continue;

@@ -10,6 +10,8 @@ use aspen_model::NodeId;
 use aspen_model::clock::now_ms;
 use iroh::endpoint::Connection;
 
+use super::report_delta::Base;
+
 /// Why a member cannot be called, and since when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lost {
@@ -29,6 +31,7 @@ struct Member {
     connection: Option<Connection>,
     /// Set while the member is unresponsive, which may be noticed before its connection ends.
     lost: Option<Lost>,
+    report_base: Option<Base>,
 }
 
 impl Default for Reachability {
@@ -49,9 +52,11 @@ impl Reachability {
         let mut members = self.lock();
         // A closed connection keeps its buffers, and that of a removed member is never replaced.
         for member in members.values_mut() {
-            member.connection.take_if(|older| older.close_reason().is_some());
+            if member.connection.take_if(|older| older.close_reason().is_some()).is_some() {
+                member.report_base = None;
+            }
         }
-        members.insert(peer, Member { connection: Some(connection.clone()), lost: None });
+        members.insert(peer, Member { connection: Some(connection.clone()), ..Member::default() });
     }
 
     /// A connection ended, at most `idle` after the member last sent a packet.
@@ -66,6 +71,15 @@ impl Reachability {
             self.note_answer(peer);
         }
         self.note_lost(peer, now_ms, format!("the connection to it ended: {reason}"));
+    }
+
+    /// The report from which a member's next ones are sent as differences.
+    pub fn report_base(&self, peer: NodeId) -> Option<Base> {
+        self.lock().get(&peer)?.report_base.clone()
+    }
+
+    pub fn set_report_base(&self, peer: NodeId, base: Option<Base>) {
+        self.lock().entry(peer).or_default().report_base = base;
     }
 
     pub fn note_answer(&self, peer: NodeId) {

@@ -135,6 +135,11 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
 async fn a_control_actor_takes_each_kind_of_call_over_a_duplex_stream() {
     let (remote, _, _sessions) = remote_actor(10).await;
     assert_eq!(remote.operate(AgentRequest::Elect, TIMEOUT).await, Ok(elected()));
+    let mut base = None;
+    for _ in 0..2 {
+        assert_eq!(remote.report(&mut base, TIMEOUT).await, Ok(elected()));
+        assert!(base.is_some());
+    }
     let moved = remote.lead(transfer(Some(3)), TIMEOUT).await;
     assert!(matches!(moved, Ok(Ok(ForwardReply::Leads { node_id: NodeId(3) }))), "{moved:?}");
     assert_eq!(remote.init(TIMEOUT).await.unwrap_err().code(), "already_initialized");

@@ -97,6 +97,7 @@ pub fn run(
     stop: Stop,
     announce: fn(&Banner),
 ) -> LocalBoxFuture<'static, Result<(), NodeError>> {
+    aspen_raft::ticks::align();
     let readiness = Readiness::start(stop.asked.clone(), around.source.unapplied.subscribe());
     #[cfg(feature = "hiqlite")]
     if around.settings.config.control_backend == crate::config::ControlBackend::Hiqlite {

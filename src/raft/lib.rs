@@ -15,6 +15,7 @@ pub mod fuzz;
 pub mod leader_read;
 pub mod peers;
 pub mod service;
+pub mod ticks;
 
 /// A running Raft node.
 pub type RaftHandle = openraft::Raft<aspen_store::types::TypeConfig, aspen_store::state::StateMachine>;

@@ -26,7 +26,7 @@ pub fn report_causes(
     Box::pin(async move {
         let mut before = Vec::new();
         loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             let found = findings(&dialer).await;
             before.retain(|finding| found.contains(finding));
             for Finding { severity, message, action, .. } in publish(std::mem::replace(&mut before, found)) {

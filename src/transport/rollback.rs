@@ -21,7 +21,6 @@ use futures::future::BoxFuture;
 use iroh::endpoint::Connection;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::SetOnce;
-use tokio::time::MissedTickBehavior;
 
 use crate::connection::call::call;
 use crate::connection::dialer::Dialer;
@@ -99,8 +98,7 @@ impl RollbackWatch {
     /// [`SetBack`].
     pub fn keep_progress_known(&self) -> BoxFuture<'_, Result<Infallible, SetBack>> {
         Box::pin(async move {
-            let mut ticks = tokio::time::interval(Duration::from_millis(REACHED_TELL_INTERVAL_MS));
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = aspen_raft::ticks::every(Duration::from_millis(REACHED_TELL_INTERVAL_MS));
             // With the process that was told: another one may have forgotten it.
             let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
             let (mut saved, mut saved_at) = (self.dialer.endpoint.metadata.processes(), Instant::now());

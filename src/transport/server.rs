@@ -87,7 +87,8 @@ impl Server {
         dialer.hellos.listen_to(handlers.raft.clone());
         let endpoint = dialer.endpoint.clone();
         let unknown = endpoint.iroh.create_server_config_builder(accepted_alpns());
-        let unknown = unknown.set_transport_config(quic_of_unknown(&endpoint.timeouts)).build();
+        let unknown =
+            unknown.set_transport_config(quic_of_unknown(&endpoint.timeouts, &endpoint.reach.relay)).build();
         let (gossip, rollback) = (Gossip::new(dialer.clone()), RollbackWatch::new(dialer.clone()));
         Self {
             screening: Screening::new(endpoint.clone(), handlers.clone()),

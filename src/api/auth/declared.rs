@@ -77,7 +77,7 @@ impl Rounds {
         let mut settled: Option<(Arc<Declared>, u64)> = None;
         let mut polled_at = Instant::now();
         loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             let (declared, revision) = (self.api.access.declared(), replica.reader().auth_mark().revision);
             let is_settled =
                 settled.as_ref().is_some_and(|(of, at)| Arc::ptr_eq(of, &declared) && *at == revision);

@@ -9,7 +9,7 @@ use aspen_raft::service::membership::applicant::{application, note};
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::admission::{ADMITTED, Admission};
 use super::applicant::{Applicant, Outcome, fresh_incarnation, own_host};
@@ -48,7 +48,7 @@ impl Running {
                     Err(error) => join::say_once(&mut said, &error),
                 }
             }
-            sleep(applicant.pause()).await;
+            aspen_raft::ticks::pause(applicant.pause()).await;
             if self.settings.has_changed().unwrap_or(false) {
                 applicant = self.applicant();
             }

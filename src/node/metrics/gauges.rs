@@ -43,7 +43,7 @@ pub(crate) async fn keep_last_backup(audit: AuditLog) {
             known_ms = last_ms;
             metrics::gauge!("aspen_backup_last_success_timestamp_seconds").set(last_ms as f64 / 1e3);
         }
-        tokio::time::sleep(Duration::from_millis(BACKUP_SEARCH_INTERVAL_MS)).await;
+        aspen_raft::ticks::pause(Duration::from_millis(BACKUP_SEARCH_INTERVAL_MS)).await;
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
         for (code, count) in &mut counts {
             metrics::gauge!("aspen_cluster_findings", "code" => code.clone()).set(std::mem::take(count));
         }
-        tokio::time::sleep(Duration::from_millis(DIAGNOSIS_INTERVAL_MS)).await;
+        aspen_raft::ticks::pause(Duration::from_millis(DIAGNOSIS_INTERVAL_MS)).await;
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn keep_waiting(status: BootstrapStatus) {
     loop {
         let sentence = status.sentence();
         notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&sentence)]);
-        tokio::time::sleep(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
+        aspen_raft::ticks::pause(Duration::from_millis(SYSTEMD_STATUS_INTERVAL_MS)).await;
     }
 }
 

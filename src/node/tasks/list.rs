@@ -219,7 +219,7 @@ fn process(tasks: &Tasks<'_>, Member { started, cluster, metrics, reload, system
     tasks.keep("metrics", &((*started).clone(), Arc::clone(cluster)), |(started, cluster)| async move {
         loop {
             gauges::publish(&started.raft, &started.reader, &cluster.status());
-            tokio::time::sleep(Duration::from_millis(gauges::PUBLISH_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(gauges::PUBLISH_INTERVAL_MS)).await;
         }
     });
     tasks.keep("reload", reload, |reload| async move { reload.run().await });

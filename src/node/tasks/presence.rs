@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
-
 use crate::data_dir::Presence;
 use crate::supervisor::PartResult;
 
@@ -12,8 +10,7 @@ const PRESENCE_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// Returns only with the error.
 pub(super) async fn watch(presence: Presence) -> PartResult {
-    let mut ticks = tokio::time::interval(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = aspen_raft::ticks::every(Duration::from_millis(PRESENCE_CHECK_INTERVAL_MS));
     loop {
         ticks.tick().await;
         let presence = presence.clone();

@@ -46,7 +46,7 @@ impl SelfCheck {
                     _ => tracing::warn!("{message}; {action}"),
                 }
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            aspen_raft::ticks::pause(CHECK_INTERVAL).await;
         }
     }
 

@@ -21,7 +21,6 @@ use aspen_store::state::store::keeps_snapshot_for_repair;
 use aspen_store::types::TypeConfig;
 use futures::future::BoxFuture;
 use openraft::errors::Fatal;
-use tokio::time::MissedTickBehavior;
 
 use super::catching_up::CatchingUp;
 use super::observe::{self, Metrics};
@@ -63,8 +62,7 @@ pub fn keep_bounded(
     every_bytes: u64,
 ) -> BoxFuture<'static, Result<(), Fatal<TypeConfig>>> {
     Box::pin(async move {
-        let mut ticks = tokio::time::interval(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = crate::ticks::every(Duration::from_millis(SNAPSHOT_CHECK_INTERVAL_MS));
         let mut bounds = LogBounds::new(every_bytes);
         let (mut state_bytes, mut catching_up) = (0, CatchingUp::default());
         loop {

@@ -10,7 +10,6 @@ use aspen_model::{DiskState, HistoryPurge, HistoryPurgeReply, KvError, Request, 
 use bytesize::ByteSize;
 use futures::future::BoxFuture;
 use futures::future::try_join_all;
-use tokio::time::MissedTickBehavior;
 
 use self::retention::{Extent, Retention, over_count};
 use super::replicated_state::ReplicatedState;
@@ -106,8 +105,7 @@ struct Checks<'s> {
 
 impl<'s> Checks<'s> {
     fn new(state: &'s ReplicatedState) -> Self {
-        let mut ticks = tokio::time::interval(Duration::from_millis(CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let ticks = crate::ticks::every(Duration::from_millis(CHECK_INTERVAL_MS));
         Self { state, ticks, purged: None }
     }
 

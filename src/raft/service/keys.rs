@@ -1,6 +1,7 @@
 //! Reads and writes of keys for clients: their limits, their memory, and the rules that the cluster's version allows.
 
 use std::borrow::Borrow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -305,7 +306,8 @@ impl KvService {
     ) -> Result<Answer, KvError> {
         let (pool, mut reserved) = (&self.replies.small, None);
         loop {
-            let found = self.replica.read_in_time(until, self.replica.reader().find(query.clone())).await??;
+            let found =
+                self.replica.read_in_time(until, pin!(self.replica.reader().find(query.clone()))).await??;
             let bytes = found.0.response.encoded_len();
             if bytes <= UNCOUNTED_MAX_BYTES {
                 return Ok(Answer::new(&self.steps, found, ReplyShare::default()));
@@ -364,6 +366,7 @@ impl KeyValueStore for KvService {
             Some(of_leader) => (began.map(Some), of_leader),
             None if is_serializable => {
                 let views = &self.state.router.views;
+                views.note_stale_read();
                 views.note_own_confirmation().await;
                 // What is applied after this moment can only make the answer fresher.
                 (Some(views.fresh_at()), self.answer(query, until).await?)

@@ -4,8 +4,10 @@
 //! that an answer which is held up on its way makes the state look older, and never younger.
 //!
 //! # Invariants
-//! One question is under way at a time, and after each there is a pause of one heartbeat interval.
+//! One question is under way at a time, and after each there is a pause of about one heartbeat interval, or longer on an
+//! idle follower (`poll_pace.rs`).
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,11 +31,21 @@ pub(super) struct LeaderViews {
     replica: Arc<Replica>,
     /// The leader's last answer, and when it was asked for.
     heard: Mutex<Option<(Instant, LeaderView)>>,
+    stale_read_count: AtomicU64,
 }
 
 impl LeaderViews {
     pub(super) fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, heard: Mutex::default() }
+        Self { replica, heard: Mutex::default(), stale_read_count: AtomicU64::new(0) }
+    }
+
+    /// Notes that a client is told the age of the state.
+    pub(super) fn note_stale_read(&self) {
+        self.stale_read_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn stale_read_count(&self) -> u64 {
+        self.stale_read_count.load(Ordering::Relaxed)
     }
 
     /// What this node knows as the leader.

@@ -23,7 +23,6 @@ use futures::future::BoxFuture;
 use futures::future::join_all;
 use openraft::ServerState;
 use openraft::impls::ProgressResponder;
-use tokio::time::MissedTickBehavior;
 
 use super::coalesce::Rounds;
 use super::kv_error;
@@ -62,8 +61,7 @@ impl LeaseKeeper {
     /// Revokes leases that expire while this node leads. Runs until it is dropped.
     pub fn expire(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut ticks = tokio::time::interval(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = crate::ticks::every(Duration::from_millis(EXPIRY_CHECK_INTERVAL_MS));
             loop {
                 ticks.tick().await;
                 let Some(last_applied) = self.leads_leases() else { continue };

@@ -9,6 +9,7 @@ use super::distant_writes::DistantWrites;
 use super::leader::Leader;
 use super::leader_view::LeaderViews;
 use super::lease_keeper::LeaseKeeper;
+use super::poll_pace::{PollPace, Position};
 use super::reconfiguration::Reconfiguration;
 use super::replica::Replica;
 use super::retry::{Attempt, Retry};
@@ -151,9 +152,15 @@ impl Router {
         }
     }
 
-    async fn poll_leader(&self) {
+    async fn poll_leader(&self, pace: &mut PollPace) {
         self.views.note_own_confirmation().await;
         let Route::Remote(leader) = self.replica.route() else { return };
+        let (applied_index, stale_read_count) =
+            (self.replica.reader.applied_index(), self.views.stale_read_count());
+        let age = self.views.fresh_at().map(|moment| moment.elapsed());
+        if !pace.is_due(Position { leader, applied_index, stale_read_count }, age, &self.replica.timings) {
+            return;
+        }
         let (asked_at, repeatable) = (Instant::now(), true);
         let bound_ms = self.replica.timings.election_timeout_max_ms;
         let answer = self.ask(leader, &ForwardRequest::LeaderView, repeatable, bound_ms).await;
@@ -166,11 +173,12 @@ impl Router {
 
 /// Keeps polling the leader, until the router is dropped.
 pub(super) async fn follow_leader(router: Weak<Router>) {
+    let mut pace = PollPace::default();
     while let Some(router) = router.upgrade() {
         let pause = Duration::from_millis(router.replica.timings.heartbeat_interval_ms);
-        router.poll_leader().await;
+        router.poll_leader(&mut pace).await;
         drop(router);
-        tokio::time::sleep(pause).await;
+        crate::ticks::pause(pause).await;
     }
 }
 

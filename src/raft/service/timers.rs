@@ -30,12 +30,20 @@ const PRE_VOTES_PER_HEARTBEAT: u32 = 4;
 
 /// Sends heartbeats while this node leads a majority, and notices failed transfers and elections, until the replica is dropped.
 pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
-    let mut check_quorum = CheckQuorum::default();
-    while let Some(replica) = replica.upgrade() {
+    let Some(timings) = replica.upgrade().map(|replica| replica.timings) else { return };
+    let mut ticks = crate::ticks::every(Duration::from_millis(timings.heartbeat_interval_ms));
+    let (mut check_quorum, mut heard_at) = (CheckQuorum::default(), None);
+    loop {
+        ticks.tick().await;
+        let Some(replica) = replica.upgrade() else { return };
         let Replica { raft, timings, freshness, .. } = &*replica;
         raft.runtime_config().heartbeat(false);
         let leads = observe::look(raft, |metrics| metrics.state == ServerState::Leader);
-        if check_quorum.allows_heartbeat(raft, freshness, timings) && leads {
+        let beats = check_quorum.allows_heartbeat(raft, freshness, timings) && leads;
+        let hears = std::mem::replace(&mut heard_at, freshness.heard_at()) != heard_at;
+        // openraft's ticks only check its election timer, which cannot expire within two intervals of a heartbeat.
+        raft.runtime_config().tick(!beats && !hears);
+        if beats {
             // If Raft has stopped, its actor reports that.
             raft.trigger().heartbeat().await.ok();
         }
@@ -45,9 +53,6 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
         freshness
             .elections
             .log_failures(timings, if leads { Some(Duration::ZERO) } else { freshness.last_heard() });
-        let interval = Duration::from_millis(timings.heartbeat_interval_ms);
-        drop(replica);
-        tokio::time::sleep(interval).await;
     }
 }
 
@@ -74,7 +79,10 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                     }
                     interval / PRE_VOTES_PER_HEARTBEAT
                 }
-                _ => interval,
+                _ => {
+                    crate::ticks::pause(interval).await;
+                    continue;
+                }
             };
             tokio::time::sleep(pause).await;
         }

@@ -23,7 +23,7 @@ pub fn move_off_relay(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut draining = Draining::default();
         loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             draining.close_drained(Instant::now());
             for peer in dialer.endpoint.book.all() {
                 draining.replace_worn_out(&dialer, &peer).await;

@@ -26,12 +26,10 @@ const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
 /// What a connection is for. Each purpose has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// Log entries.
-    Append,
+    /// Log entries from a leader, or clients' requests from a follower. A node is only one of the two at a time.
+    Data,
     /// Votes and heartbeats.
     Control,
-    /// Clients' requests.
-    Forward,
     /// Snapshots.
     Snapshot,
     /// The session between two node servers.
@@ -43,7 +41,7 @@ pub(crate) enum ConnectionClass {
 impl ConnectionClass {
     pub(super) fn alpn(self) -> &'static [u8] {
         match self {
-            Self::Append | Self::Control | Self::Forward => ALPN_RAFT,
+            Self::Data | Self::Control => ALPN_RAFT,
             Self::Snapshot => ALPN_SNAPSHOT,
             Self::Actor => ALPN_ACTOR,
             Self::Agent => ALPN_AGENT,

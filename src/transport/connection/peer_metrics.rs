@@ -38,10 +38,10 @@ pub(super) fn sample(peer: NodeId, connection: &Connection) {
     tokio::spawn(async move {
         let mut closed = pin!(closed);
         let closed = loop {
-            if let Ok(closed) =
-                tokio::time::timeout(Duration::from_millis(SAMPLE_INTERVAL_MS), &mut closed).await
-            {
-                break closed;
+            tokio::select! {
+                biased;
+                closed = &mut closed => break closed,
+                () = aspen_raft::ticks::pause(Duration::from_millis(SAMPLE_INTERVAL_MS)) => {}
             }
             let Some(connection) = handle.upgrade() else { return };
             let received_bytes = count(connection.stats());

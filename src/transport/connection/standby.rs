@@ -15,15 +15,14 @@ use super::links::ConnectionClass;
 /// Pause between two checks.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-const CLASSES: [ConnectionClass; 3] =
-    [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Forward];
+const CLASSES: [ConnectionClass; 2] = [ConnectionClass::Control, ConnectionClass::Data];
 
 /// Dials the other voters while this node is one. It never ends.
 pub fn keep_open(raft: RaftHandle, dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let own = dialer.node_id();
         loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
             let voters: Vec<_> =
                 observe::look(&raft, |metrics| metrics.membership_config.voter_ids().collect());
             if !voters.contains(&own) {

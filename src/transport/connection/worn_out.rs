@@ -43,14 +43,14 @@ impl Draining {
         }
         let mut drain_ms = limits::REQUEST_TIMEOUT_MS;
         // The others are dialed again by their owners, once the old one is closed.
-        for class in [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Forward] {
+        for class in [ConnectionClass::Control, ConnectionClass::Data] {
             let slot = dialer.links.slot(peer, class);
             let is_here = slot.lock().await.as_ref().is_some_and(|used| used.stable_id() == old.stable_id());
             if is_here {
                 let new = dialer.dial_within_bound(peer, class).await?;
                 *slot.lock().await = Some(new);
                 dialer.links.replacements.fetch_add(1, Ordering::AcqRel);
-                if class == ConnectionClass::Forward {
+                if class == ConnectionClass::Data {
                     drain_ms = limits::LARGE_DELETE_TIMEOUT_MS;
                 }
             }

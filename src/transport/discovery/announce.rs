@@ -17,7 +17,6 @@ use aspen_access::log_throttle::LogThrottle;
 use aspen_model::{NodeId, NodeInfo, Peer};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use tokio::time::MissedTickBehavior;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::address_book::AddressBook;
@@ -54,8 +53,7 @@ impl Announcer {
     pub fn keep_in_touch(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut changes = self.dialer.endpoint.book.changes();
-            let mut ticks = tokio::time::interval(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = aspen_raft::ticks::every(Duration::from_millis(LOST_CHECK_INTERVAL_MS));
             let mut told: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
             let (mut trouble, mut unseen) = (None, LogThrottle::default());
             let mut pause = Duration::ZERO;

@@ -61,7 +61,7 @@ pub fn report_observed_addresses(dialer: Dialer) -> BoxFuture<'static, ()> {
 async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
     let (mut before, mut sent) = (None, None::<Sent>);
     loop {
-        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+        aspen_raft::ticks::pause(Duration::from_millis(CHECK_INTERVAL_MS)).await;
         let Some(key) = dialer.book().lookup(node_id).map(|peer| peer.info.public_key) else { continue };
         if dialer.links.connections_of(key).is_empty() && !dialer.endpoint.observed.get().is_empty() {
             // The dialer logs a failure.

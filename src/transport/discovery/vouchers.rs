@@ -147,7 +147,7 @@ pub fn show(dialer: Dialer) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let endpoint = &dialer.endpoint;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            aspen_raft::ticks::pause(CHECK_INTERVAL).await;
             let rejecting = dialer.links.shut_out_by().into_iter();
             let shown = rejecting.map(|member| timeout(endpoint.timeouts.connect, show_to(endpoint, member)));
             if !join_all(shown).await.is_empty() {

@@ -56,7 +56,7 @@ pub(super) async fn start(
                 Ok(()) = changes.changed() => {}
                 Ok(()) = seen.changed() => {}
                 Ok(()) = connected.changed() => {}
-                () = tokio::time::sleep(interval) => {}
+                () = aspen_raft::ticks::pause(interval) => {}
             }
             let seen = seen.borrow_and_update().clone();
             own.update(seen).await;

@@ -1,11 +1,15 @@
 //! QUIC's timeouts and flow control, for admitted peers and for unknown ones.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use aspen_raft::consensus::timings::LinkTimeouts;
-use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt};
+use iroh::endpoint::{
+    AckFrequencyConfig, Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt,
+};
 
-use super::congestion::ByDistance;
+use super::congestion::{ByDistance, PACKETS_PER_ACK};
+use super::reach::Relay;
 
 /// Streams that one peer may have open at a time on one connection.
 pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
@@ -21,6 +25,9 @@ const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 /// Paths of one connection. It needs few, but loses some IDs permanently (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
+/// A path's timeout runs from its first unanswered packet, so the time until a ping delays the change to a relay.
+const PINGS_PER_PATH_TIMEOUT: u32 = 4;
+
 /// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
 /// which shows that it did not wait for the answer.
 pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
@@ -28,15 +35,22 @@ pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 /// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
 pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
 
-pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
+pub(crate) fn quic(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
     let streams = VarInt::from_u32(WIRE_STREAMS_MAX_COUNT);
-    quic_builder(timeouts).max_concurrent_bidi_streams(streams).build()
+    quic_builder(timeouts)
+        .default_path_keep_alive_interval(path_ping_interval(timeouts, relay))
+        .max_concurrent_bidi_streams(streams)
+        .build()
 }
 
 /// The same for callers, of whom nothing is known yet. They get the rest with [`let_loose`].
-pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts) -> QuicTransportConfig {
+pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
+    // The caller's ping and its acknowledgement serve both sides. With equal intervals, both would ping at the same moment.
+    let grace = timeouts.keep_alive / 4;
     // The shorter idle timeout of the two sides counts. Nodes keep theirs, and a client gets time to change its network.
     quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
+        .keep_alive_interval(timeouts.keep_alive + grace)
+        .default_path_keep_alive_interval(path_ping_interval(timeouts, relay) + grace)
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
         .build()
@@ -56,9 +70,26 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(timeouts.keep_alive)
         .default_path_max_idle_timeout(timeouts.path_idle)
-        // Several pings must fit into the timeout of a path, or one lost packet would end the path.
-        .default_path_keep_alive_interval(timeouts.path_idle / 4)
+        .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT)
+        .ack_frequency_config(Some(ack_frequency()))
         .max_concurrent_multipath_paths(PATHS_MAX_COUNT)
         .receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
+}
+
+/// Without a relay, a connection has no second path to change to, so its own keep-alive is enough.
+fn path_ping_interval(timeouts: &LinkTimeouts, relay: &Relay) -> Duration {
+    match relay {
+        Relay::Disabled => timeouts.keep_alive,
+        Relay::N0 | Relay::Url(_) => timeouts.path_idle / PINGS_PER_PATH_TIMEOUT,
+    }
+}
+
+/// Asks the peer for fewer acknowledgements. It still reports a gap at once, and any packet within 25 ms.
+fn ack_frequency() -> AckFrequencyConfig {
+    let mut config = AckFrequencyConfig::default();
+    config
+        .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK - 1))
+        .reordering_threshold(VarInt::from_u32(1));
+    config
 }

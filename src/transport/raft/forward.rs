@@ -44,7 +44,8 @@ impl Forwarder for Forwarding {
         if request.is_control_call()
             || matches!(request, ForwardRequest::ReportDisk { .. } | ForwardRequest::Read(_))
         {
-            return self.forward_alone(leader, request, until).await;
+            // The rare paths are boxed, so that the future of each forwarded write stays small.
+            return Box::pin(self.forward_alone(leader, request, until)).await;
         }
         self.forward_line(leader, until).await?.ask(request, until).await
     }
@@ -91,7 +92,7 @@ impl Forwarding {
         if let Some(line) = self.lines.open_to(leader, replacements) {
             return Ok(line);
         }
-        let connection = self.forward_connection(leader, until).await?;
+        let connection = Box::pin(self.forward_connection(leader, until)).await?;
         let patience = self.dialer.endpoint.timeouts.rpc;
         Ok(self.lines.open(leader, replacements, || open_line(leader, connection, patience)))
     }
@@ -118,8 +119,7 @@ impl Forwarding {
 
     async fn forward_connection(&self, leader: NodeId, until: Instant) -> Result<Connection, ForwardError> {
         let reason =
-            match tokio::time::timeout_at(until, self.dialer.connection(leader, ConnectionClass::Forward))
-                .await
+            match tokio::time::timeout_at(until, self.dialer.connection(leader, ConnectionClass::Data)).await
             {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => error.to_string(),

@@ -68,7 +68,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
-        self.client(target, ConnectionClass::Append)
+        self.client(target, ConnectionClass::Data)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _node: &NodeInfo) -> PeerClient {
@@ -140,7 +140,7 @@ impl PeerClient {
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        let connection = self.connect(ConnectionClass::Append).await?;
+        let connection = self.connect(ConnectionClass::Data).await?;
         let stall = self.dialer.endpoint.timeouts.stall;
         let (requests, results) = open_append_stream(&connection, stall).await?;
         let sent = Arc::<AtomicU64>::default();
@@ -178,11 +178,13 @@ impl AppendPipe {
     async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         // Never dropped before it is done: a message that is half read cannot be read again.
         let mut result = std::pin::pin!(self.results.recv());
-        let mut look = tokio::time::interval(self.stall.min(IDLE) / LOOKS);
-        let began = Instant::now();
+        let (began, period) = (Instant::now(), self.stall.min(IDLE) / LOOKS);
+        // A first tick at once would wake the thread again after each answer.
+        let mut look = tokio::time::interval_at(began + period, period);
         // It runs from the first look that finds something to wait for.
         let mut stall = std::pin::pin!(stalled(&self.connection, self.stall));
-        let mut is_owed = false;
+        // A stream is opened for a request, which the pump may not have counted yet.
+        let mut is_owed = self.sent.load(Ordering::Acquire).max(1) > self.received;
         loop {
             tokio::select! {
                 biased;

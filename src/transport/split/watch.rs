@@ -146,7 +146,7 @@ impl SplitWatch {
         loop {
             // A connection that is new at the next check was made after this moment.
             let since_ms = now_ms();
-            sleep(CHECK_INTERVAL).await;
+            aspen_raft::ticks::pause(CHECK_INTERVAL).await;
             self.note_members(since_ms);
             self.note_quorum();
             self.settle();

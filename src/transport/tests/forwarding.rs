@@ -90,7 +90,7 @@ async fn requests_share_a_stream_and_none_waits_for_another() {
 #[tokio::test]
 async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable() {
     let (first, second) = two_nodes().await;
-    let connection = first.transport.connection(second.id(), ConnectionClass::Forward).await.unwrap();
+    let connection = first.transport.connection(second.id(), ConnectionClass::Data).await.unwrap();
     for timeout_ms in [0, 1, 2, 5, 10] {
         let request = unanswered(limits::REQUEST_MAX_BYTES);
         let answer = first.forwarding.forward(second.id(), request, timeout_ms).await;
@@ -103,7 +103,7 @@ async fn a_caller_that_gives_up_on_a_large_request_leaves_the_connection_usable(
 #[tokio::test]
 async fn a_replaced_connection_keeps_its_requests_in_flight_and_takes_no_new_ones() {
     let (first, second) = two_nodes().await;
-    let old = first.transport.connection(second.id(), ConnectionClass::Forward).await.unwrap();
+    let old = first.transport.connection(second.id(), ConnectionClass::Data).await.unwrap();
     let send_unanswered = async || {
         let (forwarding, before) = (first.forwarding.clone(), second.service.asked());
         let mut pending = tokio::task::JoinSet::new();

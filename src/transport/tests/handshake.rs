@@ -272,7 +272,7 @@ async fn the_connections_to_a_removed_member_are_freed() {
     let (first, second) = two_nodes().await;
     first.transport.book().set_members(members([&second.peer()]));
     let mut handles = Vec::new();
-    for class in [ConnectionClass::Control, ConnectionClass::Append, ConnectionClass::Snapshot] {
+    for class in [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Snapshot] {
         handles.push(first.transport.connection(second.id(), class).await.unwrap().weak_handle());
     }
     first.transport.cut_off(&first.transport.book().set_members(members([])));

@@ -29,12 +29,7 @@ async fn node_and_silent_peer() -> (TestNode, UdpSocket) {
 #[tokio::test]
 async fn a_dial_to_a_silent_peer_fails_within_its_bound() {
     let (node, _silent) = node_and_silent_peer().await;
-    for lane in [
-        ConnectionClass::Append,
-        ConnectionClass::Control,
-        ConnectionClass::Forward,
-        ConnectionClass::Snapshot,
-    ] {
+    for lane in [ConnectionClass::Data, ConnectionClass::Control, ConnectionClass::Snapshot] {
         let begun = Instant::now();
         let error = node.transport.connection(NodeId(2), lane).await.unwrap_err();
         assert!(begun.elapsed() < CONNECT * 3, "{lane:?}: {:?}", begun.elapsed());

@@ -192,7 +192,7 @@ impl NamedMember {
                 }
             }
             self.report_other_cluster(&polled.name.to_string(), is_split);
-            sleep(Duration::from_millis(MEMBER_POLL_INTERVAL_MS)).await;
+            aspen_raft::ticks::pause(Duration::from_millis(MEMBER_POLL_INTERVAL_MS)).await;
         }
     }
 

@@ -25,7 +25,7 @@ pub fn abort_when_idle(services: Services, timeout: Duration) -> BoxFuture<'stat
     Box::pin(async move {
         let (replica, mut idle) = (&services.replica, Idle::default());
         loop {
-            tokio::time::sleep(RESTORE_CHECK_INTERVAL).await;
+            crate::ticks::pause(RESTORE_CHECK_INTERVAL).await;
             if !replica.has_leader() {
                 continue;
             }

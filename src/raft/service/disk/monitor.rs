@@ -17,7 +17,6 @@ use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use bytesize::ByteSize;
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
-use tokio::time::MissedTickBehavior;
 
 use crate::consensus::disk_reports::DISK_REPORT_INTERVAL_MS;
 use crate::consensus::observe::Route;
@@ -32,8 +31,7 @@ pub fn watch(services: Services) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut watch = Watch::new(Instant::now());
         let heartbeats = Heartbeats(services.replica.disk.syncs());
-        let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = crate::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         loop {
             // A leader that hears late of a full disk has sent it more by then.
             tokio::select! {

@@ -15,7 +15,6 @@ use aspen_store::disk_space::Fullness;
 use aspen_store::runtime;
 use aspen_store::state::disk_health::DISK_WATCH_INTERVAL_MS;
 use futures::future::BoxFuture;
-use tokio::time::MissedTickBehavior;
 
 use crate::consensus::snapshot_policy::snapshot_up_to;
 use crate::consensus::{catching_up, observe};
@@ -32,8 +31,7 @@ const ROOM_PAUSE_FACTOR: u32 = 4;
 /// Makes room whenever it is short. Runs until it is dropped.
 pub fn make(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut ticks = tokio::time::interval(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = crate::ticks::every(Duration::from_millis(DISK_WATCH_INTERVAL_MS));
         let mut tried = None;
         loop {
             ticks.tick().await;

@@ -33,6 +33,9 @@ mod applicants;
 /// Pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time for a requested change to complete itself. It is a little less than a round, which may begin early.
+const COMPLETION_DELAY: Duration = Duration::from_millis(450);
+
 /// Pause between two polls of the members while no step is due, and each answers as before.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -107,7 +110,7 @@ impl Reconciler {
                     replica.raft.wait(Some(ROUND_INTERVAL)).metrics(is_settled, "the membership is applied").await.ok();
                 }
                 () = reconfiguration.applications.arrived.notified() => {}
-                () = sleep(ROUND_INTERVAL) => {}
+                () = crate::ticks::pause(ROUND_INTERVAL) => {}
             }
         })
     }
@@ -147,7 +150,7 @@ impl Reconciler {
             self.tenure.due.is_none().then(|| (*metrics.membership_config.log_id(), contacts, until));
         // A requested change passes through the same states, and completes itself within a moment.
         let is_overdue =
-            |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= ROUND_INTERVAL;
+            |(step, since): &(Step, Instant)| !step.is_completion() || since.elapsed() >= COMPLETION_DELAY;
         let Some((step, _)) = self.tenure.due.clone().filter(is_overdue) else { return Ok(()) };
         match self.take(&view, &metrics, &step).await {
             Err(error) if error != ClusterError::ChangeInProgress && replica.is_leader() => {

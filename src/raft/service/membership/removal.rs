@@ -15,7 +15,6 @@ use std::time::Duration;
 use aspen_model::NodeId;
 use futures::future::BoxFuture;
 use openraft::ServerState;
-use tokio::time::MissedTickBehavior;
 
 use crate::consensus::observe;
 use crate::service::replica::Replica;
@@ -30,8 +29,7 @@ const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 /// Looks again and again whether others still let this node in. Runs until it is dropped.
 pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut ticks = tokio::time::interval(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = crate::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
         loop {
             ticks.tick().await;
             call_where_silent(&replica).await;

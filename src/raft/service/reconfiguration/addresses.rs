@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aspen_model::{NodeId, limits};
-use tokio::time::MissedTickBehavior;
 
 use super::changes::Changes;
 use crate::consensus::membership;
@@ -27,8 +26,7 @@ const ADDRESSES_NOTE_INTERVAL_MS: u64 = 10_000;
 
 /// Writes down where members are while this node leads. Runs until it is dropped.
 pub(super) async fn keep_noted(changes: &Changes) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(ADDRESSES_CHECK_INTERVAL_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = crate::ticks::every(Duration::from_millis(ADDRESSES_CHECK_INTERVAL_MS));
     loop {
         ticks.tick().await;
         if changes.replica.route() == Route::Local && note_addresses(changes).await {

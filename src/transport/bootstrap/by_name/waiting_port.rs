@@ -57,7 +57,9 @@ impl WaitingPort {
             let refused = |reason: String| BindError::socket(bind_addr, reason);
             let reach = Reach { bind_addr, relay: Relay::Disabled, paths: Paths::All, pass: None };
             let builder = reach.builder(key, &Outbound::without_relays()).map_err(refused)?;
-            let builder = builder.alpns(vec![ALPN_NAME.to_vec()]).transport_config(quic_of_unknown(timeouts));
+            let builder = builder
+                .alpns(vec![ALPN_NAME.to_vec()])
+                .transport_config(quic_of_unknown(timeouts, &Relay::Disabled));
             let iroh = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
             Ok(Self {
                 caller: Caller { iroh, bind_addr, connect_timeout: timeouts.connect, secret },
@@ -99,7 +101,7 @@ async fn accept(
     knows: impl Fn(&PublicKey) -> bool,
 ) {
     let config = iroh.create_server_config_builder(accepted_alpns());
-    let config = Arc::new(config.set_transport_config(quic_of_unknown(timeouts)).build());
+    let config = Arc::new(config.set_transport_config(quic_of_unknown(timeouts, &Relay::Disabled)).build());
     let limit = RateLimit::new();
     let serve = async |incoming: Incoming, slot: Place| {
         let (source, is_proven) = (source_of(&incoming.remote_addr()), incoming.remote_addr_validated());

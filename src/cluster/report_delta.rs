@@ -1,0 +1,126 @@
+//! A report as its difference from an earlier one. Members poll each other's reports, in which few numbers change.
+//!
+//! The JSON is cut at its commas. Against the base `{"a":1,"b":2}`, the report `{"a":1,"b":35}` is the edit `[1,4,"35}"]`:
+//! piece 1 keeps four bytes, and continues with that text. A node has one base for all callers, and sends it to each that lacks it.
+//!
+//! # Invariants
+//! The caller gets the exact text of a report that was made for its call. No lost or concurrent call can change that.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use serde::{Deserialize, Serialize};
+
+/// Edits above which a report becomes the new base. Writes change about ten numbers.
+const EDITS_MAX_COUNT: usize = 24;
+
+/// Deltas after which a report becomes the new base, so that what has changed once is not sent forever.
+const BASE_USES_MAX_COUNT: u32 = 256;
+
+/// An earlier report. It is sent, and must stay stable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Base {
+    /// A hash of the text, which only the sender computes.
+    pub id: u64,
+    text: String,
+}
+
+/// The index of a piece, the length of the start that it keeps, and its new end.
+type Edit = (u32, u32, String);
+
+/// The base if the caller lacks it, and the edits in the order of their pieces. It is sent, and must stay stable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Delta(Option<Base>, Vec<Edit>);
+
+impl Delta {
+    /// Returns the report. `base` is the one that the call named, and becomes the one for the next call.
+    ///
+    /// Returns `None` if the edits do not fit it.
+    pub(crate) fn apply(self, base: &mut Option<Base>) -> Option<String> {
+        *base = self.0.or(base.take());
+        let (mut edits, mut text) = (self.1.into_iter().peekable(), String::new());
+        for (index, piece) in (0..).zip(base.as_ref()?.text.split(',')) {
+            match edits.next_if(|(at, ..)| *at == index) {
+                Some((_, kept, end)) => text.extend([piece.get(..usize::try_from(kept).ok()?)?, &end, ","]),
+                None => text.extend([piece, ","]),
+            }
+        }
+        text.pop();
+        edits.next().is_none().then_some(text)
+    }
+}
+
+/// The sender's base.
+#[derive(Default)]
+pub(crate) struct Encoder {
+    base: Base,
+    use_count: u32,
+}
+
+impl Encoder {
+    /// Encodes a report for a caller that has the base with the ID `known`.
+    pub fn encode(&mut self, text: String, known: Option<u64>) -> Delta {
+        self.use_count += 1;
+        let edits = edits(&self.base.text, &text)
+            .filter(|edits| edits.len() <= EDITS_MAX_COUNT && self.use_count <= BASE_USES_MAX_COUNT);
+        if edits.is_none() {
+            let mut hasher = DefaultHasher::new();
+            text.hash(&mut hasher);
+            *self = Self { base: Base { id: hasher.finish(), text }, use_count: 0 };
+        }
+        Delta((known != Some(self.base.id)).then(|| self.base.clone()), edits.unwrap_or_default())
+    }
+}
+
+/// Returns `None` if the texts have different numbers of pieces.
+fn edits(base: &str, text: &str) -> Option<Vec<Edit>> {
+    let (mut old_pieces, mut edits) = (base.split(','), Vec::new());
+    for (index, new) in (0..).zip(text.split(',')) {
+        let old = old_pieces.next()?;
+        if old != new {
+            let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new);
+            let kept: usize = common.map(|(same, _)| same.len_utf8()).sum();
+            edits.push((index, u32::try_from(kept).ok()?, new[kept..].to_owned()));
+        }
+    }
+    old_pieces.next().is_none().then_some(edits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_with_the_base_gets_only_the_changes_until_the_base_is_old() {
+        let (mut encoder, mut base) = (Encoder::default(), None);
+        encoder.encode(r#"{"a":1,"b":2}"#.to_owned(), None).apply(&mut base).unwrap();
+        let mut next = || encoder.encode(r#"{"a":1,"b":35}"#.to_owned(), base.as_ref().map(|base| base.id));
+        for _ in 0..BASE_USES_MAX_COUNT {
+            assert_eq!(serde_json::to_string(&next()).unwrap(), r#"[null,[[1,4,"35}"]]]"#);
+        }
+        assert!(matches!(next(), Delta(Some(_), edits) if edits.is_empty()));
+    }
+
+    #[test]
+    fn a_report_arrives_unchanged_whichever_answer_was_lost() {
+        let (many, others) = ("a,".repeat(40), "b,".repeat(40));
+        let texts = ["", ",", "a", "a,b", "ab,", "a,bé", "a,bè", "a,b,c", &many, &others];
+        for (first, lost) in texts.iter().flat_map(|first| texts.map(|lost| (*first, lost))) {
+            for last in texts {
+                let (mut encoder, mut base) = (Encoder::default(), None);
+                assert_eq!(encoder.encode(first.to_owned(), None).apply(&mut base).unwrap(), first);
+                let known = base.as_ref().map(|base| base.id);
+                encoder.encode(lost.to_owned(), known);
+                assert_eq!(encoder.encode(last.to_owned(), known).apply(&mut base).unwrap(), last);
+            }
+        }
+    }
+
+    #[test]
+    fn edits_that_do_not_fit_the_base_are_refused() {
+        assert_eq!(Delta(None, Vec::new()).apply(&mut None), None);
+        for (index, kept) in [(2, 0), (0, 2), (1, 1)] {
+            let mut base = Some(Base { id: 1, text: "a,é".to_owned() });
+            assert_eq!(Delta(None, vec![(index, kept, String::new())]).apply(&mut base), None);
+        }
+    }
+}
