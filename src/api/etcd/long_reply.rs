@@ -18,7 +18,7 @@ use aspen_store::state::query;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use prost::encoding::{WireType, encode_key, encode_varint, message};
+use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, Name};
 
 use super::framing::Framed;
@@ -178,7 +178,7 @@ impl Part {
             Self::Known(bytes) => (bytes.into(), None),
             Self::Bytes(bytes) => (bytes, None),
             Self::Protobuf(mut keys, field) => {
-                let (chunk, share) = keys.next(move |kvs| field.protobuf(&kvs)).await?;
+                let (chunk, share) = keys.next_encoded(field.number()).await?;
                 (held(chunk, share), (!keys.listing().is_done()).then_some(Self::Protobuf(keys, field)))
             }
             Self::Json(mut keys, field, has_begun) => {
@@ -203,9 +203,9 @@ async fn measure(
     let (field, mut encoded) = (Field::of(response), Encoded { parts: VecDeque::with_capacity(1), bytes: 0 });
     while !keys.listing().is_done()
         && *kept_bytes_left > 0
-        && let Some((chunk, share)) = keys.next_to_keep(move |kvs| field.protobuf(&kvs)).await?
+        && let Some((chunk, share)) = keys.next_to_keep(field.number()).await?
     {
-        *kept_bytes_left = kept_bytes_left.saturating_sub(chunk.len());
+        *kept_bytes_left = kept_bytes_left.saturating_sub(chunk.capacity());
         encoded.bytes += chunk.len();
         let is_joined = chunk.len() <= JOINED_MAX_BYTES && keys.listing().is_done();
         encoded.parts.push_back(if is_joined { Part::Known(chunk) } else { Part::Bytes(held(chunk, share)) });
@@ -321,12 +321,6 @@ impl Field {
             Self::Kvs | Self::PrevKv => 2,
             Self::PrevKvs => 3,
         }
-    }
-
-    fn protobuf(self, kvs: &[KeyValue]) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(message::encoded_len_repeated(self.number(), kvs));
-        message::encode_repeated(self.number(), kvs, &mut bytes);
-        bytes
     }
 
     fn json(self, kvs: &[KeyValue], has_begun: bool) -> Vec<u8> {

@@ -12,6 +12,7 @@ use aspen_store::mvcc::listing::Listing;
 use aspen_store::runtime;
 use aspen_store::state::query::{self, Found};
 use aspen_store::state::store::View;
+use prost::encoding::message;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -133,12 +134,9 @@ impl Answer {
         let Some((_, first)) = self.missing.first() else { return Ok(self) };
         let (steps, mut bytes) = (first.steps.clone(), 0);
         for (_, keys) in &self.missing {
-            let mut keys = keys.clone();
-            while !keys.listing().is_done() {
-                bytes += keys.next(|kvs| held_bytes(&kvs)).await?.0;
-                if bytes > WHOLE_MAX_BYTES {
-                    return Err(KvError::RangeTooLarge { max_bytes: WHOLE_MAX_BYTES });
-                }
+            bytes += keys.clone().memory_bytes(WHOLE_MAX_BYTES - bytes).await?;
+            if bytes > WHOLE_MAX_BYTES {
+                return Err(KvError::RangeTooLarge { max_bytes: WHOLE_MAX_BYTES });
             }
         }
         let reserved = steps.replies.large.reserve(bytes).await?;
@@ -199,7 +197,8 @@ impl Keys {
     ) -> Result<(T, ReplyShare), KvError> {
         self.reserve_workspace().await?;
         let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
-        self.next_in(reserved, map).await
+        let (bytes, mapped) = self.step(self.chunk_bytes(), |kvs| (held_bytes(&kvs), map(kvs))).await?;
+        Ok((mapped, reserved.keep(bytes)))
     }
 
     /// The next keys up to `max_bytes`, for a member that reads through this node.
@@ -214,17 +213,24 @@ impl Keys {
         Ok((kvs, share))
     }
 
+    /// Reads the next chunk as the repeated protobuf field with this number, which is below 16.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn next_encoded(&mut self, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
+        self.reserve_workspace().await?;
+        let reserved = self.steps.replies.large.reserve(self.chunk_bytes()).await?;
+        self.encode_in(reserved, field).await
+    }
+
     /// The same for a chunk that is kept while others are read. There is none if that would have to wait for memory.
     ///
     /// # Errors
     /// Those of a disk that fails or hangs.
-    pub async fn next_to_keep<T: Send + 'static>(
-        &mut self,
-        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
-    ) -> Result<Option<(T, ReplyShare)>, KvError> {
+    pub async fn next_to_keep(&mut self, field: u32) -> Result<Option<(Vec<u8>, ReplyShare)>, KvError> {
         match self.steps.replies.kept_chunks.try_reserve(self.chunk_bytes()) {
             Some(reserved) if !self.listing().needs_sort_memory() => {
-                self.next_in(reserved, map).await.map(Some)
+                self.encode_in(reserved, field).await.map(Some)
             }
             _ => Ok(None),
         }
@@ -247,6 +253,19 @@ impl Keys {
         Ok(*self.listing.expect("no step has failed"))
     }
 
+    /// The memory that the keys would take. It stops early above `max_bytes`.
+    async fn memory_bytes(mut self, max_bytes: usize) -> Result<usize, KvError> {
+        if let Origin::Here(_) = self.origin {
+            return Ok(self.measure(max_bytes).await?.measured_memory_bytes());
+        }
+        // The leader reports only the encoded length.
+        let mut bytes = 0;
+        while !self.listing().is_done() && bytes <= max_bytes {
+            bytes += self.next(|kvs| held_bytes(&kvs)).await?.0;
+        }
+        Ok(bytes)
+    }
+
     fn chunk_bytes(&self) -> usize {
         self.listing().needs_bytes().unwrap_or(0).max(CHUNK_BYTES)
     }
@@ -259,13 +278,17 @@ impl Keys {
         Ok(())
     }
 
-    async fn next_in<T: Send + 'static>(
-        &mut self,
-        reserved: Reserved,
-        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
-    ) -> Result<(T, ReplyShare), KvError> {
-        let (bytes, mapped) = self.step(self.chunk_bytes(), |kvs| (held_bytes(&kvs), map(kvs))).await?;
-        Ok((mapped, reserved.keep(bytes)))
+    async fn encode_in(&mut self, reserved: Reserved, field: u32) -> Result<(Vec<u8>, ReplyShare), KvError> {
+        let max_bytes = self.chunk_bytes();
+        let chunk = match &self.origin {
+            Origin::Here(view) => {
+                let (view, replica) = (view.clone(), self.steps.replica.clone());
+                self.step_here(|listing| replica.reader.step_encoded(view, listing, max_bytes, field)).await?
+            }
+            Origin::Leader(..) => self.step(max_bytes, move |kvs| encode(field, &kvs)).await?,
+        };
+        let share = reserved.keep(chunk.capacity());
+        Ok((chunk, share))
     }
 
     async fn step<T: Send + 'static>(
@@ -287,18 +310,32 @@ impl Keys {
                 return runtime::blocking(move || map(step.keys.kvs)).await.map_err(unreadable);
             }
         };
+        let replica = self.steps.replica.clone();
+        self.step_here(|listing| replica.reader.step(view, listing, max_bytes, map)).await
+    }
+
+    /// Runs a step on this node's state, in its turn and within the time limit.
+    async fn step_here<T, F>(&mut self, step: impl FnOnce(Box<Listing>) -> F) -> Result<T, KvError>
+    where
+        F: Future<Output = Result<(Box<Listing>, T), KvError>>,
+    {
         let Steps { replica, turns, .. } = &*self.steps;
         // The steps before this one each end within their own time limit.
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         let listing = self.listing.take().expect("no keys are read after a step has failed");
-        let step = replica.reader.step(view, listing, max_bytes, map);
-        let (listing, mapped) = replica.read_in_time(deadline(), step).await??;
+        let (listing, mapped) = replica.read_in_time(deadline(), step(listing)).await??;
         if listing.is_done() {
             self.workspace = None;
         }
         self.listing = Some(listing);
         Ok(mapped)
     }
+}
+
+fn encode(field: u32, kvs: &[KeyValue]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(message::encoded_len_repeated(field, kvs));
+    message::encode_repeated(field, kvs, &mut bytes);
+    bytes
 }
 
 /// What keys take up in memory.

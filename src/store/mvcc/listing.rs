@@ -4,6 +4,7 @@
 //! lock and no view of the tables.
 
 mod count;
+mod encoded;
 mod scan;
 mod sort;
 #[cfg(test)]
@@ -11,19 +12,18 @@ mod tests;
 
 use aspen_model::{KeyValue, KvError, RangeRequest, RangeResponse, Revision, limits};
 use bytes::Bytes;
-use prost::Message;
-use prost::encoding::encoded_len_varint;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::count::Censuses;
 use self::count::Count;
+use self::encoded::EncodedKeys;
 pub(crate) use self::scan::{Pause, Scan};
 pub(crate) use self::sort::Order;
 use self::sort::Sort;
 use super::encoding::{Change, Live};
 use super::error::StateError;
 use super::head::{Head, Revisions};
-use super::read;
+use super::read::{self, ValueRow};
 use super::tables::Tables;
 
 /// Keys and changes that one step goes through. It takes a few milliseconds if they are cached, and seconds on a slow disk.
@@ -74,6 +74,13 @@ pub struct Listing {
     needs_bytes: Option<usize>,
     /// Present if keys are measured and not returned.
     measured_bytes: Option<usize>,
+    measured_memory_bytes: usize,
+}
+
+/// Where a step puts its keys.
+enum Output<'o> {
+    Keys(&'o mut Vec<KeyValue>),
+    Encoded(&'o mut EncodedKeys),
 }
 
 #[derive(Clone, Debug)]
@@ -116,6 +123,7 @@ impl Listing {
             more: false,
             needs_bytes: None,
             measured_bytes: None,
+            measured_memory_bytes: 0,
         }
     }
 
@@ -204,6 +212,11 @@ impl Listing {
         self.measured_bytes.unwrap_or(0)
     }
 
+    /// The memory that the measured keys would take. A mirror does not know it.
+    pub fn measured_memory_bytes(&self) -> usize {
+        self.measured_memory_bytes
+    }
+
     /// Ends a page before its limit.
     pub fn end_page(&mut self) {
         (self.phase, self.more, self.count) = (Phase::Done, true, 0);
@@ -216,12 +229,33 @@ impl Listing {
         allowance: &mut Allowance,
         kvs: &mut Vec<KeyValue>,
     ) -> Result<(), StateError> {
+        self.step_into(source, allowance, &mut Output::Keys(kvs))
+    }
+
+    /// [`Self::step`] that returns the keys as the repeated protobuf field with this number, which is below 16.
+    pub(crate) fn step_encoded(
+        &mut self,
+        source: &Source<'_>,
+        allowance: &mut Allowance,
+        field: u32,
+    ) -> Result<Vec<u8>, StateError> {
+        let mut encoded = EncodedKeys::new(field, allowance.bytes);
+        self.step_into(source, allowance, &mut Output::Encoded(&mut encoded))?;
+        Ok(encoded.finish())
+    }
+
+    fn step_into(
+        &mut self,
+        source: &Source<'_>,
+        allowance: &mut Allowance,
+        output: &mut Output<'_>,
+    ) -> Result<(), StateError> {
         assert!(source.compacted <= self.oldest_revision(), "a listing's history is kept");
         self.needs_bytes = None;
         loop {
             let (phase, may_continue) = match std::mem::replace(&mut self.phase, Phase::Done) {
-                Phase::Keys(scan) => self.list(scan, source, allowance, kvs)?,
-                Phase::Sorted(sort) => self.list_sorted(sort, source, allowance, kvs)?,
+                Phase::Keys(scan) => self.list(scan, source, allowance, output)?,
+                Phase::Sorted(sort) => self.list_sorted(sort, source, allowance, output)?,
                 Phase::Counting(mut count) => {
                     let is_done = count.run(source, &mut allowance.rows, &mut self.count)?;
                     (if is_done { Phase::Done } else { Phase::Counting(count) }, false)
@@ -242,12 +276,18 @@ impl Listing {
         mut scan: Scan,
         source: &Source<'_>,
         Allowance { bytes, rows }: &mut Allowance,
-        kvs: &mut Vec<KeyValue>,
+        output: &mut Output<'_>,
     ) -> Result<(Phase, bool), StateError> {
-        let pause = scan.run(source.tables, source.next, rows, |key, live| {
+        let pause = scan.run_with_lengths(source.tables, source.next, rows, |key, live, length| {
             let is_wanted = is_within(&self.request, &live);
             self.more = is_wanted && self.keys_left == 0;
-            let is_taken = !is_wanted || (!self.more && self.take(source.tables, key, live, bytes, kvs)?);
+            let is_taken = if !is_wanted || self.more {
+                !is_wanted
+            } else if self.measured_bytes.is_some() {
+                self.measure(source.tables, key, live, length, bytes)?
+            } else {
+                self.take(source.tables, key, live, bytes, output)?
+            };
             self.count += u64::from(is_taken);
             Ok(is_taken)
         })?;
@@ -268,13 +308,19 @@ impl Listing {
         mut sort: Box<Sort>,
         source: &Source<'_>,
         Allowance { bytes, rows }: &mut Allowance,
-        kvs: &mut Vec<KeyValue>,
+        output: &mut Output<'_>,
     ) -> Result<(Phase, bool), StateError> {
         if !sort.select(source, &self.request, self.keys_left, rows)? {
             return Ok((Phase::Sorted(sort), false));
         }
         while let Some((kv, live)) = sort.peek() {
-            if !self.take(source.tables, &kv.key, *live, bytes, kvs)? {
+            let is_taken = if self.measured_bytes.is_some() {
+                let length = read::stored_value_length(source.tables, &kv.key, live)?;
+                self.measure(source.tables, &kv.key, *live, length, bytes)?
+            } else {
+                self.take(source.tables, &kv.key, *live, bytes, output)?
+            };
+            if !is_taken {
                 return Ok((Phase::Sorted(sort), false));
             }
             sort.advance();
@@ -287,58 +333,64 @@ impl Listing {
         Ok((Phase::Done, false))
     }
 
-    /// Adds a key to `kvs` if it fits into `bytes_left`.
+    /// Adds a key to `output` if it fits into `bytes_left`. A compressed value counts with its original length, and is
+    /// expanded only if it fits.
     fn take(
         &mut self,
         tables: &Tables,
         key: &[u8],
         live: Live,
         bytes_left: &mut usize,
-        kvs: &mut Vec<KeyValue>,
+        output: &mut Output<'_>,
     ) -> Result<bool, StateError> {
-        if self.measured_bytes.is_some() {
-            return self.measure(tables, key, live, bytes_left);
-        }
-        let row = (!self.request.keys_only).then(|| read::ValueRow::find(tables, key, &live)).transpose()?;
-        let most = row.as_ref().map_or(key.len(), read::ValueRow::bytes) + limits::KV_OVERHEAD_BYTES;
+        let row = match output {
+            _ if self.request.keys_only => None,
+            Output::Keys(_) => Some(ValueRow::find(tables, key, &live)?),
+            Output::Encoded(encoded) => Some(encoded.find(tables, key, &live)?),
+        };
+        let most = row.as_ref().map_or(key.len(), ValueRow::bytes) + limits::KV_OVERHEAD_BYTES;
         if most > *bytes_left {
             self.needs_bytes = Some(most);
             return Ok(false);
         }
-        let kv = read::key_value(key, live, row.map_or(Ok(Bytes::new()), |row| row.open(key, &live))?);
-        *bytes_left -= read::cost(&kv);
+        let value_bytes = match output {
+            Output::Keys(kvs) => {
+                let value = row.map_or(Ok(Bytes::new()), |row| row.open(key, &live))?;
+                let value_bytes = value.len();
+                kvs.push(read::key_value(key, live, value));
+                value_bytes
+            }
+            Output::Encoded(encoded) => encoded.push(key, &live, row.as_ref())?,
+        };
+        *bytes_left -= key.len() + value_bytes + limits::KV_OVERHEAD_BYTES;
         self.keys_left -= 1;
-        kvs.push(kv);
         Ok(true)
     }
 
-    /// Measures a key, unless the step has read `bytes_left` already.
+    /// Measures a key, unless the step has read `bytes_left` already. It expands no value.
     fn measure(
         &mut self,
         tables: &Tables,
         key: &[u8],
         live: Live,
+        stored_length: Option<usize>,
         bytes_left: &mut usize,
     ) -> Result<bool, StateError> {
         if *bytes_left == 0 {
             return Ok(false);
         }
-        let kv = read::key_value(key, live, Bytes::new());
-        let mut read_bytes = read::cost(&kv);
-        let value_bytes = if self.request.keys_only {
-            0
-        } else if let Some(length) = read::stored_value_length(tables, key, &live)? {
-            length
-        } else {
-            let row = read::ValueRow::find(tables, key, &live)?;
-            read_bytes += row.bytes();
-            row.verify(key, &live)?.len()
+        let (value_bytes, row_bytes) = match stored_length {
+            _ if self.request.keys_only => (0, 0),
+            Some(length) => (length, 0),
+            None => {
+                let row = ValueRow::find(tables, key, &live)?;
+                (row.verify(key, &live)?.len(), row.bytes())
+            }
         };
-        let as_field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
-        // Protobuf leaves out an empty value.
-        let kv_bytes = kv.encoded_len() + if value_bytes == 0 { 0 } else { as_field(value_bytes) };
-        self.measured_bytes = Some(self.measured_bytes() + as_field(kv_bytes));
-        *bytes_left = bytes_left.saturating_sub(read_bytes);
+        let key_bytes = key.len() + limits::KV_OVERHEAD_BYTES;
+        self.measured_bytes = Some(self.measured_bytes() + encoded::field_bytes(key, &live, value_bytes));
+        self.measured_memory_bytes += key_bytes + value_bytes;
+        *bytes_left = bytes_left.saturating_sub(key_bytes + row_bytes);
         self.keys_left -= 1;
         Ok(true)
     }

@@ -38,8 +38,8 @@ pub(crate) enum Pause {
     OutOfRows,
 }
 
-/// A key, what it is if it is live, and its last change.
-type Entry = (Slice, Option<Live>, Previous);
+/// A key, what it is if it is live (with its value's length, if its row has that), and its last change.
+type Entry = (Slice, Option<(Live, Option<usize>)>, Previous);
 
 impl Scan {
     pub(crate) fn new(range: KeyRange, before: Change) -> Self {
@@ -68,6 +68,17 @@ impl Scan {
         rows_left: &mut usize,
         mut visit: impl FnMut(&[u8], Live) -> Result<bool, StateError>,
     ) -> Result<Pause, StateError> {
+        self.run_with_lengths(tables, next, rows_left, |key, live, _| visit(key, live))
+    }
+
+    /// [`Self::run`] that also shows the length of each value, if the key's row has it.
+    pub(super) fn run_with_lengths(
+        &mut self,
+        tables: &Tables,
+        next: Change,
+        rows_left: &mut usize,
+        mut visit: impl FnMut(&[u8], Live, Option<usize>) -> Result<bool, StateError>,
+    ) -> Result<Pause, StateError> {
         let mut entries = Entries::new(tables, &self.rest, self.before < next)?;
         while let Some((key, now, last)) = entries.next()? {
             let followed = self.followed.take().filter(|_| *key == *self.rest.key);
@@ -79,11 +90,12 @@ impl Scan {
                     let live = match reached {
                         Previous::Put(_) if reached == last => now,
                         Previous::Put(at) => {
-                            Some(read::change(tables, &key, at)?.0.ok_or_else(|| read::broken(&key, at))?)
+                            let (then, _) = read::change(tables, &key, at)?;
+                            Some((then.ok_or_else(|| read::broken(&key, at))?, None))
                         }
                         Previous::None | Previous::Deleted(_) => None,
                     };
-                    let is_taken = live.map_or(Ok(true), |live| visit(&key, live))?;
+                    let is_taken = live.map_or(Ok(true), |(live, length)| visit(&key, live, length))?;
                     pause = (!is_taken).then_some(Pause::Declined);
                 }
             }
@@ -176,8 +188,8 @@ fn comes_first(tombstone: &Row, key: Option<&Row>) -> bool {
 }
 
 fn live(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {
-    let (live, _): (Live, _) = encoding::unseal_open(Table::Keys, &key, sealed)?;
-    Ok((key, Some(live), Previous::Put(live.changed)))
+    let (live, length) = read::open_key_row(&key, sealed)?;
+    Ok((key, Some((live, length)), Previous::Put(live.changed)))
 }
 
 fn deleted(key: Slice, sealed: &[u8]) -> Result<Entry, StateError> {

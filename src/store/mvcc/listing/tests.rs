@@ -1,11 +1,15 @@
 use std::collections::BTreeSet;
 
+use aspen_model::request::Op;
 use aspen_model::{KeyRange, Request, SortOrder};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use prost::Message;
 
 use super::*;
 use crate::apply::tests::apply;
+use crate::compression::encode_compressed;
+use crate::mvcc::encoding::decode_request;
 use crate::mvcc::head::Head;
 use crate::mvcc::tables::TableWriter;
 
@@ -95,8 +99,8 @@ fn sorted_list_that_no_pass_holds_is_complete() {
     assert_eq!((listing.count(), listing.more()), (50, false));
 }
 
-/// Measures a range in small steps. Returns its length, and the number of steps.
-fn measure(tables: &Tables, request: RangeRequest) -> (usize, usize) {
+/// Measures a range in small steps. Returns the listing, and the number of steps.
+fn measure(tables: &Tables, request: RangeRequest) -> (Listing, usize) {
     let source = Source::new(tables, Head::load(tables).unwrap().revisions, None);
     let before = source.point_of(&request).unwrap();
     let (mut listing, mut kvs, mut steps) = (Listing::new(request, before), Vec::new(), 0);
@@ -107,7 +111,7 @@ fn measure(tables: &Tables, request: RangeRequest) -> (usize, usize) {
         steps += 1;
     }
     assert_eq!(kvs, []);
-    (listing.measured_bytes(), steps)
+    (listing, steps)
 }
 
 #[test]
@@ -123,7 +127,86 @@ fn large_values_are_measured_without_being_read() {
     assert_eq!((steps(false), steps(true)), (20, 1));
 }
 
+/// Encodes a range in steps of `max_bytes`, and checks that no chunk takes more memory.
+fn encode(tables: &Tables, request: RangeRequest, max_bytes: usize) -> Vec<u8> {
+    let source = Source::new(tables, Head::load(tables).unwrap().revisions, None);
+    let before = source.point_of(&request).unwrap();
+    let (mut listing, mut all) = (Listing::new(request, before), Vec::new());
+    listing.grant_sort_memory();
+    while !listing.is_done() {
+        let bytes = listing.needs_bytes().unwrap_or(0).max(max_bytes);
+        let chunk = listing.step_encoded(&source, &mut Allowance { bytes, rows: 1_000 }, 2).unwrap();
+        assert!(chunk.capacity() <= bytes.min(2 * chunk.len()));
+        all.extend(chunk);
+    }
+    all
+}
+
+/// A put of zeros, compressed as the log has it.
+fn compressed_put(number: usize, bytes: usize) -> Request {
+    let put =
+        Request { follows_version_2: number.is_multiple_of(2), ..Request::put(name(number), vec![0; bytes]) };
+    let proposal = encode_compressed(&put).unwrap();
+    assert!(proposal.0.len() < bytes / 150);
+    decode_request(&proposal).unwrap()
+}
+
+#[test]
+fn compressed_values_count_with_their_original_length() {
+    const BYTES: usize = 500_000;
+    let mut tables = TableWriter::default();
+    for number in 0..5 {
+        apply(&mut tables, &compressed_put(number, BYTES)).unwrap();
+    }
+    let source = Source::new(&tables, Head::load(&tables).unwrap().revisions, None);
+    let (mut listing, mut kvs) = (Listing::new(KeyRange::all().into(), source.next), Vec::new());
+    for (bytes, keys) in [(BYTES, 0), (3 * BYTES, 2), (4 * BYTES, 5)] {
+        listing.step(&source, &mut Allowance { bytes, rows: 1_000 }, &mut kvs).unwrap();
+        assert_eq!(kvs.len(), keys);
+    }
+    assert!(kvs.iter().all(|kv| kv.value == vec![0; BYTES]));
+    let expected = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
+    assert!(encode(&tables, KeyRange::all().into(), 3 * BYTES) == expected);
+    let (measured, _) = measure(&tables, KeyRange::all().into());
+    assert!(measured.measured_bytes() == expected.len() && measured.measured_memory_bytes() > 5 * BYTES);
+}
+
+#[test]
+fn value_is_expanded_only_when_it_is_returned() {
+    let (mut tables, mut request) = (TableWriter::default(), compressed_put(1, 100_000));
+    let Some(Op::Put(put)) = &mut request.op else { panic!("it is a put") };
+    // Every attempt to expand this value fails.
+    put.value.truncate(put.value.len() - 3);
+    apply(&mut tables, &request).unwrap();
+
+    let all = RangeRequest::from(KeyRange::all());
+    assert!(measure(&tables, all.clone()).0.measured_bytes() > 100_000);
+    let source = Source::new(&tables, Head::load(&tables).unwrap().revisions, None);
+    let succeeds = |request: RangeRequest, bytes| {
+        let (mut listing, allowance) = (Listing::new(request, source.next), || Allowance { bytes, rows: 9 });
+        let encoded = listing.clone().step_encoded(&source, &mut allowance(), 2);
+        [encoded.is_ok(), listing.step(&source, &mut allowance(), &mut Vec::new()).is_ok()]
+    };
+    assert_eq!(succeeds(RangeRequest { keys_only: true, ..all.clone() }, 200_000), [true; 2]);
+    assert_eq!(succeeds(RangeRequest { count_only: true, ..all.clone() }, 200_000), [true; 2]);
+    assert_eq!(succeeds(all.clone(), 50_000), [true; 2], "it does not fit");
+    assert_eq!(succeeds(all, 200_000), [false; 2]);
+}
+
 proptest! {
+    #[test]
+    fn key_with_any_numbers_is_encoded_as_by_prost(key: Vec<u8>, numbers: [u64; 4], shift in 0..64) {
+        let [created, changed, version, lease] = numbers.map(|number| number >> shift);
+        let changed = Change::after(Revision(changed / 4));
+        let live = Live { create_revision: Revision(created / 4), changed, version, lease };
+        let kvs = vec![read::key_value(&key, live, Bytes::new())];
+        let expected = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
+        let mut keys = EncodedKeys::new(2, 0);
+        keys.push(&key, &live, None).unwrap();
+        prop_assert_eq!(encoded::field_bytes(&key, &live, 0), expected.len());
+        prop_assert_eq!(keys.finish(), expected);
+    }
+
     #[test]
     fn measured_length_is_that_of_the_encoded_keys(
         puts in vec((0..8_usize, 0..200_usize, any::<bool>()), 1..20),
@@ -138,7 +221,11 @@ proptest! {
         let sort_order = if is_descending { SortOrder::Descend.into() } else { 0 };
         let request = RangeRequest { revision, limit, keys_only, sort_order, ..KeyRange::all().into() };
         let (_, page) = super::read(&tables, &request).unwrap().unwrap();
-        prop_assert_eq!(measure(&tables, request).0, prost::encoding::message::encoded_len_repeated(2, &page.kvs));
+        let (measured, _) = measure(&tables, request.clone());
+        prop_assert_eq!(measured.measured_memory_bytes(), page.kvs.iter().map(read::cost).sum::<usize>());
+        let expected = RangeResponse { kvs: page.kvs, ..RangeResponse::default() }.encode_to_vec();
+        prop_assert_eq!(measured.measured_bytes(), expected.len());
+        prop_assert_eq!(encode(&tables, request, 250), expected);
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use aspen_model::{KeyValue, KvError};
+use aspen_model::KvError;
 use tokio::sync::oneshot;
 
 use super::{OpenStore, READ_THREADS_MAX_COUNT, Store, View};
@@ -83,19 +83,19 @@ impl OpenStore {
         .await
     }
 
-    /// Does the next step of a listing, and passes its keys to `map` on the same thread.
+    /// Runs the next step of a listing on a thread that may block.
     pub(crate) async fn step<T: Send + 'static>(
         self: &Arc<Self>,
         view: View,
         mut listing: Box<Listing>,
         max_bytes: usize,
-        map: impl FnOnce(Vec<KeyValue>) -> T + Send + 'static,
+        step: impl FnOnce(&mut Listing, &Source<'_>, &mut Allowance) -> Result<T, StateError> + Send + 'static,
     ) -> Result<(Box<Listing>, T), StateError> {
         let store = self.store.clone();
         self.look_in_task(Turn::Last, move |_, _| {
-            let (mut allowance, mut kvs) = (Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS }, Vec::new());
-            listing.step(&store.source(&view.tables())?, &mut allowance, &mut kvs)?;
-            Ok((listing, map(kvs)))
+            let mut allowance = Allowance { bytes: max_bytes, rows: STEP_MAX_ROWS };
+            let keys = step(&mut listing, &store.source(&view.tables())?, &mut allowance)?;
+            Ok((listing, keys))
         })
         .await
     }

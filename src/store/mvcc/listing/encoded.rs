@@ -1,0 +1,100 @@
+//! Writes keys as protobuf straight from their rows, with no allocation for each key.
+//!
+//! # Invariants
+//! The bytes are those that prost makes of a repeated field of [`aspen_model::KeyValue`], and [`field_bytes`] is their length.
+
+use aspen_model::limits;
+use bytes::BytesMut;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+
+use crate::mvcc::encoding::Live;
+use crate::mvcc::error::StateError;
+use crate::mvcc::read::ValueRow;
+use crate::mvcc::tables::Tables;
+
+// The fields of `KeyValue`.
+const KEY: u32 = 1;
+const CREATE_REVISION: u32 = 2;
+const MOD_REVISION: u32 = 3;
+const VERSION: u32 = 4;
+const VALUE: u32 = 5;
+const LEASE: u32 = 6;
+
+/// Four numbers and three lengths, each with its tag.
+const FRAMING_MAX_BYTES: usize = 4 * (1 + 10) + 3 * (1 + 5);
+
+// So the keys of a step fit into a buffer of the step's allowance.
+const _: () = assert!(FRAMING_MAX_BYTES <= limits::KV_OVERHEAD_BYTES);
+
+/// The keys of one step, as a repeated field.
+pub(super) struct EncodedKeys {
+    field: u32,
+    bytes: Vec<u8>,
+    /// Each row that is stored in two parts is joined here.
+    row_buffer: BytesMut,
+}
+
+impl EncodedKeys {
+    pub(super) fn new(field: u32, max_bytes: usize) -> Self {
+        Self { field, bytes: Vec::with_capacity(max_bytes), row_buffer: BytesMut::new() }
+    }
+
+    pub(super) fn find(&mut self, tables: &Tables, key: &[u8], live: &Live) -> Result<ValueRow, StateError> {
+        ValueRow::find_in(&mut self.row_buffer, tables, key, live)
+    }
+
+    /// Adds a key, with the value of `row` if there is one. Returns the length of the value.
+    pub(super) fn push(
+        &mut self,
+        key: &[u8],
+        live: &Live,
+        row: Option<&ValueRow>,
+    ) -> Result<usize, StateError> {
+        let value = row.map(|row| row.verify(key, live)).transpose()?;
+        let value_bytes = value.map_or(0, |value| value.len());
+        self.begin_field(self.field, WireType::LengthDelimited, message_bytes(key, live, value_bytes) as u64);
+        self.begin_field(KEY, WireType::LengthDelimited, key.len() as u64);
+        self.bytes.extend_from_slice(key);
+        self.begin_field(CREATE_REVISION, WireType::Varint, live.create_revision.0);
+        self.begin_field(MOD_REVISION, WireType::Varint, live.changed.revision.0);
+        self.begin_field(VERSION, WireType::Varint, live.version);
+        self.begin_field(VALUE, WireType::LengthDelimited, value_bytes as u64);
+        if let Some(value) = value {
+            value.append_to(&mut self.bytes)?;
+        }
+        self.begin_field(LEASE, WireType::Varint, live.lease);
+        Ok(value_bytes)
+    }
+
+    /// Writes a tag, and a number or a length. Protobuf leaves out a field that is zero or empty.
+    fn begin_field(&mut self, field: u32, kind: WireType, number: u64) {
+        if number != 0 {
+            encode_key(field, kind, &mut self.bytes);
+            encode_varint(number, &mut self.bytes);
+        }
+    }
+
+    /// The bytes, in a buffer that they nearly fill. A short chunk is copied, because a large allocation that is shrunk
+    /// can keep a whole page, and a transaction has a chunk for each operation.
+    pub(super) fn finish(self) -> Vec<u8> {
+        let is_short = self.bytes.len() < self.bytes.capacity() / 8 * 7;
+        if is_short { self.bytes.as_slice().to_vec() } else { self.bytes }
+    }
+}
+
+/// The length of a key in a repeated field whose number is below 16.
+pub(super) fn field_bytes(key: &[u8], live: &Live, value_bytes: usize) -> usize {
+    let bytes = message_bytes(key, live, value_bytes);
+    head_bytes(bytes as u64) + bytes
+}
+
+fn message_bytes(key: &[u8], live: &Live, value_bytes: usize) -> usize {
+    let Live { create_revision, changed, version, lease } = *live;
+    let heads = [key.len() as u64, create_revision.0, changed.revision.0, version, value_bytes as u64, lease];
+    heads.into_iter().map(head_bytes).sum::<usize>() + key.len() + value_bytes
+}
+
+/// The length of what [`EncodedKeys::begin_field`] writes.
+fn head_bytes(number: u64) -> usize {
+    if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
+}
