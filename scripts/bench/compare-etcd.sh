@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
 # Aspen and etcd under the same load, on this machine, in turn: three nodes of each on loopback, fsync on.
 #
-#   scripts/bench/compare-etcd.sh --quick             about three minutes
-#   scripts/bench/compare-etcd.sh                     about twelve minutes, and several more for the leases
+#   scripts/bench/compare-etcd.sh --quick             one short round, in about three minutes
+#   scripts/bench/compare-etcd.sh                     five rounds of all loads, in about forty minutes
 #   scripts/bench/compare-etcd.sh --only 'put, 64'    loads whose names contain this; --help has all options
-#   scripts/bench/compare-etcd.sh --system aspen      one store, without ratios
-#   scripts/bench/compare-etcd.sh --cores             reads of a single node of Aspen, on one core and on two
+#   scripts/bench/compare-etcd.sh --baseline DIR      also another build of Aspen
+#   scripts/bench/compare-etcd.sh --instructions      counts of instructions and allocations, under Valgrind
+#   scripts/bench/compare-etcd.sh --system-calls      counts of system calls and context switches, as root
 #   scripts/bench/compare-etcd.sh --sites             across three sites, in about ten minutes; add --help for its options
 #
-# It prints the ratios to etcd beside their goals. ETCD names the program etcd. The default is the etcd-server of
+# docs/benchmarks.md explains the results. ASPEN_BINARIES names a directory with aspen-node and aspen, and
+# TESTBED_BINARIES one with the programs of benches/compare-etcd. The script builds what no variable names.
+#
+# ETCD names the program etcd. The default is the etcd-server of
 # Debian unstable, unpacked into etcd-sid in the build directory; delete that to get a newer one. If it cannot be had,
 # the installed etcd runs, which is installed where it is missing, as root. Data is kept in the build directory while
 # it runs. All servers stop with it, however it ends; their data stays only where it was killed itself (kill -9).
@@ -17,7 +21,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-source scripts/lib/debian.sh
+source scripts/lib/testbed.sh
 
 # unpack_newest_etcd DIR: unpacks etcd-server of Debian unstable, from the mirror that this system uses. apt gets package
 # lists of its own, so the system's stay as they are.
@@ -41,18 +45,29 @@ if [[ -z ${ETCD:-} ]]; then
     echo "cannot get or run the etcd of Debian unstable; using the installed one" >&2
   fi
 fi
-# The client of etcd is built from its protocol's description, by protoc.
-install_missing "${ETCD:-etcd}:etcd-server" protoc:protobuf-compiler
+install_missing "${ETCD:-etcd}:etcd-server"
 
 if [[ ${1:-} == --sites ]]; then
-  source scripts/lib/testbed.sh
   prepare_testbed
   TMPDIR="$(realpath "$target")" run_scenario tests/e2e/across-sites/compare.py --etcd "$(realpath "$(command -v "${ETCD:-etcd}")")" "${@:2}"
   exit
 fi
 
-cargo build --quiet --locked --release --bins
-CARGO_TARGET_DIR="$target/compare" \
-  cargo build --quiet --locked --release --manifest-path benches/compare-etcd/Cargo.toml
-exec "$target/compare/release/compare-etcd" --aspen "$target/release" --etcd "${ETCD:-etcd}" \
-  --commit "$(git describe --always --dirty)" --data-dir "$target" "$@"
+[[ $* != *--instructions* ]] || install_missing valgrind:valgrind
+[[ $* != *--sync-delay-ms* ]] || install_missing strace:strace
+[[ $* != *--system-calls* ]] || install_missing perf:linux-perf
+install_missing ip:iproute2
+build="${ASPEN_BINARIES:+in $ASPEN_BINARIES}"
+find_release_binaries
+find_benchmarks compare-etcd
+
+# In a network namespace, all packets on loopback are the benchmark's own.
+namespace=(unshare --net)
+((EUID == 0)) || namespace+=(--map-root-user)
+namespace+=(sh -c 'ip link set lo up && exec "$@"' -)
+if ! "${namespace[@]}" true; then
+  echo "cannot create a network namespace, so packets and traffic include those of other programs" >&2
+  namespace=()
+fi
+exec "${namespace[@]}" "$TESTBED_BINARIES/compare-etcd" --aspen "$ASPEN_BINARIES" --etcd "${ETCD:-etcd}" \
+  --commit "${build:-$(git describe --always --dirty)}" --data-dir "$target" "$@"

@@ -7,16 +7,13 @@
 #   scripts/bench/profile.sh --only update --keep DIR    keeps perf's data in DIR, for `perf report -i`
 #
 # Needs perf, which it installs on Debian, as root, where it is missing, and the right to sample processes.
-# docs/performance.md keeps its table.
+# It takes ASPEN_BINARIES and TESTBED_BINARIES as that script does.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-source scripts/lib/debian.sh
-# The workspace of the benchmarks has a client of etcd, built from its protocol's description by protoc.
-install_missing perf:linux-perf protoc:protobuf-compiler
-
-cargo build --quiet --locked --release --bins
-CARGO_TARGET_DIR="$target/compare" \
-  cargo build --quiet --locked --release --manifest-path benches/compare-etcd/Cargo.toml --bin profile
-exec "$target/compare/release/profile" --aspen "$target/release" --data-dir "$target" "$@"
+source scripts/lib/testbed.sh
+install_missing perf:linux-perf
+find_release_binaries
+find_benchmarks compare-etcd
+exec "$TESTBED_BINARIES/profile" --aspen "$ASPEN_BINARIES" --data-dir "$target" "$@"

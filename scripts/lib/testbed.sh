@@ -8,17 +8,22 @@ require_testbed() {
   require isolated ip tuntap add mode tun
 }
 
+# find_benchmarks PACKAGE: builds that package of benches/compare-etcd and sets TESTBED_BINARIES, unless it is set.
+find_benchmarks() {
+  local target="${CARGO_TARGET_DIR:-$PWD/target}"
+  mkdir -p "$target"
+  [[ -z ${TESTBED_BINARIES:-} ]] || return 0
+  # The client of etcd is built from its protocol's description, by protoc.
+  install_missing protoc:protobuf-compiler
+  CARGO_TARGET_DIR="$target/compare" \
+    cargo build --quiet --locked --release --manifest-path benches/compare-etcd/Cargo.toml --package "$1"
+  TESTBED_BINARIES="$target/compare/release"
+}
+
 # prepare_testbed: puts site-links and site-load on the PATH, and sets ASPEN_BINARIES. It builds what no variable names.
 prepare_testbed() {
-  local target="${CARGO_TARGET_DIR:-$PWD/target}"
   require_testbed
-  mkdir -p "$target"
-  if [[ -z ${TESTBED_BINARIES:-} ]]; then
-    install_missing protoc:protobuf-compiler
-    CARGO_TARGET_DIR="$target/compare" \
-      cargo build --quiet --locked --release --manifest-path benches/compare-etcd/sites/Cargo.toml
-    TESTBED_BINARIES="$target/compare/release"
-  fi
+  find_benchmarks site-programs
   PATH="$(realpath "$TESTBED_BINARIES"):$PATH"
   find_release_binaries
 }

@@ -1,7 +1,7 @@
 //! Measures loads on one cluster, one after another.
 //!
 //! # Invariants
-//! - The cluster has settled before a measurement begins, and again before it ends. Deferred work therefore counts for
+//! - The cluster has settled before a timed measurement begins, and again before it ends. Deferred work therefore counts for
 //!   the load that caused it.
 
 use std::path::{Path, PathBuf};
@@ -10,38 +10,33 @@ use std::time::Duration;
 use anyhow::Context;
 use aspen_model::limits::HISTORY_DEFAULT_REVISIONS;
 use etcd_client::{Client, CompactionOptions, GetOptions, WatchStream};
+use site_programs::values::Values;
 
-use crate::drive::{Timed, Until};
+use crate::drive::{Timed, Until, drive};
+use crate::figure::{Figure, Figures};
 use crate::loads::kubernetes::{LISTED_OBJECTS, Objects};
 use crate::loads::leases::Step;
-use crate::loads::small::{KEYS, Small};
-use crate::loads::{IN_FLIGHT, Load, Sizes, Values, watchers};
-use crate::store::Nodes;
-use crate::usage;
+use crate::loads::small::{KEYS, Small, VALUE_BYTES};
+use crate::loads::{Content, IN_FLIGHT, Load, OBJECT_BYTES, Sizes, watchers};
+use crate::perf_stat::PerfStat;
+use crate::store::{Nodes, until_ok};
+use crate::{callgrind, usage};
 
 /// How often the list that runs alone is read.
 const LISTS: u64 = 20;
 
-/// What one load measured.
-#[derive(Debug)]
-pub struct Measured {
-    pub timed: Timed,
-    /// The lists that ran beside the load. What they used is part of the figures below.
-    pub lists: Option<Timed>,
-    /// Of all nodes together.
-    pub cpu_s: f64,
-    pub client_cpu_s: f64,
-    /// Of the node that had most.
-    pub peak_memory_bytes: u64,
-    /// Unknown if the data directory is on no block device.
-    pub written_bytes: Option<u64>,
-}
+/// How often the list in one reply is read.
+const WHOLE_LISTS: u64 = 3;
 
-impl Measured {
-    pub fn cpu_us_per_op(&self) -> f64 {
-        self.cpu_s * 1e6 / self.timed.count() as f64
-    }
-}
+/// An idle cluster is measured this many times as long as a load, because its timers have periods of seconds.
+const IDLE_DURATION_FACTOR: u64 = 5;
+
+/// A load without a duration runs this many operations, and more for each request in flight, so it has many batches.
+const FIXED_OPERATIONS: u64 = 200;
+const FIXED_OPERATIONS_PER_WORKER: u64 = 12;
+
+/// Such a load has fewer keys, because storing them under Valgrind takes long.
+const FIXED_KEYS: u64 = 1_000;
 
 /// A cluster, one connection to each of its nodes, and what the loads have stored in it.
 pub struct Bench {
@@ -52,6 +47,7 @@ pub struct Bench {
     values: Values,
     has_small_keys: bool,
     created: Objects,
+    real: Option<Objects>,
     updated: Objects,
     listed: Objects,
     watchers: Vec<WatchStream>,
@@ -59,17 +55,18 @@ pub struct Bench {
 
 impl Bench {
     /// Connects to a fresh cluster that keeps its data in `dir`.
-    pub async fn new(nodes: Nodes, dir: &Path, sizes: Sizes) -> anyhow::Result<Self> {
+    pub async fn new(nodes: Nodes, dir: &Path, sizes: Sizes, real: Option<Values>) -> anyhow::Result<Self> {
         Ok(Self {
             clients: nodes.connect().await?,
             nodes,
             dir: dir.to_owned(),
             sizes,
-            values: Values::default(),
+            values: Values::random(VALUE_BYTES),
             has_small_keys: false,
-            created: Objects::new("/registry/pods/", 4_096..4_097),
-            updated: Objects::new("/registry/deployments/", 2_048..6_145),
-            listed: Objects::new("/registry/configmaps/", 1_024..1_025),
+            created: Objects::new("/registry/pods/", Values::random(OBJECT_BYTES..OBJECT_BYTES + 1)),
+            real: real.map(|values| Objects::new("/registry/real/", values)),
+            updated: Objects::new("/registry/deployments/", Values::random(2_048..6_145)),
+            listed: Objects::new("/registry/configmaps/", Values::random(1_024..1_025)),
             watchers: Vec::new(),
         })
     }
@@ -79,38 +76,86 @@ impl Bench {
         for load in loads {
             self.fill(*load).await.with_context(|| format!("cannot prepare {}", load.name(&self.sizes)))?;
         }
-        usage::settle(&self.nodes.pids, self.nodes.write_delay).await.map(drop)
+        // The checkpoint of an empty cluster is small, and matters only beside no load at all.
+        let has_data = self.has_small_keys || self.updated.count() + self.listed.count() > 0;
+        let delay =
+            if has_data || loads.contains(&Load::Idle) { self.nodes.write_delay } else { Duration::ZERO };
+        usage::settle(&self.nodes.pids, delay).await.map(drop)
     }
 
     async fn fill(&mut self, load: Load) -> anyhow::Result<()> {
         let (objects, wanted) = match load {
-            Load::Put(_) | Load::Get(_) | Load::StaleGet(_) | Load::Count(_) | Load::Filter(_) => {
+            Load::Put(_) | Load::Get(_) | Load::StaleGet(_) => {
                 if !std::mem::replace(&mut self.has_small_keys, true) {
-                    Small { until: Until::Count(KEYS), ..self.small(IN_FLIGHT) }.fill(&self.values).await?;
+                    let small = self.small(IN_FLIGHT);
+                    Small { until: Until::Count(small.keys), ..small }.fill(&self.values).await?;
                 }
                 return Ok(());
             }
-            Load::Event | Load::Lease(_) | Load::Create(_) => return Ok(()),
+            Load::Idle
+            | Load::Event
+            | Load::Lease(_)
+            | Load::Create(_)
+            | Load::WholeList(_)
+            | Load::Grow(_) => return Ok(()),
             Load::Update | Load::UpdateBesideLists => (&mut self.updated, self.sizes.objects),
             Load::List => (&mut self.listed, LISTED_OBJECTS),
         };
-        objects.create(&self.clients, &self.values, wanted - objects.count()).await.map(drop)
+        objects.create(&self.clients, wanted - objects.count()).await.map(drop)
     }
 
-    /// Runs a load that was prepared.
-    pub async fn measure(&mut self, load: Load) -> anyhow::Result<Measured> {
-        self.measure_unnamed(load).await.with_context(|| load.name(&self.sizes))
+    /// Counts the instructions and allocations of a load. The nodes must run under [`callgrind::launcher`].
+    pub async fn count_instructions(&mut self, load: Load) -> anyhow::Result<Figures> {
+        self.fill(load).await?;
+        self.set_watchers(load).await?;
+        callgrind::send(&self.dir, &self.nodes.pids, "instrumentation on").await?;
+        // Valgrind now translates all code again, so the first requests may time out.
+        for client in &self.clients {
+            let warm_up = || async {
+                client.kv_client().put("warm-up", "", None).await?;
+                Ok(client.kv_client().get("warm-up", None).await?)
+            };
+            until_ok("a node serves under callgrind", warm_up).await?;
+        }
+        let (dir, pids) = (self.dir.clone(), self.nodes.pids.clone());
+        let work = async {
+            let (timed, _) = self.run(load).await?;
+            // A linearizable read waits until its node has applied all writes.
+            for client in &self.clients {
+                client.kv_client().get("warm-up", None).await?;
+            }
+            Ok(timed)
+        };
+        let (timed, totals) = callgrind::count(&dir, &pids, work).await?;
+        Ok(per_operation(totals, &timed))
     }
 
-    async fn measure_unnamed(&mut self, load: Load) -> anyhow::Result<Measured> {
+    /// Counts the system calls and context switches of a load that was prepared.
+    pub async fn count_system_calls(&mut self, load: Load) -> anyhow::Result<Figures> {
+        self.set_watchers(load).await?;
+        let counts = PerfStat::start(&self.nodes.pids).await?;
+        let (timed, _) = self.run(load).await?;
+        let totals = counts.totals().await?;
+        usage::settle(&self.nodes.pids, self.deferral(load)).await?;
+        Ok(per_operation(totals, &timed))
+    }
+
+    async fn set_watchers(&mut self, load: Load) -> anyhow::Result<()> {
         if load != Load::Event {
             self.watchers.clear();
         } else if self.watchers.is_empty() {
             self.watchers = watchers::open(&self.nodes.endpoints).await?;
         }
+        Ok(())
+    }
+
+    /// Times a load that was prepared.
+    pub async fn measure(&mut self, load: Load) -> anyhow::Result<Figures> {
+        self.set_watchers(load).await?;
         let (pids, own_pid) = (self.nodes.pids.clone(), [std::process::id()]);
         let written_before = usage::synced_device_bytes(&self.dir)?;
         usage::reset_peak_memory(&pids)?;
+        let sent_before = usage::loopback()?;
         let (cpu_before_s, client_before_s) = (usage::cpu_s(&pids)?, usage::cpu_s(&own_pid)?);
         let (timed, lists) = self.run(load).await?;
         let client_cpu_s = usage::cpu_s(&own_pid)? - client_before_s;
@@ -118,32 +163,55 @@ impl Bench {
             self.compact().await?;
         }
         let cpu_s = usage::cpu_s(&pids)? - cpu_before_s;
+        let sent = usage::loopback()?;
         let deferred_cpu_s = usage::settle(&pids, self.deferral(load)).await?;
         let written_after = usage::synced_device_bytes(&self.dir)?;
-        Ok(Measured {
-            timed,
-            lists,
-            cpu_s: cpu_s + deferred_cpu_s,
-            client_cpu_s,
-            peak_memory_bytes: usage::peak_memory_bytes(&pids)?,
-            written_bytes: written_after.zip(written_before).map(|(after, before)| after - before),
-        })
+        let written = written_after.zip(written_before).map(|(after, before)| after - before);
+        let mut totals = Figures::from([
+            (Figure::Cpu, (cpu_s + deferred_cpu_s) * 1e6),
+            (Figure::ClientCpu, client_cpu_s * 1e6),
+            (Figure::Packets, (sent.sent_packets - sent_before.sent_packets) as f64),
+            (Figure::Traffic, (sent.sent_bytes - sent_before.sent_bytes) as f64 / 1e3),
+        ]);
+        totals.extend(written.map(|bytes| (Figure::Written, bytes as f64 / 1e3)));
+        let mut figures = per_operation(totals, &timed);
+        figures.insert(Figure::Memory, usage::peak_memory_bytes(&pids)? as f64 / 1e6);
+        if load != Load::Idle {
+            figures.insert(Figure::Rate, timed.ops_per_s());
+            figures.extend(timed.percentile_ms(50).map(|ms| (Figure::Median, ms)));
+            figures.extend(timed.percentile_ms(99).map(|ms| (Figure::P99, ms)));
+            figures
+                .extend(lists.and_then(|lists| lists.percentile_ms(50)).map(|ms| (Figure::ListMedian, ms)));
+        }
+        Ok(figures)
     }
 
     /// Returns the timing of the load, and of the lists beside it.
     async fn run(&mut self, load: Load) -> anyhow::Result<(Timed, Option<Timed>)> {
         let (clients, values, options) = (&self.clients, &self.values, GetOptions::new());
-        let until = Until::Elapsed(self.sizes.duration);
+        let until = self.until(IN_FLIGHT);
+        let no_real_values = "this load needs --values";
         let timed = match load {
             Load::Put(in_flight) => self.small(in_flight).put(values).await,
             Load::Get(in_flight) => self.small(in_flight).get(options).await,
             Load::StaleGet(in_flight) => self.small(in_flight).get(options.with_serializable()).await,
-            Load::Count(in_flight) => self.small(in_flight).scan(options.with_count_only()).await,
-            Load::Filter(in_flight) => self.small(in_flight).scan(options.with_max_mod_revision(1)).await,
-            Load::Create(_) => self.created.create(clients, values, self.sizes.step_objects).await,
-            Load::Update => self.updated.update(clients, values, until).await,
+            Load::Idle => {
+                idle(self.sizes.duration.map_or(1, |time| time.as_secs()) * IDLE_DURATION_FACTOR).await
+            }
+            Load::Create(Content::Random) | Load::Grow(_) => {
+                self.created.create(clients, self.sizes.objects).await
+            }
+            Load::Create(Content::Real) => {
+                let real = self.real.as_mut().context(no_real_values)?;
+                real.create(clients, real.count_for(self.sizes.objects * OBJECT_BYTES as u64)).await
+            }
+            Load::WholeList(content) => {
+                let objects = if content == Content::Real { self.real.as_ref() } else { Some(&self.created) };
+                objects.context(no_real_values)?.whole_lists(clients, Until::Count(WHOLE_LISTS)).await
+            }
+            Load::Update => self.updated.update(clients, until).await,
             Load::UpdateBesideLists => {
-                let updates = self.updated.update(clients, values, until);
+                let updates = self.updated.update(clients, until);
                 let (updates, lists) = tokio::try_join!(updates, self.updated.lists(clients, until))?;
                 return Ok((updates, Some(lists)));
             }
@@ -155,14 +223,20 @@ impl Bench {
     }
 
     fn small(&self, in_flight: usize) -> Small<'_> {
-        Small { clients: &self.clients, keys: KEYS, in_flight, until: Until::Elapsed(self.sizes.duration) }
+        let keys = if self.sizes.duration.is_some() { KEYS } else { FIXED_KEYS };
+        Small { clients: &self.clients, keys, in_flight, until: self.until(in_flight) }
+    }
+
+    fn until(&self, in_flight: usize) -> Until {
+        let fixed = Until::Count(FIXED_OPERATIONS + FIXED_OPERATIONS_PER_WORKER * in_flight as u64);
+        self.sizes.duration.map_or(fixed, Until::Elapsed)
     }
 
     /// Time after a load within which its deferred work begins.
     fn deferral(&self, load: Load) -> Duration {
         match load {
-            Load::Get(_) | Load::StaleGet(_) | Load::Count(_) | Load::Filter(_) => Duration::ZERO,
-            Load::List | Load::Lease(Step::List) => Duration::ZERO,
+            Load::Get(_) | Load::StaleGet(_) => Duration::ZERO,
+            Load::Idle | Load::WholeList(_) | Load::List | Load::Lease(Step::List) => Duration::ZERO,
             _ => self.nodes.write_delay,
         }
     }
@@ -181,4 +255,16 @@ impl Bench {
             compacted => compacted.map(drop).context("cannot compact the history"),
         }
     }
+}
+
+async fn idle(seconds: u64) -> anyhow::Result<Timed> {
+    drive([()], Until::Count(seconds), async |(), _| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok(())
+    })
+    .await
+}
+
+fn per_operation(totals: Figures, timed: &Timed) -> Figures {
+    totals.into_iter().map(|(figure, total)| (figure, total / timed.count() as f64)).collect()
 }

@@ -2,13 +2,15 @@
 //! `growth`.
 
 pub mod bench;
+pub mod callgrind;
 pub mod components;
-pub mod cores;
 pub mod drive;
+pub mod figure;
 pub mod goals;
 pub mod interrupt;
 pub mod loads;
 pub mod machine;
+pub mod perf_stat;
 pub mod process;
 pub mod store;
 pub mod table;

@@ -11,14 +11,32 @@ use etcd_client::{Client, KvClient};
 
 use self::kubernetes::{LISTED_OBJECTS, PAGE_OBJECTS};
 use self::leases::LEASES;
-use self::small::KEYS;
 use self::watchers::WATCHERS;
 
 /// Requests in flight, where a load's name gives no number.
 pub const IN_FLIGHT: usize = 64;
 
-/// Above the largest page of a list and the largest batch of events.
-const MESSAGE_MAX_BYTES: usize = 256 * 1024 * 1024;
+/// The size of a created object with a random value.
+pub const OBJECT_BYTES: usize = 4_096;
+
+/// The most that etcd sends in one reply.
+const MESSAGE_MAX_BYTES: usize = i32::MAX as usize;
+
+/// What the values of a load are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    Random,
+    Real,
+}
+
+impl Content {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Random => "random values",
+            Self::Real => "real values",
+        }
+    }
+}
 
 /// A load. A number says how many requests are in flight, unless it is described otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +44,13 @@ pub enum Load {
     Put(usize),
     Get(usize),
     StaleGet(usize),
-    /// A range over all small keys that asks only for their number.
-    Count(usize),
-    /// A range over all small keys with a filter that none of them passes.
-    Filter(usize),
-    /// One step of growth, counted from 1.
-    Create(u64),
+    /// No requests. An operation is one second.
+    Idle,
+    Create(Content),
+    /// Reads all that was created in one reply.
+    WholeList(Content),
+    /// One of several creations in a row, counted from 1.
+    Grow(u64),
     Update,
     /// The updates, while one client lists their objects again and again.
     UpdateBesideLists,
@@ -43,12 +62,10 @@ pub enum Load {
 /// How long and how large the loads are.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Of a load that has no count.
-    pub duration: Duration,
-    /// Objects that the updates change.
+    /// Of a load that has no count. Without it, each load runs a fixed number of operations.
+    pub duration: Option<Duration>,
+    /// Objects that are created or updated. A creation of real values has as many bytes as one of random values.
     pub objects: u64,
-    /// Objects that one step of growth creates.
-    pub step_objects: u64,
     /// Events that the watchers get.
     pub events: u64,
 }
@@ -58,10 +75,17 @@ impl Load {
         match self {
             Self::Put(in_flight) => format!("put, {in_flight} in flight"),
             Self::Get(in_flight) => format!("get, {in_flight} in flight"),
-            Self::StaleGet(in_flight) => format!("stale-get, {in_flight} in flight"),
-            Self::Count(in_flight) => format!("count of {KEYS} keys, {in_flight} in flight"),
-            Self::Filter(in_flight) => format!("filter over {KEYS} keys, {in_flight} in flight"),
-            Self::Create(step) => format!("create, up to {} objects", step * sizes.step_objects),
+            Self::StaleGet(in_flight) => format!("stale read, {in_flight} in flight"),
+            Self::Idle => "idle, for each second".to_owned(),
+            Self::Create(content) => format!("create, {}", content.name()),
+            Self::WholeList(content) => {
+                format!(
+                    "list of {} MB in one reply, {}",
+                    sizes.objects * OBJECT_BYTES as u64 / 1_000_000,
+                    content.name()
+                )
+            }
+            Self::Grow(step) => format!("grow to {} objects", step * sizes.objects),
             Self::Update => format!("update, {} objects", sizes.objects),
             Self::UpdateBesideLists => format!("update beside lists, {} objects", sizes.objects),
             Self::Event => format!("event to {WATCHERS} watchers"),
@@ -80,22 +104,4 @@ impl Load {
 pub fn workers(clients: &[Client], in_flight: usize) -> impl Iterator<Item = KvClient> {
     let handle = |client: &Client| client.kv_client().max_decoding_message_size(MESSAGE_MAX_BYTES);
     clients.iter().cycle().take(in_flight).map(handle)
-}
-
-/// Random bytes, from which values are cut: they do not compress, and cost the client one copy.
-pub struct Values(Vec<u8>);
-
-impl Default for Values {
-    fn default() -> Self {
-        // Far more than the window of a compressor.
-        let mut bytes = vec![0; 16 * 1024 * 1024];
-        fastrand::fill(&mut bytes);
-        Self(bytes)
-    }
-}
-
-impl Values {
-    pub fn draw(&self, bytes: usize) -> &[u8] {
-        &self.0[fastrand::usize(..self.0.len() - bytes)..][..bytes]
-    }
 }

@@ -42,6 +42,17 @@ impl Process {
         Ok(Self { child, log })
     }
 
+    /// Starts a program through a launcher such as `env`, which must keep the process id. The launcher may be empty.
+    pub fn launch(
+        launcher: &[String],
+        program: &Path,
+        arguments: &[String],
+        log: PathBuf,
+    ) -> anyhow::Result<Self> {
+        let command = [launcher, &[found(program)?.display().to_string()], arguments].concat();
+        Self::start(Path::new(&command[0]), &command[1..], log)
+    }
+
     /// Its process id, while it runs.
     pub fn pid(&self) -> anyhow::Result<u32> {
         self.child.id().ok_or_else(|| anyhow!("a process ended: {}", self.last_words()))

@@ -3,26 +3,37 @@
 pub mod aspen;
 pub mod etcd;
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use etcd_client::{Channel, Client};
 use tonic::transport::Endpoint;
 
-/// Time for three nodes to be one cluster.
-const FORMING_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for three nodes to be one cluster, also under Valgrind.
+const FORMING_TIMEOUT: Duration = Duration::from_secs(90);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// A store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum System {
-    Aspen,
+/// A store in the comparison. A number says how many threads each node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Store {
+    Aspen(u16),
+    /// Another build of Aspen.
+    Baseline(u16),
     Etcd,
 }
 
-impl System {
-    pub const ALL: [Self; 2] = [Self::Aspen, Self::Etcd];
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Aspen(1) => write!(f, "Aspen"),
+            Self::Aspen(threads) => write!(f, "Aspen, {threads} threads"),
+            Self::Baseline(1) => write!(f, "baseline"),
+            Self::Baseline(threads) => write!(f, "baseline, {threads} threads"),
+            Self::Etcd => write!(f, "etcd"),
+        }
+    }
 }
 
 /// The running nodes of either store.
@@ -71,7 +82,7 @@ async fn leader_at(endpoints: &[String]) -> anyhow::Result<usize> {
 }
 
 /// Asks again until it succeeds, while a cluster forms.
-async fn until_ok<T, F: Future<Output = anyhow::Result<T>>>(
+pub(crate) async fn until_ok<T, F: Future<Output = anyhow::Result<T>>>(
     what: &str,
     ask: impl FnMut() -> F,
 ) -> anyhow::Result<T> {

@@ -1,161 +1,157 @@
-//! The comparison as tables, one for each kind of load.
+//! The comparison as tables, one for each load.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
 
-use crate::bench::Measured;
-use crate::goals::{Figure, Goal, WRITTEN_SPREAD};
+use crate::figure::{Figure, Figures};
+use crate::goals;
 use crate::loads::{Load, Sizes};
-use crate::store::System;
+use crate::store::Store;
 
 /// All runs so far.
 pub struct Results {
     sizes: Sizes,
-    runs: Vec<(Load, System, Measured)>,
+    stores: Vec<Store>,
+    runs: Vec<(Load, Store, Figures)>,
 }
 
 impl Results {
-    pub fn new(sizes: Sizes) -> Self {
-        Self { sizes, runs: Vec::new() }
+    pub fn new(sizes: Sizes, stores: Vec<Store>) -> Self {
+        Self { sizes, stores, runs: Vec::new() }
     }
 
-    pub fn add(&mut self, load: Load, system: System, measured: Measured) {
-        self.runs.push((load, system, measured));
+    pub fn add(&mut self, load: Load, store: Store, figures: Figures) {
+        self.runs.push((load, store, figures));
     }
 
-    /// The median of a figure over the runs of a load, for Aspen and for etcd.
-    fn medians(&self, load: Load, of: impl Fn(&Measured) -> Option<f64>) -> [Option<f64>; 2] {
-        System::ALL.map(|system| {
-            let runs = self.runs.iter().filter(|run| (run.0, run.1) == (load, system));
-            median(runs.filter_map(|run| of(&run.2)).collect())
+    /// The result of each round.
+    fn rounds(&self, load: Load, store: Store, figure: Figure) -> impl Iterator<Item = Option<f64>> {
+        let runs = self.runs.iter().filter(move |run| (run.0, run.1) == (load, store));
+        runs.map(move |run| run.2.get(&figure).copied())
+    }
+
+    /// The stores whose results are divided by each other.
+    fn pairs(&self) -> impl Iterator<Item = (Store, Store)> {
+        let all = self.stores.iter().flat_map(|one| self.stores.iter().map(|other| (*one, *other)));
+        all.filter(|pair| match pair {
+            (Store::Aspen(_), Store::Etcd) => true,
+            (Store::Aspen(threads), Store::Baseline(others)) => threads == others,
+            (Store::Aspen(threads), Store::Aspen(others)) => threads > others,
+            _ => false,
         })
     }
 
-    fn table(&self, loads: &[Load]) -> Table {
-        let mut table = Table::new();
-        table.load_style(ASCII_MARKDOWN);
-        table.set_header(std::iter::once("load").chain(Figure::ALL.map(Figure::heading)));
-        for load in loads {
-            let cells = Figure::ALL.map(|figure| match self.medians(*load, |measured| figure.of(measured)) {
-                [None, None] if figure == Figure::Written => "no block device found".to_owned(),
-                medians => cell(medians, figure.goal(*load)),
-            });
-            table.add_row(std::iter::once(load.name(&self.sizes)).chain(cells));
-            if *load == Load::UpdateBesideLists {
-                let rate = self.medians(*load, |measured| Some(measured.lists.as_ref()?.ops_per_s()));
-                let latency = |percent| self.medians(*load, |it| it.lists.as_ref()?.percentile_ms(percent));
-                let cells = [rate, latency(50), latency(99)].map(|medians| cell(medians, None));
-                table.add_row(std::iter::once("whole lists beside those updates".to_owned()).chain(cells));
-            }
-        }
-        table
+    /// Each ratio is taken within a round, so a change of the machine's speed between rounds cancels out.
+    fn ratio(&self, load: Load, figure: Figure, (one, other): (Store, Store)) -> Option<String> {
+        let rounds = self.rounds(load, one, figure).zip(self.rounds(load, other, figure));
+        let ratios = Spread::of(rounds.map(|(one, other)| Some(one? / other.filter(|other| *other > 0.0)?)))?;
+        let goal = match (one, other) {
+            (Store::Aspen(threads), Store::Etcd) => goals::ratio_max(load, figure, threads),
+            _ => None,
+        };
+        Some(match goal {
+            Some(goal) if ratios.median <= goal => format!("{ratios}, meets {goal}"),
+            Some(goal) => format!("{ratios}, misses {goal}"),
+            None => ratios.to_string(),
+        })
     }
 
-    /// The most bytes that a step of growth made Aspen write, as a multiple of the fewest.
-    fn written_spread(&self, steps: &[Load]) -> Option<f64> {
-        let written = steps.iter().filter_map(|step| self.medians(*step, |it| Figure::Written.of(it))[0]);
-        Some(written.clone().reduce(f64::max)? / written.reduce(f64::min)?)
+    fn table(&self, load: Load) -> Table {
+        let mut table = Table::new();
+        table.load_style(ASCII_MARKDOWN);
+        let ratios = self.pairs().map(|(one, other)| format!("{one} / {other}"));
+        table.set_header(
+            [load.name(&self.sizes)]
+                .into_iter()
+                .chain(self.stores.iter().map(Store::to_string))
+                .chain(ratios),
+        );
+        let runs = self.runs.iter().filter(|run| run.0 == load);
+        for figure in runs.flat_map(|run| run.2.keys().copied()).collect::<BTreeSet<_>>() {
+            let own = self
+                .stores
+                .iter()
+                .map(|store| Some(Spread::of(self.rounds(load, *store, figure))?.to_string()));
+            let cells = own.chain(self.pairs().map(|pair| self.ratio(load, figure, pair)));
+            table.add_row(
+                [figure.heading().to_owned()].into_iter().chain(cells.map(Option::unwrap_or_default)),
+            );
+        }
+        table
     }
 }
 
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut loads = Vec::new();
+        let mut shown = Vec::new();
         for (load, ..) in &self.runs {
-            if !loads.contains(load) {
-                loads.push(*load);
-            }
-        }
-        for loads in loads.chunk_by(|one, other| title(*one) == title(*other)) {
-            writeln!(f, "\n{}\n\n{}", title(loads[0]), self.table(loads))?;
-            if let ([Load::Create(_), _, ..], Some(spread)) = (loads, self.written_spread(loads)) {
-                let spread = WRITTEN_SPREAD.judge(spread);
-                writeln!(f, "\nThe most bytes that Aspen wrote in a step, divided by the fewest: {spread}.")?;
+            if !shown.contains(load) {
+                shown.push(*load);
+                writeln!(f, "\n{}", self.table(*load))?;
             }
         }
         Ok(())
     }
 }
 
-fn title(load: Load) -> &'static str {
-    match load {
-        Load::Put(_) | Load::Get(_) | Load::StaleGet(_) | Load::Count(_) | Load::Filter(_) => {
-            "Values of 256 B"
-        }
-        Load::Create(_) => "Creations of 4 KiB, 64 in flight",
-        Load::Update | Load::UpdateBesideLists => {
-            "Kubernetes' updates of 2 to 6 KiB, 64 in flight, with three watchers that ask for prev_kv"
-        }
-        Load::Event => "Time from a put until all watchers have its event",
-        Load::List | Load::Lease(_) => "Lists and leases",
+/// The median and the range of some results.
+struct Spread {
+    median: f64,
+    sorted: Vec<f64>,
+}
+
+impl Spread {
+    fn of(values: impl Iterator<Item = Option<f64>>) -> Option<Self> {
+        let mut sorted: Vec<f64> = values.flatten().collect();
+        sorted.sort_by(f64::total_cmp);
+        let last = sorted.len().checked_sub(1)?;
+        Some(Self { median: sorted[last / 2].midpoint(sorted[last.div_ceil(2)]), sorted })
     }
 }
 
-/// Both figures and their ratio, or the one figure that there is.
-fn cell(medians: [Option<f64>; 2], goal: Option<Goal>) -> String {
-    let both = medians.into_iter().flatten().map(number).collect::<Vec<_>>().join(" / ");
-    match (medians, goal) {
-        ([Some(aspen), Some(etcd)], Some(goal)) => format!("{both} = {}", goal.judge(aspen / etcd)),
-        // A ratio of figures that are shown as zero is noise.
-        ([Some(aspen), Some(etcd)], None) if etcd >= 0.005 => format!("{both} = {:.2}", aspen / etcd),
-        _ => both,
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&number(self.median))?;
+        match self.sorted[..] {
+            [least, .., most] => write!(f, " ({}–{})", number(least), number(most)),
+            _ => Ok(()),
+        }
     }
 }
 
-/// A figure with about three significant digits.
+/// A result with enough digits to show a change of half a percent.
 pub fn number(value: f64) -> String {
-    let decimals = usize::from(value < 100.0) + usize::from(value < 10.0);
+    let decimals = [200.0, 20.0, 2.0].into_iter().filter(|limit| value < *limit).count();
     format!("{value:.decimals$}")
-}
-
-fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    let last = values.len().checked_sub(1)?;
-    Some(values[last / 2].midpoint(values[last.div_ceil(2)]))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::drive::Timed;
 
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// The tables for runs of one second, each with its step, operations and written bytes.
-    fn shown(runs: &[(u64, System, usize, Option<u64>)]) -> String {
-        let mut results = Results::new(Sizes { duration: SECOND, objects: 1, step_objects: 1, events: 1 });
-        for &(step, system, count, written_bytes) in runs {
-            let timed = Timed::new(vec![SECOND; count], SECOND);
-            let measured = Measured {
-                timed,
-                lists: None,
-                cpu_s: 1.0,
-                client_cpu_s: 1.0,
-                peak_memory_bytes: 1,
-                written_bytes,
-            };
-            results.add(Load::Create(step), system, measured);
+    /// The table of a lone put's CPU time, for rounds of two stores.
+    fn shown(stores: [Store; 2], rounds: &[[f64; 2]]) -> String {
+        let mut results = Results::new(Sizes { duration: None, objects: 1, events: 1 }, stores.into());
+        for (store, cpu) in rounds.iter().flat_map(|round| stores.into_iter().zip(*round)) {
+            results.add(Load::Put(1), store, [(Figure::Cpu, cpu)].into());
         }
         results.to_string()
     }
 
     #[test]
-    fn a_ratio_is_of_medians_and_bold_from_its_goal_on() {
-        let aspen = |count| (1, System::Aspen, count, None);
-        let text = shown(&[aspen(900), aspen(1), aspen(200), (1, System::Etcd, 100, None)]);
-        for part in ["200 / 100 = **2.00** (≥ 2)", "1000 / 1000 = 1.00 (≤ 0.6)", "no block device found"]
-        {
-            assert!(text.contains(part), "{text}");
-        }
+    fn ratios_are_taken_within_rounds_and_judged_by_their_median() {
+        let rounds = [[820.0, 1000.0], [200.0, 400.0], [300.0, 200.0]];
+        let text = shown([Store::Aspen(1), Store::Etcd], &rounds);
+        assert!(text.contains("300 (200–820)") && text.contains("0.820 (0.500–1.500), misses 0.8"), "{text}");
+        assert!(shown([Store::Aspen(4), Store::Etcd], &rounds).contains("meets 0.85"));
     }
 
     #[test]
-    fn one_store_has_no_ratios_but_the_spread_of_its_steps() {
-        let text = shown(&[(1, System::Aspen, 1, Some(2_000)), (2, System::Aspen, 1, Some(3_000))]);
-        assert!(!text.contains('=') && text.contains("fewest: 1.50 (≤ 1.2)."), "{text}");
+    fn a_baseline_has_no_goal_and_a_zero_no_ratio() {
+        let text = shown([Store::Aspen(1), Store::Baseline(1)], &[[3.0, 4.0], [3.0, 0.0]]);
+        assert!(text.contains("| 0.750  "), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! What the nodes use for a load: CPU time, memory, and writes to the block device, including deferred work.
+//! What the nodes use for a load: CPU time, memory, traffic, and writes to the block device, including deferred work.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +14,8 @@ use rustix::fs::{major, minor, syncfs};
 /// Time over which the nodes must be quiet to count as settled.
 const QUIET_WINDOW: Duration = Duration::from_millis(500);
 
-/// Cores that idle nodes stay below, all together. Heartbeats take a few hundredths.
-const QUIET_MAX_CORES: f64 = 0.08;
+/// Cores that idle nodes stay below, all together. Heartbeats take up to a tenth on a slow machine.
+const QUIET_MAX_CORES: f64 = 0.15;
 
 /// Bytes that idle nodes pass to write calls in one window, all together. Heartbeats take a few thousand.
 const QUIET_MAX_BYTES: u64 = 128 * 1024;
@@ -58,6 +58,11 @@ pub fn synced_device_bytes(dir: &Path) -> anyhow::Result<Option<u64>> {
     let Ok(stat) = std::fs::read_to_string(&path) else { return Ok(None) };
     let sectors = stat.split_whitespace().nth(6).and_then(|field| field.parse::<u64>().ok());
     Ok(Some(sectors.with_context(|| format!("{path} has no count of written sectors"))? * SECTOR_BYTES))
+}
+
+/// What anyone in this network namespace has sent over loopback.
+pub fn loopback() -> anyhow::Result<procfs::net::DeviceStatus> {
+    procfs::net::dev_status()?.remove("lo").context("/proc/net/dev does not list the interface lo")
 }
 
 /// Waits for `delay`, in which deferred work begins at the latest, and then until the processes are quiet. Returns the

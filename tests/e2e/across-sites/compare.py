@@ -5,15 +5,18 @@ import contextlib
 import itertools
 import json
 import multiprocessing
+import os
 import random
+import shlex
 import statistics
 import subprocess
 import sys
 import time
 import traceback
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import members
@@ -26,6 +29,10 @@ KINDS = ("put", "get", "renew")
 # 32 clients then send up to 270 requests a second at each site: many overlap, and two cores are not the limit.
 LATENCY_LOAD = "--pause-ms 100 --warm-up-ms 700"
 VALUE_BYTES = 4096
+# Real values shrink by up to this factor, so a link has room for more of them.
+COMPRESSION_MAX_FACTOR = 4
+# The goal for puts of real values: on links of this rate, this multiple of etcd's puts.
+GOAL_MBIT_S, GOAL_RATIO = 20, 2.5
 # Congestion control needs some tens of round trips to find the rate.
 THROUGHPUT_WARM_UP_MS = 4000
 # A failover's client begins a put at each interval, whether or not the earlier ones have ended.
@@ -39,12 +46,11 @@ STAGGER_S = 1
 class Cell:
     system: str
     link: Link
-
-    def __str__(self) -> str:
-        return f"{self.link.round_trip_ms:4g} ms {self.link.loss_percent:4g} %  {self.system:<6}"
+    round: int = 0
 
     @contextlib.contextmanager
     def cluster(self, name: str) -> Iterator[tuple[Testbed, Members]]:
+        name = f"{name}{self.round}"
         directory = Path(f"{name}-{self.system}-{self.link.round_trip_ms:g}ms-{self.link.loss_percent:g}")
         directory.mkdir()
         with contextlib.chdir(directory), keeping_logs(OPTIONS.logs and OPTIONS.logs / directory):
@@ -60,8 +66,8 @@ class Cell:
                     raise
 
 
-# The rows that a cell adds to each table.
-Rows = dict[str, list[str]]
+# The results of a cell for each row of its table.
+Rows = dict[str, list[float]]
 
 
 def result_of(load: Program) -> dict:
@@ -70,35 +76,38 @@ def result_of(load: Program) -> dict:
     return json.loads(load.lines()[0])
 
 
-def errors_in(results: list[dict]) -> str:
-    count = sum(result["errors"] for result in results)
-    return f"  ({count} errors)" if count else ""
+def failed_requests(name: str, results: list[dict]) -> Rows:
+    return {f"{name}, failed requests": [sum(result["errors"] for result in results)]}
 
 
-def latency(cell: Cell, sites: list[Site]) -> list[str]:
-    def column(result: dict) -> str:
-        if (median := result["median_ms"]) is None:
-            return f"{'no reply':>22}"
-        return f"{median:9.1f} {median / cell.link.round_trip_ms:5.2f} {result['p99_ms']:6.0f}"
-
-    rows = []
+def latency(cell: Cell, sites: list[Site]) -> Rows:
+    rows = {}
     for kinds in [KINDS] if OPTIONS.mixed else [[kind] for kind in KINDS]:
         flags = f"{LATENCY_LOAD} --clients {OPTIONS.clients} --duration-ms {OPTIONS.latency_s * 1000}"
         loads = {kind: [site.load(kind, f"measure {kind} {flags}") for site in sites] for kind in kinds}
         for kind in kinds:
             results = [result_of(load) for load in loads[kind]]
-            rows.append(f"{kind:<6}{''.join(map(column, results))}{errors_in(results)}")
+            assert all(result["median_ms"] for result in results), f"a site got no reply to any {kind}"
+            for place, own in (("the leader", results[:1]), ("a follower", results[1:])):
+                median_ms = statistics.mean(result["median_ms"] for result in own)
+                rows[f"{kind} at {place}, round trips"] = [median_ms / cell.link.round_trip_ms]
+                rows[f"{kind} at {place}, p99 ms"] = [max(result["p99_ms"] for result in own)]
+            rows |= failed_requests(kind, results)
     return rows
 
 
-def throughput(cell: Cell, leader: Site) -> list[str]:
+def throughput(cell: Cell, leader: Site) -> Rows:
     limit_per_s = cell.link.mbit_s * 1e6 / 8 / VALUE_BYTES
+    name, values = "puts of 4 KiB", f"--value-bytes {VALUE_BYTES}"
+    if OPTIONS.values:
+        name, values = "puts of real values", f"--values {shlex.quote(OPTIONS.values)}"
+        limit_per_s *= COMPRESSION_MAX_FACTOR
     # Twice what fills the link, so that it stays full while lost packets are sent again.
     clients = 128 + round(2 * limit_per_s * cell.link.round_trip_ms / 1000)
     flags = f"--clients {clients} --warm-up-ms {THROUGHPUT_WARM_UP_MS} --duration-ms {OPTIONS.throughput_s * 1000}"
-    result = result_of(leader.load("bulk", f"--value-bytes {VALUE_BYTES} measure put {flags}"))
-    share = result["per_s"] / limit_per_s
-    return [f"{result['per_s']:7.0f} {share:12.2f} {clients:10} {result['median_ms'] or 0:10.0f}{errors_in([result])}"]
+    result = result_of(leader.load("bulk", f"{values} measure put {flags}"))
+    rows = {f"{name} a second": [result["per_s"]], f"{name}, median ms": [result["median_ms"] or 0]}
+    return rows | failed_requests(name, [result])
 
 
 def under_load(cell: Cell) -> Rows:
@@ -108,13 +117,12 @@ def under_load(cell: Cell) -> Rows:
             wait_for("a first write", lambda site=site: site.request("/v3/kv/put", {"key": "AA=="}))
         leader, term = store.leadership()
         if "latency" in OPTIONS.measure:
-            rows["latency"] = latency(cell, [leader, *testbed.others(leader)])
+            rows |= latency(cell, [leader, *testbed.others(leader)])
         if "throughput" in OPTIONS.measure:
-            rows["throughput"] = throughput(cell, leader)
-        remark = "" if int(leader.status().get("raftTerm", term)) == term else "  (an election interfered)"
-        if isinstance(store, Etcd) and not store.uses_bbr():
-            remark += "  (without BBR, which the kernel lacks)"
-    return {table: [row + remark for row in rows[table]] for table in rows}
+            rows |= throughput(cell, leader)
+        rows["elections that interfered"] = [int(leader.status().get("raftTerm", term)) - term]
+        rows["runs without BBR, which the kernel lacks"] = [isinstance(store, Etcd) and not store.uses_bbr()]
+    return rows
 
 
 def seconds_without_writes(testbed: Testbed, leader: Site) -> float:
@@ -138,7 +146,7 @@ def seconds_without_writes(testbed: Testbed, leader: Site) -> float:
 def failover(cell: Cell) -> Rows:
     with cell.cluster("failover") as (testbed, store):
         trials = [seconds_without_writes(testbed, store.steady_leader()) for _ in range(OPTIONS.trials)]
-    return {"failover": [f"{statistics.median(trials):7.2f}   {' '.join(f'{trial:.2f}' for trial in trials)}"]}
+    return {"failover, seconds without writes": trials}
 
 
 def attempt(measure: Callable[[Cell], Rows], cell: Cell, delay_s: float = 0) -> Rows:
@@ -146,45 +154,58 @@ def attempt(measure: Callable[[Cell], Rows], cell: Cell, delay_s: float = 0) -> 
     time.sleep(delay_s)
     try:
         rows = measure(cell)
-    except Exception as error:
+    except Exception:
         traceback.print_exc()
-        rows = {"failed": [f"{measure.__name__}: {error}"]}
-    for table in rows:
-        print(*(f"{table:<11}{cell}{row}" for row in rows[table]), sep="\n", file=sys.stderr)
+        rows = {"failed runs": [1]}
+    print(cell, rows, file=sys.stderr)
     return rows
 
 
-def print_tables(results: list[tuple[Cell, Rows]]) -> None:
-    cell_head = f"{'trip':>7} {'loss':>6}  {'':6}"
-    heads = {
-        "latency": f"Latency with {OPTIONS.clients} clients a site: the median in ms and in round trips, and p99 in ms"
-        f"\n{cell_head}{'':6}{'at the leader':>22}{'at one follower':>22}{'at the other':>22}",
-        "throughput": f"Puts of 4 KiB at the leader's site, on links of {OPTIONS.mbit:g} Mbit/s"
-        f"\n{cell_head}  per s  of the link  in flight  median ms",
-        "failover": f"Seconds without writes after the leader's machine goes silent\n{cell_head} median   trials",
-        "failed": "Failed",
-    }
-    for table, head in heads.items():
-        if lines := [f"{cell}{row}" for cell, rows in results for row in rows.get(table, [])]:
-            print("", head, *lines, sep="\n")
+def spread(values: list[float]) -> str:
+    """The median and the range."""
+    if not values:
+        return ""
+    median, least, most = (f"{it(values):.{2 if max(values) < 100 else 0}f}" for it in (statistics.median, min, max))
+    return f"{median} ({least}–{most})" if len(values) > 1 else median
+
+
+def print_table(link: Link, results: list[tuple[Cell, Rows]]) -> None:
+    table = defaultdict(lambda: {"aspen": [], "etcd": []})
+    for cell, rows in results:
+        for name in rows if cell.link == link else ():
+            table[name][cell.system] += rows[name]
+    title = f"{link.round_trip_ms:g} ms, {link.loss_percent:g} % loss, {link.mbit_s:g} Mbit/s"
+    lines = [(title, "Aspen", "etcd", "Aspen / etcd"), ("---",) * 4]
+    for name, row in table.items():
+        aspen, etcd = row.values()
+        ratios = [one / other for one, other in zip(aspen, etcd, strict=False) if other]
+        goal = ""
+        if ratios and (name, link.mbit_s) == ("puts of real values a second", GOAL_MBIT_S):
+            goal = f", {'meets' if statistics.median(ratios) >= GOAL_RATIO else 'misses'} {GOAL_RATIO}"
+        if any(aspen + etcd):
+            lines.append((name, spread(aspen), spread(etcd), spread(ratios) + goal))
+    print("", *("| {:<40} | {:<20} | {:<20} | {:<28} |".format(*line) for line in lines), sep="\n")
 
 
 def play() -> None:
     for system in OPTIONS.system:
         program = OPTIONS.etcd if system == "etcd" else "aspen-node"
         print(subprocess.check_output([program, "--version"], text=True).splitlines()[0])
-    grid = itertools.product(OPTIONS.round_trip, OPTIONS.loss, OPTIONS.system)
-    cells = [Cell(system, Link(trip, OPTIONS.jitter, loss, OPTIONS.mbit)) for trip, loss, system in grid]
+    grid = itertools.product(OPTIONS.round_trip, OPTIONS.loss)
+    links = [Link(trip, OPTIONS.jitter, loss, OPTIONS.mbit) for trip, loss in grid]
+    cells = [Cell(system, link) for link in links for system in OPTIONS.system]
     results = []
     if {"latency", "throughput"} & set(OPTIONS.measure):
-        results += [(cell, attempt(under_load, cell)) for cell in cells]
+        for number in range(OPTIONS.rounds):
+            results += [(cell, attempt(under_load, replace(cell, round=number))) for cell in cells]
     if "failover" in OPTIONS.measure:
         # These clusters mostly wait, so they run side by side.
         with ProcessPoolExecutor(len(cells), multiprocessing.get_context("fork")) as pool:
             running = [pool.submit(attempt, failover, cell, at * STAGGER_S) for at, cell in enumerate(cells)]
             results += [(cell, rows.result()) for cell, rows in zip(cells, running, strict=True)]
-    print_tables(results)
-    sys.exit(any("failed" in rows for _, rows in results))
+    for link in links:
+        print_table(link, results)
+    sys.exit(any("failed runs" in rows for _, rows in results))
 
 
 def parse_options() -> argparse.Namespace:
@@ -196,6 +217,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--loss", nargs="+", type=float, default=[0, 0.5], help="in percent, in each direction")
     parser.add_argument("--jitter", type=float, default=0, help="in ms more or less, in each direction")
     parser.add_argument("--mbit", type=float, default=100, help="the rate of each link, in Mbit/s")
+    parser.add_argument("--values", type=os.path.abspath, help="real values for the throughput, in base64 on each line")
+    parser.add_argument("--rounds", type=int, default=1, help="alternating runs of the latency and the throughput")
     parser.add_argument("--trials", type=int, default=5, help="failovers in each cell")
     parser.add_argument("--clients", type=int, default=32, help="at each site, for the latency")
     parser.add_argument("--latency-s", type=int, default=3, help="the time for each kind of request")
@@ -203,8 +226,11 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--mixed", action="store_true", help="send puts, gets and renewals at the same time")
     parser.add_argument("--etcd", default="etcd", help="the program")
     options = parser.parse_args()
-    if min(*options.round_trip, options.mbit, options.trials, options.latency_s, options.throughput_s) <= 0:
-        parser.error("round trips, the rate, trials and times must be above 0")
+    counts = options.rounds, options.trials, options.latency_s, options.throughput_s
+    if min(*options.round_trip, options.mbit, *counts) <= 0:
+        parser.error("round trips, the rate, rounds, trials and times must be above 0")
+    if options.values and not os.path.isfile(options.values):
+        parser.error(f"--values: there is no file {options.values}")
     return options
 
 

@@ -1,7 +1,7 @@
-//! Puts the same loads on three nodes of Aspen and on three of etcd, and prints how they compare.
+//! Puts the same loads on three nodes of Aspen, of etcd and of another build of Aspen, and prints how they compare.
 //!
-//! Both write to the same disk with fsync on. Only one cluster runs at a time, so that nothing that it does in the
-//! background counts for the other. The clusters alternate, so that a busy neighbour troubles both.
+//! All write to the same disk with fsync on. Only one cluster runs at a time, so that nothing that it does in the
+//! background counts for another. The clusters alternate, so that a busy neighbour troubles all of them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,49 +9,66 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Parser, value_parser};
 use compare_etcd::bench::Bench;
-use compare_etcd::cores;
-use compare_etcd::goals::Figure;
+use compare_etcd::callgrind;
 use compare_etcd::interrupt::unless_stopped;
 use compare_etcd::loads::leases::Step;
-use compare_etcd::loads::{IN_FLIGHT, Load, Sizes};
+use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine::Figures;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use compare_etcd::store::etcd::{self, EtcdCluster};
-use compare_etcd::store::{Nodes, System};
+use compare_etcd::store::{Nodes, Store};
 use compare_etcd::table::{Results, number};
+use site_programs::values::Values;
 
-/// Compares Aspen with etcd. The nodes inherit the environment.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum System {
+    Aspen,
+    Etcd,
+}
+
+/// Compares Aspen with etcd, or with another build. The nodes inherit the environment.
 #[derive(Parser)]
-#[command(name = "compare-etcd.sh")]
+#[command(name = "compare-etcd.sh", args_override_self = true)]
 struct Arguments {
-    /// Shorter runs and less growth: about three minutes. It leaves out the leases and 64 puts or gets in flight,
-    /// unless --only names them.
+    /// One short round. It leaves out growth, leases and 64 puts or gets in flight, unless --only names them.
     #[arg(long)]
     quick: bool,
-    /// Only loads whose names contain this, such as "put, 256", "create", "update" or "watchers". Can be repeated.
+    /// Only loads whose names contain this, such as "put, 256", "idle", "real", "one reply" or "watchers". Can be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Only this store, without ratios.
+    /// Leave out the other store.
     #[arg(long)]
     system: Option<System>,
-    /// Instead of the comparison, measure reads of a single node of Aspen on one core and on two.
-    #[arg(long, conflicts_with_all = ["system", "rounds"])]
-    cores: bool,
-    /// How often each load runs on each store [default: 2; 1 for growth, leases and --quick].
+    /// Also run the build of Aspen in this directory. Name the measured build itself to see the noise.
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
+    /// Run Aspen with each of these numbers of threads, such as 1,4. A baseline runs with the first.
+    #[arg(long, value_delimiter = ',', default_value = "1", value_parser = value_parser!(u16).range(1..))]
+    threads: Vec<u16>,
+    /// Count Aspen's instructions and allocations under Valgrind, instead of timing it.
+    #[arg(long, conflicts_with_all = ["system", "seconds", "sync_delay_ms"])]
+    instructions: bool,
+    /// Count system calls and context switches with perf, instead of timing. It needs root.
+    #[arg(long, conflicts_with = "instructions")]
+    system_calls: bool,
+    /// Add loads with the real values in this file, which has one in base64 on each line.
+    #[arg(long, value_name = "FILE")]
+    values: Option<PathBuf>,
+    /// Delay each fsync and fdatasync of all stores, with strace.
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(1..))]
+    sync_delay_ms: Option<u64>,
+    /// How often each load runs on each store [default: 5; 1 for growth, leases and --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     rounds: Option<u64>,
-    /// Seconds of each load that has no count [default: 4; 2 with --quick].
+    /// Seconds of each load that has no count; the idle cluster gets five times as many [default: 4; 2 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Steps of growth [default: 10; 2 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     steps: Option<u64>,
-    /// Objects that each step of growth creates [default: 40000; 20000 with --quick].
-    #[arg(long, value_parser = value_parser!(u64).range(1..))]
-    step_objects: Option<u64>,
-    /// Objects that Kubernetes' updates change.
-    #[arg(long, default_value_t = 40_000, value_parser = value_parser!(u64).range(IN_FLIGHT as u64..))]
-    objects: u64,
+    /// Objects that are created, listed or updated [default: 40000; 10000 with --quick; 2000 with --instructions].
+    #[arg(long, value_parser = value_parser!(u64).range(IN_FLIGHT as u64..))]
+    objects: Option<u64>,
     /// Events that the 1,000 watchers get [default: 500; 200 with --quick].
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     events: Option<u64>,
@@ -73,39 +90,25 @@ struct Arguments {
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let groups = arguments.selected_groups()?;
+    let real = arguments.values.as_deref().map(Values::read).transpose()?;
     let dir = tempfile::Builder::new().prefix("compare-etcd.").tempdir_in(&arguments.data_dir);
     let dir = dir.with_context(|| format!("no directory in {}", arguments.data_dir.display()))?;
     println!("{}", Figures::measure(dir.path())?);
-    if arguments.cores {
-        return unless_stopped(async {
-            let table = cores::measure(&arguments.launch, dir.path(), &groups[0], arguments.sizes()).await?;
-            println!("A single node of Aspen {}. The client is not pinned.\n\n{table}", arguments.commit);
-            Ok(())
-        })
-        .await;
-    }
     print_legend(&arguments).await?;
-    let mut results = Results::new(arguments.sizes());
-    let compared = unless_stopped(compare(&arguments, &groups, dir.path(), &mut results)).await;
+    let mut results = Results::new(arguments.sizes(), arguments.stores());
+    let compared = unless_stopped(compare(&arguments, &groups, real, dir.path(), &mut results)).await;
     // Also where a later load failed: the others took their time.
     print!("{results}");
     compared
 }
 
 async fn print_legend(arguments: &Arguments) -> anyhow::Result<()> {
-    let aspen = format!("Aspen {}", arguments.commit);
-    match arguments.system {
-        Some(System::Aspen) => println!("{aspen}."),
-        Some(System::Etcd) => println!("etcd {}.", etcd::version(&arguments.etcd).await?),
-        None => println!(
-            "A cell is {aspen} / etcd {} = their ratio, with the goal in parentheses. Bold meets it.",
-            etcd::version(&arguments.etcd).await?
-        ),
+    println!("Aspen {}.", arguments.commit);
+    if arguments.stores().contains(&Store::Etcd) {
+        println!("etcd {}.", etcd::version(&arguments.etcd).await?);
     }
     println!(
-        "Requests share one connection to each of three nodes; a single request goes to the leader. CPU time and \
-         written bytes are of all nodes, until their checkpoints and compaction have settled. The bytes are the block \
-         device's, so other programs add to them. Peak memory is of one node. Figures are medians of the rounds."
+        "A cell has the median and the range of the rounds. docs/benchmarks.md says what each row includes."
     );
     Ok(())
 }
@@ -113,67 +116,128 @@ async fn print_legend(arguments: &Arguments) -> anyhow::Result<()> {
 async fn compare(
     arguments: &Arguments,
     groups: &[Vec<Load>],
+    real: Option<Values>,
     dir: &Path,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let systems =
-        System::ALL.into_iter().filter(|system| arguments.system.is_none_or(|only| only == *system));
+    let mut stores = arguments.stores();
     for loads in groups {
-        for system in (0..arguments.rounds(loads[0])).flat_map(|_| systems.clone()) {
-            let data = tempfile::tempdir_in(dir)?;
-            let mut run = async |nodes| run(arguments, loads, system, nodes, data.path(), results).await;
-            match system {
-                System::Aspen => {
-                    let cluster = AspenCluster::start(&arguments.launch, data.path()).await?;
-                    run(cluster.nodes().await?).await.context("Aspen")?;
-                }
-                System::Etcd => {
-                    let cluster = EtcdCluster::start(&arguments.etcd, data.path()).await?;
-                    run(cluster.nodes().await?).await.context("etcd")?;
-                }
+        for _ in 0..arguments.rounds(loads[0]) {
+            for &store in &stores {
+                let data = tempfile::tempdir_in(dir)?;
+                let measure = async |nodes| {
+                    let bench = Bench::new(nodes, data.path(), arguments.sizes(), real.clone()).await?;
+                    run(arguments, loads, store, bench, results).await
+                };
+                with_cluster(arguments, store, data.path(), measure).await.context(store)?;
             }
+            // No store always runs first.
+            stores.reverse();
         }
     }
     Ok(())
+}
+
+async fn with_cluster(
+    arguments: &Arguments,
+    store: Store,
+    dir: &Path,
+    measure: impl AsyncFnOnce(Nodes) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut launch = Launch { launcher: arguments.launcher(dir), ..arguments.launch.clone() };
+    let (Store::Aspen(threads) | Store::Baseline(threads)) = store else {
+        let cluster = EtcdCluster::start(&launch.launcher, &arguments.etcd, dir).await?;
+        return measure(cluster.nodes().await?).await;
+    };
+    if let (Store::Baseline(_), Some(programs)) = (store, &arguments.baseline) {
+        launch.programs.clone_from(programs);
+    }
+    launch.node_flags.get_or_insert_default().push_str(&format!(" --threads {threads}"));
+    let cluster = AspenCluster::start(&launch, dir).await?;
+    measure(cluster.nodes().await?).await
 }
 
 async fn run(
     arguments: &Arguments,
     loads: &[Load],
-    system: System,
-    nodes: Nodes,
-    dir: &Path,
+    store: Store,
+    mut bench: Bench,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let mut bench = Bench::new(nodes, dir, arguments.sizes()).await?;
-    bench.prepare(loads).await?;
-    for load in loads {
-        let measured = bench.measure(*load).await?;
-        let shown = |figure: &Figure| Some(format!("{} {}", number(figure.of(&measured)?), figure.heading()));
-        let figures: Vec<String> = Figure::ALL.iter().filter_map(shown).collect();
-        eprintln!("{system:?}: {}: {}", load.name(&arguments.sizes()), figures.join(", "));
-        results.add(*load, system, measured);
+    if !arguments.instructions {
+        bench.prepare(loads).await?;
+    }
+    for &load in loads {
+        let name = load.name(&arguments.sizes());
+        let figures = if arguments.instructions {
+            bench.count_instructions(load).await
+        } else if arguments.system_calls {
+            bench.count_system_calls(load).await
+        } else {
+            bench.measure(load).await
+        };
+        let figures = figures.context(name.clone())?;
+        let shown = figures.iter().map(|(figure, value)| format!("{} {}", number(*value), figure.heading()));
+        eprintln!("{store}: {name}: {}", shown.collect::<Vec<_>>().join(", "));
+        results.add(load, store, figures);
     }
     Ok(())
 }
 
 impl Arguments {
+    fn stores(&self) -> Vec<Store> {
+        let mut stores = Vec::new();
+        if self.system != Some(System::Etcd) {
+            stores.extend(self.threads.iter().copied().map(Store::Aspen));
+        }
+        if self.baseline.is_some() {
+            stores.push(Store::Baseline(self.threads[0]));
+        }
+        if self.system != Some(System::Aspen) && !self.instructions {
+            stores.push(Store::Etcd);
+        }
+        stores
+    }
+
+    /// The command that the nodes are started through.
+    fn launcher(&self, dir: &Path) -> Vec<String> {
+        if self.instructions {
+            return callgrind::launcher(dir);
+        }
+        let Some(delay_ms) = self.sync_delay_ms else { return Vec::new() };
+        // A preloaded library would not reach etcd, which bypasses libc. strace stops a new thread at every call until
+        // its first traced one, so two calls that threads begin with are traced too.
+        let strace = format!(
+            "strace --daemonize --follow-forks --seccomp-bpf --output=/dev/null \
+             --trace=fsync,fdatasync,set_robust_list,sigaltstack --inject=fsync,fdatasync:delay_exit={delay_ms}ms"
+        );
+        strace.split(' ').map(String::from).collect()
+    }
+
     /// All loads. Those of one group run on the same fresh cluster.
     fn groups(&self) -> Vec<Vec<Load>> {
-        if self.cores {
-            return vec![cores::LOADS.into()];
-        }
         let mut small = [[1, 64, 256].map(Load::Put), [1, 64, 256].map(Load::Get)].concat();
         small.extend([Load::StaleGet(256), Load::Event, Load::List]);
-        let mut groups = vec![
-            small,
-            vec![Load::Update, Load::UpdateBesideLists],
-            (1..=self.steps.unwrap_or(self.by_length(2, 10))).map(Load::Create).collect(),
-            Step::ALL.map(Load::Lease).into(),
-        ];
+        let created = |content| vec![Load::Create(content), Load::WholeList(content)];
+        let mut groups = vec![small, created(Content::Random)];
+        groups.extend(self.values.is_some().then(|| created(Content::Real)));
+        if self.instructions {
+            // The work of the other loads depends on their time, or takes too long.
+            groups[0].retain(|load| !matches!(load, Load::Event | Load::List));
+            groups.push(vec![Load::Update]);
+        } else {
+            groups.extend([
+                vec![Load::Idle],
+                vec![Load::Update, Load::UpdateBesideLists],
+                (1..=self.steps.unwrap_or(self.by_length(2, 10))).map(Load::Grow).collect(),
+                Step::ALL.map(Load::Lease).into(),
+            ]);
+        }
         if self.quick && self.only.is_empty() {
             for loads in &mut groups {
-                loads.retain(|load| !matches!(load, Load::Put(64) | Load::Get(64) | Load::Lease(_)));
+                loads.retain(|load| {
+                    !matches!(load, Load::Put(64) | Load::Get(64) | Load::Grow(_) | Load::Lease(_))
+                });
             }
         }
         groups
@@ -184,9 +248,11 @@ impl Arguments {
         let names: Vec<String> = groups.iter().flatten().map(|load| load.name(&sizes)).collect();
         let is_selected = |load: &Load| load.is_selected(&sizes, &self.only);
         for loads in &mut groups {
-            // A step of growth or of the leases needs the steps before it.
+            // A step of growth or of the leases needs the steps before it, and a list needs its creations.
             loads.truncate(loads.iter().rposition(is_selected).map_or(0, |last| last + 1));
-            loads.retain(|load| is_selected(load) || matches!(load, Load::Create(_) | Load::Lease(_)));
+            loads.retain(|load| {
+                is_selected(load) || matches!(load, Load::Create(_) | Load::Grow(_) | Load::Lease(_))
+            });
         }
         groups.retain(|loads| !loads.is_empty());
         ensure!(!groups.is_empty(), "--only matches no load. The loads are: {}", names.join("; "));
@@ -195,15 +261,16 @@ impl Arguments {
 
     fn rounds(&self, load: Load) -> u64 {
         // One round of these takes minutes.
-        let is_long = matches!(load, Load::Create(_) | Load::Lease(_));
-        self.rounds.unwrap_or(if is_long { 1 } else { self.by_length(1, 2) })
+        let is_long = matches!(load, Load::Grow(_) | Load::Lease(_));
+        self.rounds.unwrap_or(if is_long { 1 } else { self.by_length(1, 5) })
     }
 
     fn sizes(&self) -> Sizes {
+        let duration = Duration::from_secs(self.seconds.unwrap_or(self.by_length(2, 4)));
+        let objects = if self.instructions { 2_000 } else { self.by_length(10_000, 40_000) };
         Sizes {
-            duration: Duration::from_secs(self.seconds.unwrap_or(self.by_length(2, 4))),
-            objects: self.objects,
-            step_objects: self.step_objects.unwrap_or(self.by_length(20_000, 40_000)),
+            duration: (!self.instructions).then_some(duration),
+            objects: self.objects.unwrap_or(objects),
             events: self.events.unwrap_or(self.by_length(200, 500)),
         }
     }

@@ -9,12 +9,13 @@ use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
 use compare_etcd::drive::{Timed, Until};
 use compare_etcd::interrupt::unless_stopped;
-use compare_etcd::loads::small::Small;
-use compare_etcd::loads::{IN_FLIGHT, Values};
+use compare_etcd::loads::IN_FLIGHT;
+use compare_etcd::loads::small::{Small, VALUE_BYTES};
 use compare_etcd::process::Process;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use compare_etcd::{machine, usage};
 use etcd_client::GetOptions;
+use site_programs::values::Values;
 
 /// Measures clusters of several sizes.
 #[derive(Parser)]
@@ -83,7 +84,7 @@ async fn measure(arguments: &Arguments, dir: &Path, rows: &mut Vec<Row>) -> anyh
             let clients = running.connect().await?;
             let until = Until::Elapsed(Duration::from_secs(arguments.seconds));
             let load = Small { clients: &clients, keys: *keys, in_flight: IN_FLIGHT, until };
-            let put = load.put(&Values::default()).await?;
+            let put = load.put(&Values::random(VALUE_BYTES)).await?;
             let get = load.get(GetOptions::new()).await?;
             let memory_max_bytes = usage::peak_memory_bytes(&running.pids)?;
             let disk_bytes = disk_bytes(&AspenCluster::data_dir(&dir, 1))?;

@@ -13,10 +13,11 @@ use anyhow::{Context, ensure};
 use clap::{Parser, value_parser};
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
-use compare_etcd::bench::{Bench, Measured};
+use compare_etcd::bench::Bench;
 use compare_etcd::components::{self, Profile};
+use compare_etcd::figure::{Figure, Figures};
 use compare_etcd::interrupt::unless_stopped;
-use compare_etcd::loads::{IN_FLIGHT, Load, Sizes};
+use compare_etcd::loads::{Content, IN_FLIGHT, Load, Sizes};
 use compare_etcd::machine;
 use compare_etcd::store::aspen::{AspenCluster, Launch};
 use rustix::process::{Pid, Signal, kill_process};
@@ -33,7 +34,7 @@ const LOADS: [Load; 7] = [
     Load::Put(256),
     Load::Get(256),
     Load::StaleGet(256),
-    Load::Create(2),
+    Load::Create(Content::Random),
     Load::Update,
     Load::Event,
 ];
@@ -73,7 +74,7 @@ async fn main() -> anyhow::Result<()> {
 
 async fn profile(arguments: &Arguments, dir: &Path) -> anyhow::Result<()> {
     let Arguments { seconds, objects, events, .. } = *arguments;
-    let sizes = Sizes { duration: Duration::from_secs(seconds), objects, step_objects: objects, events };
+    let sizes = Sizes { duration: Some(Duration::from_secs(seconds)), objects, events };
     let loads: Vec<Load> =
         LOADS.into_iter().filter(|load| load.is_selected(&sizes, &arguments.only)).collect();
     let names = LOADS.map(|load| load.name(&sizes));
@@ -88,7 +89,7 @@ async fn profile(arguments: &Arguments, dir: &Path) -> anyhow::Result<()> {
         let cluster = AspenCluster::start(&arguments.launch, dir.path()).await?;
         let nodes = cluster.nodes().await?;
         let pids = nodes.pids.clone();
-        let mut bench = Bench::new(nodes, dir.path(), sizes).await?;
+        let mut bench = Bench::new(nodes, dir.path(), sizes, None).await?;
         bench.prepare(&[load]).await?;
         let measured = bench.measure(load).await?;
         let file = format!("{}.data", name.replace(',', "").replace(' ', "-"));
@@ -159,20 +160,20 @@ impl Recording {
     }
 }
 
-fn table(columns: &[(String, Measured, Profile)]) -> Table {
+fn table(columns: &[(String, Figures, Profile)]) -> Table {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN);
     let names = columns.iter().map(|(name, ..)| name.clone());
     table.set_header(std::iter::once("component".to_owned()).chain(names));
     for component in components::all() {
         let figures = columns.iter().map(|(_, measured, profile)| {
-            format!("{:.1}", measured.cpu_us_per_op() * profile.share(component))
+            format!("{:.1}", measured[&Figure::Cpu] * profile.share(component))
         });
         table.add_row(std::iter::once(component.to_owned()).chain(figures));
     }
-    let all = columns.iter().map(|(_, measured, _)| format!("{:.1}", measured.cpu_us_per_op()));
+    let all = columns.iter().map(|(_, measured, _)| format!("{:.1}", measured[&Figure::Cpu]));
     table.add_row(std::iter::once("in all".to_owned()).chain(all));
-    let ops = columns.iter().map(|(_, measured, _)| format!("{:.0}", measured.timed.ops_per_s()));
+    let ops = columns.iter().map(|(_, measured, _)| format!("{:.0}", measured[&Figure::Rate]));
     table.add_row(std::iter::once("operations a second".to_owned()).chain(ops));
     table
 }

@@ -1,16 +1,16 @@
-//! What Kubernetes' API server sends: creations, updates that it also watches, and paged lists.
+//! What Kubernetes' API server sends: creations, updates that it also watches, and lists.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use aspen_model::{KeyRange, next_key};
 use etcd_client::{Client, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, WatchOptions, WatchStream};
 use futures_util::future::try_join_all;
+use site_programs::values::Values;
 
 use super::watchers::watch;
-use super::{IN_FLIGHT, Values, workers};
+use super::{IN_FLIGHT, workers};
 use crate::drive::{STALL_TIMEOUT, Timed, Until, drive};
 
 pub const PAGE_OBJECTS: i64 = 500;
@@ -21,33 +21,38 @@ pub const LISTED_OBJECTS: u64 = 10_000;
 /// The objects of one resource.
 pub struct Objects {
     prefix: &'static str,
-    value_bytes: Range<usize>,
+    values: Values,
     /// The mod revision of each object, by its number.
     revisions: Vec<Cell<i64>>,
 }
 
 impl Objects {
-    pub fn new(prefix: &'static str, value_bytes: Range<usize>) -> Self {
-        Self { prefix, value_bytes, revisions: Vec::new() }
+    pub fn new(prefix: &'static str, values: Values) -> Self {
+        Self { prefix, values, revisions: Vec::new() }
     }
 
     pub fn count(&self) -> u64 {
         self.revisions.len() as u64
     }
 
+    /// The number of objects whose values have this many bytes together.
+    pub fn count_for(&self, bytes: u64) -> u64 {
+        bytes.div_ceil(self.values.mean_bytes() as u64)
+    }
+
     /// Creates so many more objects.
-    pub async fn create(&mut self, clients: &[Client], values: &Values, count: u64) -> anyhow::Result<Timed> {
+    pub async fn create(&mut self, clients: &[Client], count: u64) -> anyhow::Result<Timed> {
         let first = self.revisions.len();
         self.revisions.resize(first + usize::try_from(count)?, Cell::new(0));
         drive(workers(clients, IN_FLIGHT), Until::Count(count), async |client, number| {
-            self.write(client, values, first + usize::try_from(number)?).await
+            self.write(client, first + usize::try_from(number)?).await
         })
         .await
     }
 
     /// Updates random objects while a watcher at each node gets each change with the previous value. The load ends when
     /// the watchers have all events.
-    pub async fn update(&self, clients: &[Client], values: &Values, until: Until) -> anyhow::Result<Timed> {
+    pub async fn update(&self, clients: &[Client], until: Until) -> anyhow::Result<Timed> {
         let options = WatchOptions::new().with_prefix().with_prev_key();
         let watches = clients.iter().map(|client| watch(client, self.prefix, options.clone()));
         let mut watchers: Vec<_> =
@@ -56,7 +61,7 @@ impl Objects {
         let updates = drive(workers(clients, IN_FLIGHT).enumerate(), until, async |(worker, client), _| {
             // Each worker has objects of its own, so that no update meets a conflict.
             let own_count = (self.revisions.len() - *worker).div_ceil(IN_FLIGHT);
-            self.write(client, values, *worker + IN_FLIGHT * fastrand::usize(..own_count)).await
+            self.write(client, *worker + IN_FLIGHT * fastrand::usize(..own_count)).await
         });
         let mut timed = tokio::select! {
             timed = updates => timed?,
@@ -71,6 +76,16 @@ impl Objects {
     /// Lists all objects again and again at the first node. An operation is a whole list.
     pub async fn lists(&self, clients: &[Client], until: Until) -> anyhow::Result<Timed> {
         drive(workers(clients, 1), until, async |client, _| self.list(client).await).await
+    }
+
+    /// Like [`Self::lists`], but each list is one reply.
+    pub async fn whole_lists(&self, clients: &[Client], until: Until) -> anyhow::Result<Timed> {
+        drive(workers(clients, 1), until, async |client, _| {
+            let count = client.get(self.prefix, Some(GetOptions::new().with_prefix())).await?.kvs().len();
+            ensure!(count == self.revisions.len(), "a list has {count} of {} objects", self.count());
+            Ok(())
+        })
+        .await
     }
 
     /// Reads all pages at the revision of the first one.
@@ -94,9 +109,9 @@ impl Objects {
     }
 
     /// Puts an object if its mod revision is the known one, which is 0 for a new object.
-    async fn write(&self, client: &mut KvClient, values: &Values, number: usize) -> anyhow::Result<()> {
+    async fn write(&self, client: &mut KvClient, number: usize) -> anyhow::Result<()> {
         let (key, revision) = (self.key(number), &self.revisions[number]);
-        let value = values.draw(fastrand::usize(self.value_bytes.clone()));
+        let value = self.values.get(number);
         let mut txn = Txn::new()
             .when([Compare::mod_revision(key.as_str(), CompareOp::Equal, revision.get())])
             .and_then([TxnOp::put(key.as_str(), value, None)]);
@@ -137,7 +152,7 @@ mod tests {
 
     #[test]
     fn keys_are_distinct_and_do_not_arrive_in_order() {
-        let objects = Objects::new("/registry/pods/", 1..2);
+        let objects = Objects::new("/registry/pods/", Values::random(1..2));
         let mut keys: Vec<String> = (0..10_000).map(|number| objects.key(number)).collect();
         assert!(keys.windows(2).filter(|pair| pair[0] > pair[1]).count() > 3_000);
         keys.sort();

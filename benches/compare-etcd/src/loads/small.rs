@@ -1,15 +1,16 @@
-//! Puts, gets and ranges on keys with values of 256 B.
+//! Puts and gets of keys with values of 256 B.
 
 use anyhow::ensure;
 use etcd_client::{Client, GetOptions};
+use site_programs::values::Values;
 
-use super::{Values, workers};
+use super::workers;
 use crate::drive::{Timed, Until, drive};
 
 /// Keys of the comparison.
 pub const KEYS: u64 = 10_000;
 
-const VALUE_BYTES: usize = 256;
+pub const VALUE_BYTES: std::ops::Range<usize> = 256..257;
 
 /// The program that fills a data directory names its keys alike.
 const PREFIX: &str = "bench/";
@@ -35,7 +36,7 @@ impl Small<'_> {
 
     async fn put_keys(&self, values: &Values, choose: impl Fn(u64) -> u64) -> anyhow::Result<Timed> {
         drive(workers(self.clients, self.in_flight), self.until, async |client, number| {
-            client.put(key(choose(number)), values.draw(VALUE_BYTES), None).await?;
+            client.put(key(choose(number)), values.get(usize::try_from(number)?), None).await?;
             Ok(())
         })
         .await
@@ -47,21 +48,6 @@ impl Small<'_> {
             let number = fastrand::u64(..self.keys);
             let reply = client.get(key(number), Some(options.clone())).await?;
             ensure!(reply.kvs().len() == 1, "the key {} is missing", key(number));
-            Ok(())
-        })
-        .await
-    }
-
-    /// Ranges over all keys, with options that leave none of them in the reply.
-    pub async fn scan(&self, options: GetOptions) -> anyhow::Result<Timed> {
-        drive(workers(self.clients, self.in_flight), self.until, async |client, _| {
-            let reply = client.get(PREFIX, Some(options.clone().with_prefix())).await?;
-            let (counted, returned) = (u64::try_from(reply.count())?, reply.kvs().len());
-            ensure!(
-                (counted, returned) == (self.keys, 0),
-                "a range over {} keys counted {counted} and returned {returned}",
-                self.keys
-            );
             Ok(())
         })
         .await

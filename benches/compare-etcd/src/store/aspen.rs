@@ -24,9 +24,9 @@ pub struct Launch {
     /// More flags for each aspen-node, separated by spaces.
     #[arg(long, value_name = "FLAGS", allow_hyphen_values = true)]
     pub node_flags: Option<String>,
-    /// The cores that a node is pinned to. Without any, it is not pinned.
+    /// The command that each node is started through.
     #[arg(skip)]
-    pub cores: Vec<u32>,
+    pub launcher: Vec<String>,
 }
 
 /// A cluster, whose nodes end with it.
@@ -128,14 +128,13 @@ impl AspenCluster {
         arguments.extend(
             self.launch.node_flags.iter().flat_map(|flags| flags.split_whitespace()).map(String::from),
         );
-        let mut program = self.launch.programs.join("aspen-node");
-        if !self.launch.cores.is_empty() {
-            // Before the node starts, since it sizes its thread pools by the cores that it may use.
-            let cores: Vec<String> = self.launch.cores.iter().map(u32::to_string).collect();
-            arguments.splice(..0, ["--cpu-list".to_owned(), cores.join(","), program.display().to_string()]);
-            program = "taskset".into();
-        }
-        let server = Process::start(&program, &arguments, self.dir.join(format!("n{number}.log")))?;
+        let program = self.launch.programs.join("aspen-node");
+        let server = Process::launch(
+            &self.launch.launcher,
+            &program,
+            &arguments,
+            self.dir.join(format!("n{number}.log")),
+        )?;
         let ticket = until_ok("Aspen starts", || run(&self.launch.programs, &http, &["ticket"])).await;
         let ticket = ticket.with_context(|| server.last_words())?.trim().to_owned();
         Ok(Node { server, http, ticket })

@@ -20,7 +20,7 @@ pub struct EtcdCluster {
 
 impl EtcdCluster {
     /// Starts the nodes, which are one cluster from the start.
-    pub async fn start(program: &Path, dir: &Path) -> anyhow::Result<Self> {
+    pub async fn start(launcher: &[String], program: &Path, dir: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let peer_urls = (0..3).map(|_| Ok(format!("http://127.0.0.1:{}", free_port()?)));
         let peer_urls = peer_urls.collect::<anyhow::Result<Vec<String>>>()?;
@@ -44,7 +44,7 @@ impl EtcdCluster {
             ];
             let arguments: Vec<String> =
                 arguments.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
-            nodes.push(Process::start(program, &arguments, dir.join(format!("n{at}.log")))?);
+            nodes.push(Process::launch(launcher, program, &arguments, dir.join(format!("n{at}.log")))?);
             endpoints.push(client_url);
         }
         for (endpoint, node) in endpoints.iter().zip(&nodes) {

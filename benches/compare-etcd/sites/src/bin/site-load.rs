@@ -1,10 +1,12 @@
 //! The clients at one site, for Aspen and etcd alike. The scenarios in `tests/e2e/across-sites` run it, and read its lines of JSON.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper};
+use site_programs::values::Values;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, sleep, timeout, timeout_at};
 
@@ -27,6 +29,9 @@ struct Arguments {
     prefix: String,
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
+    /// A file of real values to write instead of random bytes, with one in base64 on each line.
+    #[arg(long)]
+    values: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -69,17 +74,17 @@ enum Kind {
 
 /// The request that one client repeats.
 enum Request {
-    Put(String, Vec<u8>),
+    Put(String, Values),
     Get(String),
     Renew(Box<(LeaseKeeper, LeaseKeepAliveStream)>),
 }
 
 impl Request {
-    async fn prepare(kind: Kind, client: &mut Client, key: String, value: Vec<u8>) -> anyhow::Result<Self> {
+    async fn prepare(kind: Kind, client: &mut Client, key: String, values: Values) -> anyhow::Result<Self> {
         Ok(match kind {
-            Kind::Put => Self::Put(key, value),
+            Kind::Put => Self::Put(key, values),
             Kind::Get => {
-                client.put(key.as_str(), value, None).await?;
+                client.put(key.as_str(), values.get(0), None).await?;
                 Self::Get(key)
             }
             Kind::Renew => {
@@ -91,7 +96,9 @@ impl Request {
 
     async fn send(&mut self, client: &mut Client) -> anyhow::Result<()> {
         match self {
-            Self::Put(key, value) => drop(client.put(key.as_str(), value.as_slice(), None).await?),
+            Self::Put(key, values) => {
+                drop(client.put(key.as_str(), values.get(fastrand::usize(..)), None).await?)
+            }
             Self::Get(key) => ensure!(client.get(key.as_str(), None).await?.count() == 1, "{key} is missing"),
             Self::Renew(stream) => {
                 stream.0.keep_alive().await?;
@@ -101,13 +108,6 @@ impl Request {
         }
         Ok(())
     }
-}
-
-/// Random bytes, which no store can compress.
-fn value(bytes: usize) -> Vec<u8> {
-    let mut value = vec![0; bytes];
-    fastrand::fill(&mut value);
-    value
 }
 
 /// Returns the latency of each request that ends after the warm-up, or `None` for one that fails.
@@ -140,16 +140,16 @@ async fn repeat(
     outcomes
 }
 
-async fn measure(arguments: &Arguments, load: Load) -> anyhow::Result<()> {
+async fn measure(arguments: &Arguments, values: &Values, load: Load) -> anyhow::Result<()> {
     let mut connections = Vec::new();
     for _ in 0..load.clients.div_ceil(CLIENTS_PER_CONNECTION) {
         connections.push(Client::connect([&arguments.endpoint], None).await?);
     }
     let mut preparing = JoinSet::new();
     for (number, mut client) in connections.iter().cloned().cycle().take(load.clients).enumerate() {
-        let (key, value) = (format!("{}{number}", arguments.prefix), value(arguments.value_bytes));
+        let (key, values) = (format!("{}{number}", arguments.prefix), values.clone());
         preparing.spawn(async move {
-            Request::prepare(load.kind, &mut client, key, value).await.map(|request| (client, request))
+            Request::prepare(load.kind, &mut client, key, values).await.map(|request| (client, request))
         });
     }
     let prepared =
@@ -176,13 +176,18 @@ fn unix_time_s() -> f64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
 }
 
-async fn write(arguments: &Arguments, interval: Duration, limit: Duration) -> anyhow::Result<()> {
+async fn write(
+    arguments: &Arguments,
+    values: &Values,
+    interval: Duration,
+    limit: Duration,
+) -> anyhow::Result<()> {
     let client = Client::connect([&arguments.endpoint], None).await?;
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for number in 0_u64.. {
+    for number in 0_usize.. {
         ticks.tick().await;
-        let (key, value) = (format!("{}{number}", arguments.prefix), value(arguments.value_bytes));
+        let (key, value) = (format!("{}{number}", arguments.prefix), values.get(number).to_vec());
         let mut client = client.clone();
         tokio::spawn(async move {
             let sent = unix_time_s();
@@ -200,14 +205,14 @@ async fn write(arguments: &Arguments, interval: Duration, limit: Duration) -> an
     Ok(())
 }
 
-async fn fill(arguments: &Arguments, count: usize) -> anyhow::Result<()> {
+async fn fill(arguments: &Arguments, values: &Values, count: usize) -> anyhow::Result<()> {
     let client = Client::connect([&arguments.endpoint], None).await?;
     let mut running = JoinSet::new();
     for first in 0..FILL_CLIENTS {
-        let (mut client, prefix, bytes) = (client.clone(), arguments.prefix.clone(), arguments.value_bytes);
+        let (mut client, prefix, values) = (client.clone(), arguments.prefix.clone(), values.clone());
         running.spawn(async move {
             for number in (first..count).step_by(FILL_CLIENTS) {
-                timeout(PREPARE_TIMEOUT, client.put(format!("{prefix}{number}"), value(bytes), None))
+                timeout(PREPARE_TIMEOUT, client.put(format!("{prefix}{number}"), values.get(number), None))
                     .await??;
             }
             anyhow::Ok(())
@@ -219,11 +224,16 @@ async fn fill(arguments: &Arguments, count: usize) -> anyhow::Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
+    let values = match &arguments.values {
+        Some(path) => Values::read(path)?,
+        None => Values::random(arguments.value_bytes..arguments.value_bytes + 1),
+    };
     match arguments.command {
-        Command::Measure(load) => measure(&arguments, load).await,
+        Command::Measure(load) => measure(&arguments, &values, load).await,
         Command::Write { interval_ms, timeout_ms } => {
-            write(&arguments, Duration::from_millis(interval_ms), Duration::from_millis(timeout_ms)).await
+            write(&arguments, &values, Duration::from_millis(interval_ms), Duration::from_millis(timeout_ms))
+                .await
         }
-        Command::Fill { count } => fill(&arguments, count).await,
+        Command::Fill { count } => fill(&arguments, &values, count).await,
     }
 }

@@ -1,0 +1,3 @@
+//! What the clients at the sites share with the benchmarks on one machine.
+
+pub mod values;

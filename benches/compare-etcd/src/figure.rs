@@ -1,0 +1,48 @@
+//! What is measured of a load.
+
+use std::collections::BTreeMap;
+
+/// The results of one run. It lacks those that could not be measured.
+pub type Figures = BTreeMap<Figure, f64>;
+
+/// One kind of result. Costs are those of all nodes together, and memory is that of the node that had most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Figure {
+    Rate,
+    Median,
+    P99,
+    /// Of the lists that ran beside the load. Their costs are part of the load's.
+    ListMedian,
+    Cpu,
+    ClientCpu,
+    Memory,
+    Written,
+    Instructions,
+    Allocations,
+    SystemCalls,
+    Switches,
+    Packets,
+    Traffic,
+}
+
+impl Figure {
+    /// The name, with the unit.
+    pub fn heading(self) -> &'static str {
+        match self {
+            Self::Rate => "op/s",
+            Self::Median => "median ms",
+            Self::P99 => "p99 ms",
+            Self::ListMedian => "median ms of a list",
+            Self::Cpu => "CPU µs/op",
+            Self::ClientCpu => "client µs/op",
+            Self::Memory => "peak MB",
+            Self::Written => "written kB/op",
+            Self::Instructions => "1000 instructions/op",
+            Self::Allocations => "allocations/op",
+            Self::SystemCalls => "system calls/op",
+            Self::Switches => "context switches/op",
+            Self::Packets => "packets/op",
+            Self::Traffic => "traffic kB/op",
+        }
+    }
+}
