@@ -34,9 +34,9 @@ async fn single(flags: &[&str]) -> (TempDir, Node, Grpc) {
     (dir, node, client)
 }
 
-/// A value that differs from those of other numbers. Only those of odd numbers can be compressed.
+/// A value that differs from those of other numbers. Of the long ones, only those of odd numbers can be compressed.
 fn value(number: usize, bytes: usize) -> Bytes {
-    if number.is_multiple_of(2) {
+    if bytes > 100 && number.is_multiple_of(2) {
         noise(number, bytes).into()
     } else {
         vec![u8::try_from(number % 251).unwrap(); bytes].into()
