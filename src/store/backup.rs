@@ -10,7 +10,6 @@ pub(crate) mod changes;
 mod format;
 mod past;
 pub(crate) mod stream;
-pub(crate) mod within_space;
 mod writer;
 
 pub(crate) use self::catalog::form as catalog_form;

@@ -111,11 +111,10 @@ fn restore_stores_compressed_values_and_checks_the_original_rows() {
     }
     let (chunk, commit) = steps.finish();
     let chunk = Request::new(chunk.unwrap());
-    let harms: [fn(&[u8]) -> Vec<u8>; 2] =
-        [|rows| [rows, b"x"].concat(), |rows| [&rows[..rows.len() - 1], b"x"].concat()];
-    for harm in harms {
+    // One byte is added after the rows, or replaces the last byte of a value.
+    for cut in [0, 1] {
         let mut wrong = chunk.clone();
-        visit(&mut wrong, &mut |rows| *rows = harm(rows).into());
+        visit(&mut wrong, &mut |rows| *rows = [&rows[..rows.len() - cut], b"x"].concat().into());
         assert!(twins.apply(&wrong).unwrap_err().to_string().contains("fails its checksum"));
     }
     twins.apply(&chunk).unwrap();

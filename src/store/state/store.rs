@@ -19,6 +19,7 @@ mod rebuild;
 mod scrub;
 mod snapshots;
 mod views;
+mod within_space;
 
 use std::io;
 use std::ops::Deref;

@@ -7,9 +7,9 @@ use aspen_model::{BackupOrigin, Revision};
 
 use super::Store;
 use super::snapshots::Counted;
+use super::within_space::WithinSpace;
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
-use crate::backup::within_space::WithinSpace;
 use crate::backup::{self, BackupPieces};
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
