@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use aspen_client::cluster_header::ClusterHeader;
 use aspen_model::{AuthError, KvError};
+use aspen_store::runtime::lazy_timeout;
 use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
@@ -92,8 +93,8 @@ pub(crate) async fn enter<F: Future<Output = Response>>(
     let (sent_id, is_grpc) = (RequestId::sent(request.headers()), is_grpc(request.headers()));
     let (head, body) = request.into_parts();
     let bound = shared.bounds.request_timeout;
-    let admitted = tokio::time::timeout(bound, admit(shared, route, kind, &head, sender)).await;
-    let mut response = match admitted.unwrap_or_else(|_| Err(timed_out(bound))) {
+    let admitted = lazy_timeout(bound, pin!(admit(shared, route, kind, &head, sender))).await;
+    let mut response = match admitted.unwrap_or_else(|| Err(timed_out(bound))) {
         Ok(()) => {
             // A login that anyone may try proves nothing yet.
             if !is_open(route) && kind != Kind::LogsIn {

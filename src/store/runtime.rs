@@ -10,6 +10,7 @@ pub use crate::testing::runtime::SimulatedRuntime as Runtime;
 
 use std::any::type_name;
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
 use openraft::errors::RPCError;
@@ -34,6 +35,19 @@ pub(crate) fn timeout_for<R>(asked: Duration) -> Duration {
 
 /// Longest proposal that a task decodes itself. If it consists of tiny operations, that takes about two milliseconds.
 pub const DECODE_IN_TASK_MAX_BYTES: usize = 64 * 1024;
+
+/// Makes a future in its box. `Box::pin` makes it on the stack, and then copies kilobytes that are not in use yet.
+pub fn boxed_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
+}
+
+/// A timeout for work that seldom waits. The clock is read and a timer made only if it does. None if the time ran out.
+pub async fn lazy_timeout<F: Future>(timeout: Duration, mut work: Pin<&mut F>) -> Option<F::Output> {
+    match futures::poll!(&mut work) {
+        std::task::Poll::Ready(output) => Some(output),
+        std::task::Poll::Pending => tokio::time::timeout(timeout, work).await.ok(),
+    }
+}
 
 /// Runs work that may block on a thread where it holds up no task.
 ///

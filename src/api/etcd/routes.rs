@@ -6,9 +6,11 @@ use std::sync::Arc;
 use aspen_model::messages::etcdserverpb::RangeStreamResponse;
 use aspen_model::{KvError, RangeRequest, ReplyShare, limits};
 use aspen_raft::service::answer::Answer;
+use aspen_store::runtime::boxed_in_place;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use prost::Message;
 use prost::Name;
@@ -132,13 +134,15 @@ impl Methods {
         self,
         name: &str,
         path: &str,
-        call: fn(Etcd, Caller, Q) -> R,
+        call: impl Fn(Etcd, Caller, Q) -> R + Copy + Send + Sync + 'static,
     ) -> Self
     where
         R: Future<Output = Result<Answer, Refusal>> + Send + 'static,
     {
-        let call = move |etcd, caller, message| {
-            async move { Ok(Answered::from(call(etcd, caller, decode(message)?).await?)) }.boxed()
+        let call = move |etcd, caller, message| -> BoxFuture<'static, _> {
+            boxed_in_place(
+                move || async move { Ok(Answered::from(call(etcd, caller, decode(message)?).await?)) },
+            )
         };
         self.add(name, &[path], method::<Q, A>(Kind::Usual, Handler::Unary(Box::new(call))))
     }

@@ -3,7 +3,7 @@
 //! # Invariants
 //! The series are the routes times the statuses that they answer with: a path as sent is never a label.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
@@ -19,26 +19,27 @@ const NO_ROUTE: &str = "other";
 /// The figures by status and route. They are looked up here, because to find one in the registry by its
 /// labels takes longer than to count.
 #[derive(Default)]
-pub(crate) struct RequestFigures(RwLock<HashMap<u16, HashMap<String, Series>>>);
+pub(crate) struct RequestFigures(RwLock<BTreeMap<u16, BTreeMap<String, Series>>>);
 
-#[derive(Clone)]
 struct Series {
     answered: Counter,
     seconds: Histogram,
 }
 
+impl Series {
+    fn count(&self, elapsed: Duration) {
+        self.answered.increment(1);
+        self.seconds.record(elapsed.as_secs_f64());
+    }
+}
+
 impl RequestFigures {
     /// Counts a request that was answered after `elapsed`.
     pub(crate) fn count(&self, route: Option<&str>, status: u16, elapsed: Duration) {
-        let series = self.series(route.unwrap_or(NO_ROUTE), status);
-        series.answered.increment(1);
-        series.seconds.record(elapsed.as_secs_f64());
-    }
-
-    fn series(&self, route: &str, status: u16) -> Series {
+        let route = route.unwrap_or(NO_ROUTE);
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(series) = known.get(&status).and_then(|routes| routes.get(route)) {
-            return series.clone();
+            return series.count(elapsed);
         }
         drop(known);
         let labels = [("route", route.to_owned()), ("status", status.to_string())];
@@ -46,9 +47,9 @@ impl RequestFigures {
             answered: metrics::counter!(REQUESTS_TOTAL, &labels),
             seconds: metrics::histogram!(REQUEST_SECONDS, &labels),
         };
+        series.count(elapsed);
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.entry(status).or_default().insert(route.to_owned(), series.clone());
-        series
+        known.entry(status).or_default().insert(route.to_owned(), series);
     }
 }
 

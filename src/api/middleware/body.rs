@@ -7,6 +7,7 @@
 //!   each other for ever.
 //! - A body arrives within [`Bounds::request_timeout`](crate::Bounds), however long its request may wait then.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use aspen_client::text;
 use aspen_model::KvError;
 use aspen_model::limits::{self, RequestLimits};
 use aspen_raft::service::reply_memory::{FEW_OPERATIONS_MAX_COUNT, Reserved};
+use aspen_store::runtime::lazy_timeout;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, header};
@@ -137,13 +139,14 @@ impl RawBody {
     ) -> Result<Self, ApiError> {
         let mut body = std::mem::take(request.body_mut());
         let bound = shared.bounds.request_timeout;
-        match tokio::time::timeout(bound, read(&mut body, max_bytes, length, shared)).await {
-            Ok(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
+        let arrived = lazy_timeout(bound, pin!(read(&mut body, max_bytes, length, shared))).await;
+        match arrived {
+            Some(Err(refused @ (ApiError::BodyTooLarge { .. } | ApiError::BodiesFull { .. }))) => {
                 Box::pin(drain(body)).await;
                 Err(refused)
             }
-            Ok(read) => read,
-            Err(_) => Err(ApiError::BrokenBody {
+            Some(read) => read,
+            None => Err(ApiError::BrokenBody {
                 reason: format!("it did not arrive within {} ms", bound.as_millis()),
             }),
         }

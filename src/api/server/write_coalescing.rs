@@ -27,6 +27,8 @@ pub(crate) struct Gathered<T> {
     /// Whether it has done so since the last flush.
     has_yielded: bool,
     joined: BytesMut,
+    /// The length that `joined` last reached. The next buffer begins with that capacity, instead of growing in steps.
+    last_joined_bytes: usize,
     /// Whether the last call added to `joined`.
     expects_frame: bool,
     /// Whether the last frame in `joined` is not a full one.
@@ -41,6 +43,7 @@ impl<T> Gathered<T> {
             stream,
             has_yielded: false,
             joined: BytesMut::new(),
+            last_joined_bytes: 0,
             expects_frame: false,
             ends_short: false,
             is_due: false,
@@ -99,9 +102,11 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         }
         if bytes < JOINED_MAX_BYTES / 2 || !self.joined.is_empty() {
             // More frames are likely to follow a full one.
-            let room = if bytes >= FRAME_BYTES { JOINED_MAX_BYTES - self.joined.len() } else { bytes };
+            let expected = if bytes >= FRAME_BYTES { JOINED_MAX_BYTES } else { self.last_joined_bytes };
+            let room = bytes.max(expected.saturating_sub(self.joined.len()));
             self.joined.reserve(room);
             slices.iter().for_each(|slice| self.joined.extend_from_slice(slice));
+            self.last_joined_bytes = self.joined.len();
             (self.expects_frame, self.ends_short) = (true, bytes < FRAME_BYTES);
             return Poll::Ready(Ok(bytes));
         }

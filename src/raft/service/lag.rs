@@ -59,8 +59,9 @@ impl Lag {
 
     /// Waits for an index, unless this node is known to be behind. Returns whether it is applied.
     pub(super) async fn applies_within(&self, index: u64, timeout: Duration) -> bool {
-        if self.is_behind() {
-            return self.replica.reader.applied_index() >= Some(index);
+        let is_applied = self.replica.reader.applied_index() >= Some(index);
+        if is_applied || self.is_behind() {
+            return is_applied;
         }
         let term = self.replica.term();
         let is_applied = tokio::time::timeout(timeout, self.replica.reader.applied(index)).await.is_ok();
