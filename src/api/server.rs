@@ -15,6 +15,7 @@
 //! Bytes that are no HTTP are answered with a bare 400 and the end of the connection.
 
 mod authority;
+mod calls;
 pub(crate) mod connection;
 mod frames;
 mod http2;
@@ -34,6 +35,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aspen_model::limits;
+use aspen_store::runtime::boxed_in_place;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -51,6 +53,7 @@ use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use self::calls::Calls;
 use self::connection::{
     Channel, Connection, ConnectionPlace, ConnectionPlaces, HTTP_STRANGERS_OF_SOURCE_MAX_COUNT,
 };
@@ -301,7 +304,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     let unauthenticated = Arc::new((AtomicUsize::new(0), ending.clone()));
     // The future is boxed once, so that hyper and Tokio move a pointer and not kilobytes.
     let service = service_fn(move |request: Request<Incoming>| {
-        let answer = api.clone().answer(of_connection.clone(), request.map(Body::new));
+        let (api, known, request) = (api.clone(), of_connection.clone(), request.map(Body::new));
+        let answer = boxed_in_place(|| api.answer(known, request));
         let counted = (!of_connection.authenticated.is_cancelled())
             .then(|| (of_connection.clone(), unauthenticated.clone()));
         let count = move |_: &_| {
@@ -312,7 +316,7 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
                 counter.1.cancel();
             }
         };
-        Box::pin(answer.inspect(count)).never_error()
+        answer.inspect(count).never_error()
     });
     let mut write = TimeoutWriter::new(write);
     let write_timeout = Duration::from_millis(HTTP_WRITE_TIMEOUT_MS);
@@ -331,7 +335,8 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
     }
     let throttled_until = (is_for_probe || known.is_strangers()).then(|| known.authenticated.clone());
     let stream = tokio::io::join(http2::Reader::new(read, throttled_until), write);
-    let connection = http2::builder().serve_connection(TokioIo::new(Gathered::new(stream)), service);
+    let (calls, running_calls) = Calls::new();
+    let connection = http2::builder(calls).serve_connection(TokioIo::new(Gathered::new(stream)), service);
     // The others idle for as long as they like.
     let let_in = async {
         tokio::time::sleep(header_timeout).await;
@@ -352,6 +357,9 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         std::future::pending::<()>().await;
     };
     tokio::select! {
+        // The calls come first, so that the connection finds their responses in the same turn.
+        biased;
+        () = running_calls => {}
         () = finish(connection, &ending) => {}
         () = replies_are_taken => {}
         () = let_in => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),

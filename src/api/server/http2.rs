@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -72,8 +72,8 @@ const _: () = assert!(
 );
 
 /// Returns the builder of a connection, which must read through a [`Reader`].
-pub(super) fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+pub(super) fn builder<E>(executor: E) -> Builder<E> {
+    let mut builder = Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)

@@ -1,0 +1,92 @@
+//! Runs the short calls of an HTTP/2 connection in the connection's own task.
+//!
+//! With a task for each call, threads wake each other for every request and contend for the connection's lock. Here the
+//! calls that are ready together cost one wake-up, and their responses leave in one write. Busy streams and long replies
+//! move to tasks of their own, so they can use other cores.
+
+use std::panic::AssertUnwindSafe;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use tokio::sync::mpsc;
+use tokio::task::coop;
+
+/// Polls after which a call gets a task of its own. A put or a get takes two to five.
+const SHARED_POLLS_MAX_COUNT: usize = 8;
+
+type Call = BoxFuture<'static, ()>;
+
+/// hyper's executor for one connection. The connection's limit of streams bounds the queue.
+#[derive(Clone)]
+pub(super) struct Calls(mpsc::UnboundedSender<Call>);
+
+impl Calls {
+    /// Returns the executor, and the future that runs its calls. That future never ends.
+    pub(super) fn new() -> (Self, impl Future<Output = ()> + Send) {
+        let (sender, mut queue) = mpsc::unbounded_channel();
+        let calls = stream::poll_fn(move |context| queue.poll_recv(context)).chain(stream::pending());
+        (Self(sender), calls.for_each_concurrent(None, run))
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Calls {
+    fn execute(&self, call: F) {
+        // The queue closes only when the connection has ended.
+        self.0.send(Box::pin(call)).ok();
+    }
+}
+
+async fn run(mut call: Call) {
+    for _ in 0..SHARED_POLLS_MAX_COUNT {
+        // Without Tokio's budget, each of thousands of ready calls would be polled in vain, turn after turn.
+        if !coop::has_budget_remaining() {
+            break;
+        }
+        // A panic ends its own call only, as it does in a task.
+        if futures::poll!(AssertUnwindSafe(&mut call).catch_unwind()).is_ready() {
+            return;
+        }
+        futures::pending!();
+    }
+    tokio::spawn(call);
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::rt::Executor;
+    use tokio::sync::oneshot;
+    use tokio::task;
+
+    use super::*;
+
+    /// The task in which a call ends.
+    fn task_after(calls: &Calls, work: impl Future + Send + 'static) -> oneshot::Receiver<task::Id> {
+        let (sender, ended) = oneshot::channel();
+        calls.execute(work.map(|_| sender.send(task::id()).unwrap()));
+        ended
+    }
+
+    #[tokio::test]
+    async fn a_short_call_stays_in_the_shared_task_and_a_long_one_leaves_it() {
+        let (calls, running) = Calls::new();
+        let shared = tokio::spawn(running).id();
+        let yields = |count| stream::iter(0..count).for_each(|_| task::yield_now());
+        calls.execute(async { panic!("a call panics for a test") });
+        calls.execute(std::future::pending());
+        assert_eq!(task_after(&calls, yields(4)).await.unwrap(), shared);
+        assert_ne!(task_after(&calls, yields(SHARED_POLLS_MAX_COUNT)).await.unwrap(), shared);
+    }
+
+    #[tokio::test]
+    async fn calls_that_wake_beyond_the_budget_leave_the_shared_task() {
+        let (calls, running) = Calls::new();
+        let shared = tokio::spawn(running).id();
+        let (wakers, waits): (Vec<_>, Vec<_>) = (0..300).map(|_| oneshot::channel::<()>()).unzip();
+        let ends: Vec<_> = waits.into_iter().map(|wait| task_after(&calls, wait)).collect();
+        task_after(&calls, async {}).await.unwrap();
+        drop(wakers);
+        let tasks = futures::future::try_join_all(ends).await.unwrap();
+        assert_eq!(tasks[0], shared);
+        assert_ne!(tasks[299], shared);
+    }
+}
