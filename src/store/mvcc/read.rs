@@ -12,6 +12,10 @@ use super::table::Table;
 use super::tables::{Slice, Tables};
 use super::value::{StoredValue, open_change, original_row_bytes};
 
+/// Bytes by which a task expands a value itself. A longer one goes to a thread that may block, like one on disk, because a
+/// short transaction can compare it thousands of times.
+const GROWTH_IN_TASK_MAX_BYTES: usize = 16 * 1024;
+
 /// The row of a key; none if it does not exist.
 pub(crate) fn live(tables: &Tables, key: &[u8]) -> Result<Option<Live>, StateError> {
     let Some(sealed) = tables.get(Table::Keys, key)? else { return Ok(None) };
@@ -45,7 +49,11 @@ pub(crate) struct ValueRow(Slice);
 
 impl ValueRow {
     pub(crate) fn find(tables: &Tables, key: &[u8], live: &Live) -> Result<Self, StateError> {
-        Self::find_in(&mut BytesMut::new(), tables, key, live)
+        let row = Self::find_in(&mut BytesMut::new(), tables, key, live)?;
+        if !tables.has_disk() && row.bytes() > row.0.len() + GROWTH_IN_TASK_MAX_BYTES {
+            return Err(StateError::NotInMemory);
+        }
+        Ok(row)
     }
 
     /// [`Self::find`] with the buffer of [`Tables::get_in`].

@@ -130,6 +130,11 @@ impl Tables {
         Self { at: self.at, layers: self.layers.clone(), disk }
     }
 
+    /// Whether the caller may wait for the disk.
+    pub(crate) fn has_disk(&self) -> bool {
+        !matches!(self.disk, OnDisk::OutOfReach)
+    }
+
     /// The value of a key.
     pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Slice>, StateError> {
         self.get_in(&mut BytesMut::new(), table, key)

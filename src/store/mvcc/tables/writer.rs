@@ -97,11 +97,6 @@ impl TableWriter {
         done
     }
 
-    /// Whether the caller may wait for the disk.
-    pub(crate) fn has_disk(&self) -> bool {
-        !matches!(self.tables.disk, OnDisk::OutOfReach)
-    }
-
     /// Begins a request, which can be taken back as a whole.
     pub(crate) fn begin(&mut self) -> Savepoint {
         self.written.clear();
