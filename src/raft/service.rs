@@ -171,6 +171,7 @@ impl Services {
             removed: AtomicBool::new(false),
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
+            unpolled_ms: 0.into(),
             starts: Default::default(),
             findings: Default::default(),
             replaced: AtomicBool::new(false),

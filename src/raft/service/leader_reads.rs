@@ -256,7 +256,7 @@ async fn close_cursors(reads: Weak<LeaderReads>, mut closed: mpsc::Receiver<(Nod
 async fn refresh_auth(reads: Weak<LeaderReads>) {
     let pause = Duration::from_millis(AUTH_REFRESH_MS);
     loop {
-        tokio::time::sleep(pause).await;
+        crate::ticks::pause(pause).await;
         let Some(reads) = reads.upgrade() else { return };
         if reads.state.router.views.fresh_at().is_none_or(|fresh_at| fresh_at.elapsed() > pause) {
             reads.head(deadline()).await;

@@ -1,5 +1,6 @@
 //! Takes a request to the leader, on this node or on another one, and retries while that is harmless.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -159,6 +160,7 @@ impl Router {
             (self.replica.reader.applied_index(), self.views.stale_read_count());
         let age = self.views.fresh_at().map(|moment| moment.elapsed());
         if !pace.is_due(Position { leader, applied_index, stale_read_count }, age, &self.replica.timings) {
+            self.replica.unpolled_ms.fetch_add(self.replica.timings.heartbeat_interval_ms, Ordering::Relaxed);
             return;
         }
         let (asked_at, repeatable) = (Instant::now(), true);
@@ -167,6 +169,7 @@ impl Router {
         if let Attempt::Done(Ok(ForwardReply::LeaderView(view))) = answer {
             self.distant_writes.note_round_trip(asked_at.elapsed());
             self.views.note(asked_at, view);
+            self.replica.unpolled_ms.store(0, Ordering::Relaxed);
         }
     }
 }
