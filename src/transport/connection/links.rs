@@ -26,7 +26,7 @@ const REFUSAL_STANDS_FOR: Duration = Duration::from_secs(2);
 /// What a connection is for. Each purpose has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionClass {
-    /// Log entries from a leader, or clients' requests from a follower. A node is only one of the two at a time.
+    /// A leader's log entries and news of their flushes, or the requests that a follower forwards.
     Data,
     /// Votes and heartbeats.
     Control,

@@ -77,7 +77,7 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
 
-/// Without a relay, a connection has no second path to change to, so its own keep-alive is enough.
+/// Frequent pings hasten the change to a relay. Without a relay, a path is pinged only as often as its connection.
 fn path_ping_interval(timeouts: &LinkTimeouts, relay: &Relay) -> Duration {
     match relay {
         Relay::Disabled => timeouts.keep_alive,

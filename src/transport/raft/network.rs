@@ -240,6 +240,8 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else { return Ok(futures::stream::empty().boxed()) };
             let input = futures::stream::iter([first]).chain(input);
             let append = Traffic::Rpc(Rpc::Append);
+            let replacements = &self.dialer.links.replacements;
+            let opened_at = replacements.load(Ordering::Acquire);
             let pipe = self.open_pipe(input).await.inspect_err(|_| append.count(false))?;
             let results = futures::stream::unfold(Some(pipe), move |pipe| async move {
                 let mut pipe = pipe?;
@@ -247,7 +249,10 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
                 append.count(result.is_ok());
                 // A refusal or an error is the stream's last word.
                 let goes_on = matches!(result, Ok(Ok(_)));
-                Some((result, goes_on.then_some(pipe)))
+                // A replaced connection stays open for forwarded requests. Raft's next stream takes the new one.
+                let moves = replacements.load(Ordering::Acquire) > opened_at
+                    && pipe.sent.load(Ordering::Acquire) == pipe.received;
+                Some((result, (goes_on && !moves).then_some(pipe)))
             });
             Ok(results.boxed())
         }
