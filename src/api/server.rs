@@ -357,12 +357,12 @@ async fn serve_http((mut read, write): Halves, known: Arc<Connection>, server: &
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        // The calls come first, so that the connection finds their responses in the same turn.
+        // The timers come first, while Tokio's budget lasts. The connection comes last, and finds the calls' responses.
         biased;
-        () = running_calls => {}
-        () = finish(connection, &ending) => {}
         () = replies_are_taken => {}
         () = let_in => tracing::debug!("closed an HTTP/2 connection that sent no authorized request"),
+        () = running_calls => {}
+        () = finish(connection, &ending) => {}
     }
 }
 
