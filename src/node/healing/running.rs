@@ -48,7 +48,7 @@ impl Running {
                     Err(error) => join::say_once(&mut said, &error),
                 }
             }
-            aspen_raft::ticks::pause(applicant.pause()).await;
+            tokio::time::sleep(applicant.pause()).await;
             if self.settings.has_changed().unwrap_or(false) {
                 applicant = self.applicant();
             }
