@@ -1,8 +1,10 @@
 //! Long replies and large writes beside checkpoints.
 
-use aspen_model::HistoryPurge;
+use aspen_model::{HistoryPurge, PutRequest};
 
 use super::*;
+use crate::batch::{BatchEntry, BatchPayload};
+use crate::compression::encode_compressed;
 use crate::state::query::Query;
 
 #[tokio::test]
@@ -30,4 +32,17 @@ async fn long_reply_outlives_checkpoints_and_the_compaction_of_its_revision() {
         assert!(kvs.len() == 1 && kvs[0].key == expected && kvs[0].value == value, "{expected}");
     }
     assert_eq!((listing.is_done(), listing.count()), (true, 3));
+}
+
+#[tokio::test]
+async fn a_task_leaves_a_long_expansion_to_another_thread() {
+    for (bytes, applied_count) in [(10_000, 1), (1_000_000, 0)] {
+        let disk = Disk::new();
+        let mut state = disk.open();
+        let logged = encode_compressed(&Request::put(vec![1], vec![1; bytes])).unwrap();
+        apply(&mut state, vec![Entry::new(log_id(1), EntryPayload::Normal(logged))]).await;
+        let keep = Request::new(PutRequest { ignore_value: true, ..PutRequest::new(vec![1], "") });
+        let batch = [BatchEntry::awaited(log_id(2), BatchPayload::Request(keep))];
+        assert_eq!(state.state.apply_in_task(&batch).unwrap().len(), applied_count, "{bytes} bytes");
+    }
 }
