@@ -169,7 +169,7 @@ impl NodeEndpoint {
                     metadata.clone(),
                 ))
                 .hooks(connections.clone())
-                .transport_config(quic(&settings.timeouts, &reach.relay));
+                .transport_config(quic(&settings.timeouts));
             let endpoint = netwatch::bind(builder).await.map_err(|error| refused(format!("{error:#}")))?;
             let loopback_relay = relays.as_ref().map(|mux| mux.url().to_string());
             book.publish_to(lookup, loopback_relay, networks.clone(), endpoint.bound_sockets());

@@ -25,8 +25,11 @@ const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 /// Paths of one connection. It needs few, but loses some IDs permanently (`connection/worn_out.rs`).
 pub(crate) const PATHS_MAX_COUNT: u32 = 16;
 
-/// A path's timeout runs from its first unanswered packet, so the time until a ping delays the change to a relay.
+/// A path's timeout runs from its first unanswered packet, so the time until a ping delays the change to another path.
 const PINGS_PER_PATH_TIMEOUT: u32 = 4;
+
+/// It covers a round trip on one network, and a late timer.
+const PING_DELAY_MS: u64 = 50;
 
 /// Streams that a caller may open before it is admitted: one for its hello or its ticket, and a second one,
 /// which shows that it did not wait for the answer.
@@ -35,22 +38,16 @@ pub(crate) const WIRE_UNKNOWN_STREAMS_MAX_COUNT: u32 = 2;
 /// Unread bytes that a caller may have sent before it is admitted. Its hello has a few hundred.
 pub(crate) const WIRE_UNKNOWN_WINDOW_BYTES: u32 = 64 * 1024;
 
-pub(crate) fn quic(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
+pub(crate) fn quic(timeouts: &LinkTimeouts) -> QuicTransportConfig {
     let streams = VarInt::from_u32(WIRE_STREAMS_MAX_COUNT);
-    quic_builder(timeouts)
-        .default_path_keep_alive_interval(path_ping_interval(timeouts, relay))
-        .max_concurrent_bidi_streams(streams)
-        .build()
+    quic_builder(timeouts).max_concurrent_bidi_streams(streams).build()
 }
 
 /// The same for callers, of whom nothing is known yet. They get the rest with [`let_loose`].
 pub(crate) fn quic_of_unknown(timeouts: &LinkTimeouts, relay: &Relay) -> QuicTransportConfig {
-    // The caller's ping and its acknowledgement serve both sides. With equal intervals, both would ping at the same moment.
-    let grace = timeouts.keep_alive / 4;
     // The shorter idle timeout of the two sides counts. Nodes keep theirs, and a client gets time to change its network.
     quic_builder(&LinkTimeouts { idle: LinkTimeouts::wan().idle, ..*timeouts })
-        .keep_alive_interval(timeouts.keep_alive + grace)
-        .default_path_keep_alive_interval(path_ping_interval(timeouts, relay) + grace)
+        .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT + ping_delay(relay))
         .max_concurrent_bidi_streams(VarInt::from_u32(WIRE_UNKNOWN_STREAMS_MAX_COUNT))
         .receive_window(VarInt::from_u32(WIRE_UNKNOWN_WINDOW_BYTES))
         .build()
@@ -77,11 +74,13 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .max_concurrent_uni_streams(VarInt::from_u32(0))
 }
 
-/// Frequent pings hasten the change to a relay. Without a relay, a path is pinged only as often as its connection.
-fn path_ping_interval(timeouts: &LinkTimeouts, relay: &Relay) -> Duration {
+/// How much later than its caller a node pings. The caller's ping and its acknowledgement serve both sides, and on one
+/// network both would otherwise ping at the same moment.
+fn ping_delay(relay: &Relay) -> Duration {
     match relay {
-        Relay::Disabled => timeouts.keep_alive,
-        Relay::N0 | Relay::Url(_) => timeouts.path_idle / PINGS_PER_PATH_TIMEOUT,
+        Relay::Disabled => Duration::from_millis(PING_DELAY_MS),
+        // Acknowledgements take the direct path even if it is dead, so the caller needs this side's pings over the relay.
+        Relay::N0 | Relay::Url(_) => Duration::ZERO,
     }
 }
 
