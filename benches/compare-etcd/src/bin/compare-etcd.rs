@@ -27,6 +27,8 @@ enum System {
 }
 
 /// Compares Aspen with etcd, or with another build. The nodes inherit the environment.
+///
+/// The script sets --aspen, --etcd, --commit and --data-dir, and reads relative paths from the repository's root.
 #[derive(Parser)]
 #[command(name = "compare-etcd.sh", args_override_self = true)]
 struct Arguments {
@@ -90,6 +92,10 @@ struct Arguments {
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let groups = arguments.selected_groups()?;
+    let programs = arguments.baseline.iter().flat_map(|dir| [dir.join("aspen-node"), dir.join("aspen")]);
+    for program in programs {
+        ensure!(program.is_file(), "{} is missing. --baseline needs both programs", program.display());
+    }
     let real = arguments.values.as_deref().map(Values::read).transpose()?;
     let dir = tempfile::Builder::new().prefix("compare-etcd.").tempdir_in(&arguments.data_dir);
     let dir = dir.with_context(|| format!("no directory in {}", arguments.data_dir.display()))?;
@@ -255,7 +261,11 @@ impl Arguments {
             });
         }
         groups.retain(|loads| !loads.is_empty());
-        ensure!(!groups.is_empty(), "--only matches no load. The loads are: {}", names.join("; "));
+        ensure!(
+            !groups.is_empty(),
+            "--only matches no load. Those with real values need --values, and the loads of this run are: {}",
+            names.join("; ")
+        );
         Ok(groups)
     }
 
