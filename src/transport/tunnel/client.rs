@@ -29,6 +29,7 @@ use super::{ClientTicket, Hello, nat};
 use crate::endpoint::close_endpoint;
 use crate::endpoint::observed::ObservedAddresses;
 use crate::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
+use crate::interfaces::source_for;
 
 /// Pause between two looks at the member in use.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -116,13 +117,14 @@ impl Tunnel {
                 Err(error) => return error,
             };
             loop {
+                let addresses = self.addresses(&member);
                 self.current.send_replace(Some(member.connection.clone()));
                 self.learn_members(&member, tell);
                 tell(TunnelEvent::Connected(member.node_id));
                 let (endpoint, observed, hello) =
                     (self.endpoint.clone(), self.observed.clone(), self.hello());
                 let trouble = tokio::select! {
-                    trouble = self.await_trouble(&member, tell) => trouble,
+                    trouble = self.await_trouble(&member, addresses, tell) => trouble,
                     never = Box::pin(nat::learn_addresses(&endpoint, &observed, &member, &hello)) => match never {},
                 };
                 match trouble {
@@ -155,15 +157,20 @@ impl Tunnel {
         close_endpoint(&self.endpoint.iroh).await;
     }
 
-    async fn await_trouble(&mut self, member: &Member, tell: &mut dyn FnMut(TunnelEvent)) -> Trouble {
-        let (mut addresses, mut moved_at) = (self.addresses(), None::<Instant>);
+    async fn await_trouble(
+        &mut self,
+        member: &Member,
+        mut addresses: BTreeSet<SocketAddr>,
+        tell: &mut dyn FnMut(TunnelEvent),
+    ) -> Trouble {
+        let mut moved_at = None::<Instant>;
         let mut report_at = Instant::now();
         loop {
             if self.places.available_permits() == 0 && Instant::now() >= report_at {
                 tell(TunnelEvent::Full(CONNECTIONS_MAX_COUNT));
                 report_at = Instant::now() + FULL_REPORT_INTERVAL;
             }
-            let before = std::mem::replace(&mut addresses, self.addresses());
+            let before = std::mem::replace(&mut addresses, self.addresses(member));
             if !before.is_subset(&addresses) {
                 moved_at = Some(Instant::now());
             }
@@ -180,8 +187,18 @@ impl Tunnel {
         Hello { cluster_id: self.ticket.cluster_id, secret: self.ticket.secret.clone(), listen: self.listen }
     }
 
-    fn addresses(&self) -> BTreeSet<SocketAddr> {
-        self.endpoint.iroh.addr().ip_addrs().copied().collect()
+    /// This machine's addresses. iroh can learn of a change late, so those from which the kernel would send to the member
+    /// count too.
+    fn addresses(&self, member: &Member) -> BTreeSet<SocketAddr> {
+        let used = self.ticket.members.iter().filter(|peer| peer.node_id == member.node_id);
+        let sources = used.flat_map(|peer| &peer.info.addresses).filter_map(|addr| source_for(addr.ip()));
+        self.endpoint
+            .iroh
+            .addr()
+            .ip_addrs()
+            .copied()
+            .chain(sources.map(|ip| SocketAddr::new(ip, 0)))
+            .collect()
     }
 
     /// Only a member with a leader is believed: another one may have been removed.
