@@ -21,6 +21,11 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).expect("milliseconds fit")
 }
 
+/// A node counts as lost from the start of its first unanswered poll, which may have been in flight when the fault came.
+fn fits_fault(since_ms: u64, fault_ms: u64) -> bool {
+    since_ms <= now_ms() && Duration::from_millis(fault_ms.saturating_sub(since_ms)) < GLANCE
+}
+
 /// All nodes as one shows them, which must not take it longer than a glance.
 fn nodes(asked: &Node) -> Vec<Value> {
     let begin = Instant::now();
@@ -87,8 +92,8 @@ async fn every_node_shows_all_nodes_within_a_second_whatever_has_become_of_one()
         wait_until("the dead node is shown as unreachable", || !is_reachable(asked, 3));
         let dead = view(asked, 3);
         let since_ms = dead["unreachable_since_ms"].as_u64().expect("it says since when");
-        assert!((killed_ms..=now_ms()).contains(&since_ms), "killed at {killed_ms}: {dead}");
-        assert!(since_ms - killed_ms < 10_000, "killed at {killed_ms}: {dead}");
+        assert!(fits_fault(since_ms, killed_ms), "killed at {killed_ms}: {dead}");
+        assert!(since_ms < killed_ms + 10_000, "killed at {killed_ms}: {dead}");
         assert!(dead["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{dead}");
         assert!(is_reachable(asked, 1) && is_reachable(asked, 2));
         assert_eq!(view(asked, 3)["unreachable_since_ms"], json!(since_ms), "it stays the same");
@@ -113,12 +118,12 @@ async fn every_node_shows_all_nodes_within_a_second_whatever_has_become_of_one()
     }
 
     println!("one is stopped: the others answer as quickly as before, and see it when it goes on");
-    cluster.nodes[1].signal("STOP");
     let stopped_ms = now_ms();
+    cluster.nodes[1].signal("STOP");
     for asked in [&cluster.nodes[0], &cluster.nodes[2]] {
         wait_until("the stopped node is shown as unreachable", || !is_reachable(asked, 2));
         let since_ms = view(asked, 2)["unreachable_since_ms"].as_u64().expect("it says since when");
-        assert!((stopped_ms..=now_ms()).contains(&since_ms), "{since_ms}, stopped at {stopped_ms}");
+        assert!(fits_fault(since_ms, stopped_ms), "{since_ms}, stopped at {stopped_ms}");
         assert!(is_reachable(asked, 1) && is_reachable(asked, 3));
     }
     cluster.nodes[1].signal("CONT");
