@@ -28,10 +28,6 @@ const PACING_MIN_BYTES_PER_S: u64 = 250_000;
 /// than it may, and BBR would take that for the link's rate. The window keeps the link's queue near one round trip.
 const PACING_PERCENT: u64 = 150;
 
-/// Packets that the peer acknowledges together. noq sends most acknowledgements as packets of their own, so QUIC's default
-/// of two makes them a third of all packets of small requests.
-pub(super) const PACKETS_PER_ACK: u32 = 4;
-
 /// Makes the controller of each path.
 #[derive(Debug)]
 pub(super) struct ByDistance;
@@ -141,8 +137,7 @@ impl Controller for PathController {
     }
 
     fn window(&self) -> u64 {
-        // With a smaller window, the sender would wait for a delayed acknowledgement in each round trip.
-        self.inner.window().max(u64::from(PACKETS_PER_ACK + 1) * u64::from(self.mtu))
+        self.inner.window()
     }
 
     fn metrics(&self) -> ControllerMetrics {

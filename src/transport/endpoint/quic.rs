@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use aspen_raft::consensus::timings::LinkTimeouts;
-use iroh::endpoint::{
-    AckFrequencyConfig, Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt,
-};
+use iroh::endpoint::{Connection, QuicTransportConfig, QuicTransportConfigBuilder, VarInt};
 
-use super::congestion::{ByDistance, PACKETS_PER_ACK};
+use super::congestion::ByDistance;
 use super::reach::Relay;
 
 /// Streams that one peer may have open at a time on one connection.
@@ -19,7 +17,7 @@ pub(crate) const WIRE_STREAMS_MAX_COUNT: u32 = 1_024;
 const WIRE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Unread bytes on one stream: 100 Mbit/s for two round trips of 80 ms, as the repair of a lost packet takes. It must stay
-/// below 2,048 packets of the least size, because noq closes a connection whose stream has buffered more.
+/// below 2,048 packets of the least size, because noq closes a connection whose stream has more than 1,024 gaps.
 const WIRE_STREAM_WINDOW_BYTES: u32 = 2_000_000;
 
 /// Paths of one connection. It needs few, but loses some IDs permanently (`connection/worn_out.rs`).
@@ -59,6 +57,8 @@ pub(crate) fn let_loose(connection: &Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(WIRE_STREAMS_MAX_COUNT));
 }
 
+// noq can panic when it asks for another acknowledgement frequency, so `clippy.toml` forbids that setting.
+#[deny(clippy::disallowed_methods)]
 pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilder {
     let idle = timeouts.idle.try_into().expect("the idle timeout is some seconds");
     QuicTransportConfig::builder()
@@ -68,7 +68,6 @@ pub(crate) fn quic_builder(timeouts: &LinkTimeouts) -> QuicTransportConfigBuilde
         .keep_alive_interval(timeouts.keep_alive)
         .default_path_max_idle_timeout(timeouts.path_idle)
         .default_path_keep_alive_interval(timeouts.path_idle / PINGS_PER_PATH_TIMEOUT)
-        .ack_frequency_config(Some(ack_frequency()))
         .max_concurrent_multipath_paths(PATHS_MAX_COUNT)
         .receive_window(VarInt::from_u32(WIRE_WINDOW_BYTES))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
@@ -82,13 +81,4 @@ fn ping_delay(relay: &Relay) -> Duration {
         // Acknowledgements take the direct path even if it is dead, so the caller needs this side's pings over the relay.
         Relay::N0 | Relay::Url(_) => Duration::ZERO,
     }
-}
-
-/// Asks the peer for fewer acknowledgements. It still reports a gap at once, and any packet within 25 ms.
-fn ack_frequency() -> AckFrequencyConfig {
-    let mut config = AckFrequencyConfig::default();
-    config
-        .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK - 1))
-        .reordering_threshold(VarInt::from_u32(1));
-    config
 }

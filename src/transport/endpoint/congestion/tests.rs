@@ -109,14 +109,3 @@ async fn an_idle_path_keeps_its_rate_which_plain_bbr_loses() {
     let plain = rate_after_idling(Arc::new(Bbr3Config::default()).build(now, 1_200), now, &rtt);
     assert!(plain < PACING_MIN_BYTES_PER_S, "BBR keeps its rate by itself, so call `on_end_acks` only once");
 }
-
-#[test]
-fn the_least_window_holds_more_packets_than_are_acknowledged_together() {
-    let now = Instant::now();
-    let mut path = PathController::new(now, 1_200);
-    path.note_delivery(now, Duration::ZERO);
-    let later = now + ROUND_TRIP;
-    path.on_congestion_event(later, later, true, false, 1_200, 0);
-    let acknowledged_bytes = u64::from(PACKETS_PER_ACK) * 1_200;
-    assert!(path.inner.window() < acknowledged_bytes && acknowledged_bytes < path.window());
-}
