@@ -149,8 +149,9 @@ failed_tests() {
 }
 
 # tell_failure LOG: prints the output of the tests that failed, or else the end of the log. The end alone would show
-# the test binaries that ran later and passed.
+# the test binaries that ran later and passed. Under nextest, panics come first, because a node's lies deep in the output.
 tell_failure() {
+  after_summary "$1" | grep -a --max-count 10 --after-context 1 ' panicked at ' || true
   if after_summary "$1" | grep -a .; then
     return
   elif sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | grep -a .; then
