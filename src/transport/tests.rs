@@ -18,3 +18,4 @@ mod slow_disk;
 mod snapshots;
 mod streams;
 mod support;
+mod whole_members;

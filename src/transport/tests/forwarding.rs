@@ -7,6 +7,7 @@ use aspen_raft::forward::{ForwardError, ForwardReply, ForwardRequest, Forwarder}
 use aspen_raft::peers::Peers;
 
 use super::support::{PATIENCE, READ_INDEX, TestNode, refused, two_nodes, unanswered};
+use super::whole_members;
 use crate::connection::links::ConnectionClass;
 use crate::connection::worn_out::Draining;
 use crate::discovery::peers::KnownPeers;
@@ -129,6 +130,23 @@ async fn a_replaced_connection_keeps_its_requests_in_flight_and_takes_no_new_one
     assert!(matches!(cut, Some(Ok(Err(ForwardError::NoAnswer { .. })))), "{cut:?}");
     ask_read_index(&first, second.id()).await.unwrap();
     assert!(on_new.try_join_next().is_none());
+}
+
+#[tokio::test]
+async fn appends_leave_a_replaced_connection_that_stays_open_for_forwarded_requests() {
+    let nodes = whole_members::cluster().await;
+    let leading = whole_members::leader(&nodes).await;
+    let follower = nodes.iter().find(|node| node.id() != leading.id()).unwrap();
+    leading.put("key").await;
+    let old = leading.transport.connection(follower.id(), ConnectionClass::Data).await.unwrap();
+    Draining::default().replace(&leading.transport, follower.id(), old.clone()).await.unwrap();
+    let is_unused = async || {
+        let before = old.stats().frame_tx.stream;
+        leading.put("key").await;
+        follower.has("key").await && old.stats().frame_tx.stream == before
+    };
+    whole_members::eventually("a write is replicated without the old connection", is_unused).await;
+    assert_eq!(old.close_reason(), None);
 }
 
 #[tokio::test]
