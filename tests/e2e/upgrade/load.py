@@ -22,6 +22,8 @@ BACKOFF_MAX_S = 0.5
 WRITE_TIMEOUT_S = 10
 # No lease expires during a run.
 LEASE_TTL_S = 3600
+# Such a value is compressed from cluster version 4 on. An earlier release could not read that.
+PUT_BYTES = 600
 
 
 class Change(NamedTuple):
@@ -79,10 +81,10 @@ class Load:
                 self.stopped.wait(RETRY_PAUSE_S)
 
     def _put(self, client: Client, name: bytes, number: bytes, lease: int = 0) -> None:
-        key = name + b"/" + number
-        self.sent.add((key, number))
-        revision = client.call("Put", key=key, value=number, lease=lease).header.revision
-        self.acknowledged.append(Change(revision, key, number))
+        key, value = name + b"/" + number, number.ljust(PUT_BYTES)
+        self.sent.add((key, value))
+        revision = client.call("Put", key=key, value=value, lease=lease).header.revision
+        self.acknowledged.append(Change(revision, key, value))
 
     def _update(self, client: Client, name: bytes, number: bytes) -> None:
         """All members update the same key, so some transactions take their else branch."""
