@@ -53,8 +53,9 @@ impl Admission {
         let bytes = serde_json::to_vec(self).expect("an admission is JSON");
         let write = move || {
             let new = dir.join(FILE).with_extension("new");
-            let mut file =
-                OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+            // A stale file would keep its mode. If it cannot be removed, the next line fails.
+            fs::remove_file(&new).ok();
+            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
             file.write_all(&bytes)?;
             file.sync_all()?;
             fs::rename(new, dir.join(FILE))?;
