@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use crate::error::CliError;
 
-/// How often the partial file of a backup is opened. Each attempt but the last can fail because another
-/// backup to the same file ended at that moment.
+/// How often the partial file of a backup is opened. One attempt may remove a stale file, and others can fail because
+/// another backup to the same file ended at that moment.
 const PARTIAL_OPENS_MAX_COUNT: usize = 10;
 
 /// Behind the name of a file that is not whole yet.
@@ -34,7 +34,7 @@ impl Partial {
         for _ in 0..PARTIAL_OPENS_MAX_COUNT {
             match lock(&path) {
                 Ok(Some(file)) => return Ok(Self { path, file: Some(file) }),
-                // Another backup has ended in between, and took the name from the file that was opened.
+                // A stale file was removed, or another backup has ended and taken the name from the opened file.
                 Ok(None) => {}
                 Err(TryLockError::WouldBlock) => break,
                 Err(TryLockError::Error(source)) => return Err(CliError::OutputFile { path, source }),
@@ -50,17 +50,15 @@ impl Partial {
 
     /// Gives it its name, once it is on the disk.
     pub(super) fn keep(mut self, path: &Path) -> Result<(), CliError> {
-        let file = self.file.take().expect("it is open until it is kept");
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let keep = || -> io::Result<()> {
-            file.sync_all()?;
+        let mut keep = || -> io::Result<()> {
+            self.file.as_ref().expect("it is open until it is kept").sync_all()?;
             fs::rename(&self.path, path)?;
+            // From now on, the old name may be another backup's.
+            self.file = None;
             File::open(dir)?.sync_all()
         };
-        keep().map_err(|source| {
-            fs::remove_file(&self.path).ok();
-            CliError::OutputFile { path: path.to_owned(), source }
-        })
+        keep().map_err(|source| CliError::OutputFile { path: path.to_owned(), source })
     }
 }
 
@@ -74,7 +72,7 @@ impl Drop for Partial {
 
 /// Removes an incomplete file unless a backup is writing it. Its name must be one that no later backup uses.
 pub(super) fn remove_if_abandoned(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
+    let file = open_existing(path)?;
     // An empty file may belong to a backup that is about to lock it.
     if file.metadata()?.len() > 0 && file.try_lock().is_ok() {
         fs::remove_file(path)?;
@@ -82,12 +80,27 @@ pub(super) fn remove_if_abandoned(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a file, empties it once it is locked, and gives it if it has the name still.
+/// Opens a file in order to lock it. To open a named pipe would block, and a dangling link has nothing to lock.
+fn open_existing(path: &Path) -> io::Result<File> {
+    if !fs::symlink_metadata(path)?.is_file() && !path.is_file() {
+        return Err(io::Error::other("it exists and is not a regular file; remove it"));
+    }
+    OpenOptions::new().write(true).open(path)
+}
+
+/// Creates and locks a file, and returns it if it still has the name. A stale file is removed, because others may read it.
 fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
     // For its owner alone: all that the cluster holds is in it.
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(false).mode(0o600).open(path);
-    let file = file.map_err(TryLockError::Error)?;
+    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let is_new = created.is_ok();
+    let opened = match created {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match open_existing(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            existing => existing,
+        },
+        created => created,
+    };
+    let file = opened.map_err(TryLockError::Error)?;
     file.try_lock()?;
     let has_name = || -> io::Result<bool> {
         let locked = file.metadata()?;
@@ -100,12 +113,17 @@ fn lock(path: &Path) -> Result<Option<File>, TryLockError> {
     if !has_name().map_err(TryLockError::Error)? {
         return Ok(None);
     }
-    file.set_len(0).map_err(TryLockError::Error)?;
-    Ok(Some(file))
+    if !is_new {
+        fs::remove_file(path).map_err(TryLockError::Error)?;
+    }
+    Ok(is_new.then_some(file))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -125,6 +143,37 @@ mod tests {
 
         drop(Partial::create(&path).unwrap());
         assert!(!partial.exists() && path.exists(), "only what is not whole is removed");
+    }
+
+    #[test]
+    fn stale_file_passes_on_neither_its_mode_nor_its_other_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, partial, other] = ["monday", "monday.partial", "other"].map(|name| dir.path().join(name));
+        fs::write(&other, "public").unwrap();
+        fs::set_permissions(&other, fs::Permissions::from_mode(0o644)).unwrap();
+        for link in [fs::hard_link, symlink] {
+            link(&other, &partial).unwrap();
+            let mut backup = Partial::create(&path).unwrap();
+            backup.write(b"secret").unwrap();
+            backup.keep(&path).unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+            assert_eq!(fs::read(&other).unwrap(), b"public");
+        }
+    }
+
+    #[test]
+    fn dangling_link_or_named_pipe_in_the_way_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name);
+        symlink(path("nothing"), path("link.partial")).unwrap();
+        assert!(Command::new("mkfifo").arg(path("pipe.partial")).status().unwrap().success());
+        for name in ["link", "pipe"] {
+            let Err(CliError::OutputFile { source, .. }) = Partial::create(&path(name)) else {
+                panic!("the {name} was not refused as a file");
+            };
+            assert_eq!(source.to_string(), "it exists and is not a regular file; remove it");
+        }
+        assert!(!path("nothing").exists());
     }
 
     #[test]
