@@ -156,7 +156,7 @@ pub enum KvError {
     },
     /// A disk has too little room for what the write adds. Nothing was changed.
     #[error(
-        "node {node_id} is out of storage space: {} free, {} reserved, and this write may need {}",
+        "node {node_id} is out of storage space: {} free, {} reserved, and this request may need {}",
         ByteSize(*free_bytes),
         ByteSize(*kept_bytes),
         ByteSize(*needed_bytes)

@@ -241,6 +241,14 @@ impl Space {
         watched.look(&mut state);
         watched.fits(&state, Growth::Frees, needed_bytes)
     }
+
+    /// Whether something of this size fits and leaves room for writes that add data, by a new look.
+    pub(crate) fn fits_beside_writes(&self, needed_bytes: u64) -> bool {
+        let Some(watched) = &self.0 else { return true };
+        let mut state = watched.lock();
+        watched.look(&mut state);
+        state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
+    }
 }
 
 impl std::fmt::Debug for Space {
@@ -292,7 +300,7 @@ impl Watched {
             }
         }
         let (reserve, _) = self.marks(state);
-        let recovered = reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR);
+        let recovered = self.recovered_mark(state);
         let refusing = state.room.free_bytes < if state.refusing { recovered } else { reserve };
         if refusing != state.refusing {
             state.refusing = refusing;
@@ -319,6 +327,12 @@ impl Watched {
             _ => Fullness::Roomy,
         };
         Found { fullness, free_bytes: state.room.free_bytes, reserve_bytes }
+    }
+
+    /// The free space from which refused writes are accepted again.
+    fn recovered_mark(&self, state: &State) -> u64 {
+        let (reserve, _) = self.marks(state);
+        reserve.saturating_add(reserve / DISK_RECOVERED_DIVISOR)
     }
 
     /// What writes that add data keep off, and what everything does.

@@ -7,8 +7,10 @@ use serde_json::json;
 
 use crate::support::bearer::{begin, read_until};
 use crate::support::cluster::Cluster;
+use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::node::Node;
+use crate::support::tunnel::aspen;
 
 /// A value that shrinks. The longer ones are compressed on another thread.
 fn value(key: &str) -> String {
@@ -85,4 +87,26 @@ async fn nothing_is_compressed_before_version_4() {
     node.put("new", &value("new"));
     assert_eq!(["old", "new"].map(|key| is_logged_plain(&node, key)), [true, false]);
     assert_serves(&node, &["old", "new"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_outgrows_the_disk_is_logged_and_then_refused_with_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(1, dir.path(), &[]);
+    let Some(disk) = Disk::mount(&node.dir, "size=128m", "a_backup_that_outgrows_the_disk") else { return };
+    node.start_serving();
+    await_version(&node, ClusterVersion::NEWEST).await;
+    (0..140).for_each(|key| node.put(&key.to_string(), &"v".repeat(1_000_000)));
+    let mut backup = aspen(dir.path());
+    backup.args(["--addr", &node.http().to_string(), "backup"]).arg(dir.path().join("backup"));
+
+    assert!(!backup.output().unwrap().status.success());
+    assert!(node.log().contains("a backup failed: the backup was stopped, because it needs"));
+    let refusal = String::from_utf8(backup.output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("free or add space on that node"), "{refusal}");
+    node.put("writes", "go on");
+
+    disk.remount("size=256m");
+    assert!(backup.output().unwrap().status.success());
+    assert!(node.terminate().success());
 }

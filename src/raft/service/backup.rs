@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aspen_model::json::CatalogForm;
@@ -16,13 +17,13 @@ use aspen_store::runtime;
 use aspen_store::snapshot::SNAPSHOT_MEASURE_MAX_BYTES;
 use aspen_store::state::StateReader;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::deadline;
 use super::replica::Replica;
 use super::replicated_state::ReplicatedState;
+use super::{deadline, left};
 use crate::backend::BackupStream;
 
 /// Backups that one node makes at a time. Each reads all of the state, and takes as much disk space.
@@ -37,11 +38,19 @@ pub(super) struct Backups {
     replica: Arc<Replica>,
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
+    /// Whether the last backup that began has failed. The next one is then checked however much space is free, because
+    /// only a refusal can tell a client the cause.
+    has_failed: Arc<AtomicBool>,
 }
 
 impl Backups {
     pub(super) fn new(state: Arc<ReplicatedState>) -> Self {
-        Self { replica: state.replica.clone(), state, running: Arc::new(Semaphore::new(BACKUPS_MAX_COUNT)) }
+        Self {
+            replica: state.replica.clone(),
+            state,
+            running: Arc::new(Semaphore::new(BACKUPS_MAX_COUNT)),
+            has_failed: Arc::default(),
+        }
     }
 
     pub(super) async fn begin(&self, origin: BackupOrigin) -> Result<BackupStream, KvError> {
@@ -77,24 +86,34 @@ impl Backups {
         write: impl Future<Output = io::Result<BackupPieces>>,
     ) -> Result<BackupStream, KvError> {
         let permit = self.running.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?;
-        self.state.await_linearizable(deadline()).await?;
-        self.ensure_room_for_backup(measure).await?;
+        let permit = Arc::new(permit.map_err(|_| KvError::BackupsFull { in_work: BACKUPS_MAX_COUNT })?);
+        let until = deadline();
+        self.state.await_linearizable(until).await?;
+        // A client waits no longer for the reply. The backup then begins unmeasured, and ends before it fills the disk.
+        let checked = tokio::time::timeout(left(until), self.ensure_room_for_backup(measure, permit.clone()));
+        checked.await.unwrap_or(Ok(()))?;
+        self.has_failed.store(false, Ordering::Relaxed);
         let pieces = write.await.map_err(failed)?;
         let bound = Duration::from_millis(limits::BACKUP_PIECE_TIMEOUT_MS);
-        Ok(hand_over(pieces.stream(), permit, bound))
+        let has_failed = self.has_failed.clone();
+        let pieces = pieces.stream().inspect_err(move |_| has_failed.store(true, Ordering::Relaxed));
+        Ok(hand_over(pieces, permit, bound))
     }
 
     /// Refuses a backup that would use up what the log needs to go on.
     async fn ensure_room_for_backup(
         &self,
         measure: impl FnOnce(&StateReader) -> io::Result<u64> + Send + 'static,
+        permit: Arc<OwnedSemaphorePermit>,
     ) -> Result<(), KvError> {
         let reader = self.replica.reader.clone();
         let space = self.replica.disk.space().clone();
+        let has_failed = self.has_failed.load(Ordering::Relaxed);
         let checked = runtime::blocking(move || {
+            // This may outlive its request, and retries must not start more scans beside it.
+            let _permit = permit;
             let file_bytes = reader.file_bytes()?;
-            if space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
+            if !has_failed && space.fits_now(file_bytes.saturating_mul(UNMEASURED_SPACE_FACTOR)).is_ok() {
                 return Ok(Ok(()));
             }
             // The file may be mostly empty, after deletes. To read it all takes a while.
@@ -113,13 +132,14 @@ impl Backups {
 }
 
 fn failed(error: io::Error) -> KvError {
+    tracing::warn!("a backup failed: {error}");
     KvError::Storage { reason: error.to_string() }
 }
 
 /// Gives pieces on to whoever takes them, each within a bound, and `permit` back at the end.
 fn hand_over(
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
-    permit: OwnedSemaphorePermit,
+    permit: Arc<OwnedSemaphorePermit>,
     bound: Duration,
 ) -> BackupStream {
     let (sender, receiver) = mpsc::channel(1);
@@ -136,6 +156,7 @@ fn hand_over(
                         "the client did not read the next chunk of the backup within {} ms",
                         bound.as_millis()
                     );
+                    tracing::warn!("a backup failed: {reason}");
                     return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
                 }
             }
@@ -160,16 +181,14 @@ fn hand_over(
 mod tests {
     use std::sync::Arc;
 
-    use futures::TryStreamExt;
-
     use super::*;
 
     fn endless() -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         stream::repeat_with(|| Ok(Bytes::from_static(b"piece")))
     }
 
-    async fn permit_of(permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        permits.clone().acquire_owned().await.expect("the semaphore stays open")
+    async fn permit_of(permits: &Arc<Semaphore>) -> Arc<OwnedSemaphorePermit> {
+        Arc::new(permits.clone().acquire_owned().await.expect("the semaphore stays open"))
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,6 +47,11 @@ pub(crate) fn growing<W: Write>(file: TemporaryFile, writer: W) -> (Published<W>
 impl<W> Published<W> {
     /// Says how writing ended. Without it the reader takes it for a failure.
     pub(crate) fn end(self, result: io::Result<()>) {
+        if let Err(error) = &result
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            log_failure(error);
+        }
         let ended = Some(result.map_err(|error| error.to_string().into()));
         self.sender.send_modify(|written| written.ended = ended);
     }
@@ -89,13 +94,14 @@ impl BackupPieces {
     async fn piece(&mut self, offset: u64) -> io::Result<Option<Bytes>> {
         loop {
             let Written { bytes, ended } = self.written.borrow_and_update().clone();
-            if bytes > offset {
-                let length = (bytes - offset).min(SNAPSHOT_PIECE_BYTES as u64);
-                return self.read(offset, length).await.map(Some);
-            }
             match ended {
-                Some(Ok(())) => return Ok(None),
+                // The rest of a failed backup is useless, and its file takes space until the reading ends.
                 Some(Err(reason)) => return Err(io::Error::other(reason.to_string())),
+                _ if bytes > offset => {
+                    let length = (bytes - offset).min(SNAPSHOT_PIECE_BYTES as u64);
+                    return self.read(offset, length).await.inspect_err(log_failure).map(Some);
+                }
+                Some(Ok(())) => return Ok(None),
                 None => {}
             }
             let gone = |_| io::Error::other("the backup was not written completely");
@@ -113,6 +119,11 @@ impl BackupPieces {
         })
         .await?
     }
+}
+
+/// A client sees only that the backup broke off.
+fn log_failure(error: &io::Error) {
+    tracing::warn!("a backup failed: {error}");
 }
 
 #[cfg(test)]
@@ -150,9 +161,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut writer, pieces) = sides(&dir);
         writer.write_all(b"abc").unwrap();
-        writer.end(Err(io::Error::other("the disk is gone")));
         let mut stream = std::pin::pin!(pieces.stream());
         assert_eq!(stream.next().await.unwrap().unwrap(), "abc");
+        writer.write_all(b"never sent").unwrap();
+        writer.end(Err(io::Error::other("the disk is gone")));
         let error = stream.next().await.unwrap().unwrap_err();
         assert!(error.to_string().contains("the disk is gone"), "{error}");
 

@@ -45,7 +45,7 @@ impl Store {
         self.begin_copy(space, move |tables, out| export.write(tables, out))
     }
 
-    fn begin_copy<C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Send>(
+    fn begin_copy<C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Clone + Send>(
         self: &Arc<Self>,
         space: Arc<Space>,
         copy: C,
@@ -54,7 +54,12 @@ impl Store {
         let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
         let paced = PacedWriter::new(temporary.writer(), move || file.sync());
-        let (published, pieces) = growing(temporary, WithinSpace::new(paced, space));
+        let (same_copy, same_tables) = (copy.clone(), tables.clone());
+        let measure = move || {
+            let mut out = Counted(0);
+            same_copy(&same_tables, &mut out).map(|()| out.0)
+        };
+        let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
         let write = move || {
             let mut out = BufWriter::new(published);
             let written = store.watched_io(|| copy(&tables, &mut out).and_then(|()| out.flush()));

@@ -1,38 +1,52 @@
 //! Ends a backup before its temporary file takes the disk space that the log needs.
 //!
-//! A backup holds original values, so the size of the state does not limit its size.
+//! A backup holds original values, so the size of the state does not limit its size. Before it uses the reserve, which makes
+//! writes fail, it is measured, and it continues only if all of it fits.
 
 use std::io::{self, Write};
 use std::sync::Arc;
 
 use bytesize::ByteSize;
 
-use crate::disk_space::{NoRoom, Space};
+use crate::disk_space::{Fullness, NoRoom, Space};
 
 /// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 
-/// A file that fails once a write does not fit beside the last reserve.
-pub(crate) struct WithinSpace<W> {
+/// A file that fails once a write does not fit.
+pub(crate) struct WithinSpace<W, M> {
     file: W,
     space: Arc<Space>,
+    written_bytes: u64,
     unchecked_bytes: usize,
+    /// Returns the whole length. It reads all of the state, and so is called at most once.
+    measure: Option<M>,
 }
 
-impl<W> WithinSpace<W> {
-    pub(crate) fn new(file: W, space: Arc<Space>) -> Self {
-        Self { file, space, unchecked_bytes: 0 }
+impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
+    pub(crate) fn new(file: W, space: Arc<Space>, measure: M) -> Self {
+        // If writes are refused already, a backup that fails harms nobody.
+        let is_roomy = space.look().is_some_and(|found| found.fullness == Fullness::Roomy);
+        Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: is_roomy.then_some(measure) }
+    }
+
+    fn check(&mut self, next_bytes: u64) -> io::Result<()> {
+        let needed_bytes = match self.measure.take_if(|_| !self.space.fits_beside_writes(next_bytes)) {
+            Some(measure) => measure()?.saturating_sub(self.written_bytes),
+            None => next_bytes,
+        };
+        self.space.fits_now(needed_bytes).map_err(full)
     }
 }
 
-impl<W: Write> Write for WithinSpace<W> {
+impl<W: Write, M: FnOnce() -> io::Result<u64>> Write for WithinSpace<W, M> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.unchecked_bytes += bytes.len();
         if self.unchecked_bytes >= CHECK_INTERVAL_BYTES {
-            self.space.fits_now(bytes.len() as u64).map_err(full)?;
+            self.check(bytes.len() as u64)?;
             self.unchecked_bytes = 0;
         }
-        self.file.write(bytes)
+        self.file.write(bytes).inspect(|written| self.written_bytes += *written as u64)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -40,10 +54,41 @@ impl<W: Write> Write for WithinSpace<W> {
     }
 }
 
-fn full(NoRoom { free_bytes, kept_bytes, .. }: NoRoom) -> io::Error {
-    let (free, kept) = (ByteSize(free_bytes), ByteSize(kept_bytes));
+fn full(NoRoom { free_bytes, kept_bytes, needed_bytes }: NoRoom) -> io::Error {
+    let [free, kept, needed] = [free_bytes, kept_bytes, needed_bytes].map(ByteSize);
     let reason = format!(
-        "the backup was stopped, because the node's disk has {free} free and must keep {kept}. Free or add space, or take the backup from another member"
+        "the backup was stopped, because it needs at least {needed} more, but the node's disk has {free} free and must keep {kept}. Free or add space, or take the backup from another member"
     );
     io::Error::new(io::ErrorKind::StorageFull, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+    use crate::disk::Room;
+
+    const MIB: u64 = 1024 * 1024;
+
+    /// The MiB that a backup leaves free. The reserve has 16, and its last part 4.
+    fn left_mib(free_mib: u64, backup_mib: u64) -> u64 {
+        let free = Arc::new(AtomicU64::new(free_mib));
+        let asked = free.clone();
+        let probe =
+            move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) * MIB });
+        let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
+        let mut file = WithinSpace::new(io::sink(), space, || Ok(backup_mib * MIB));
+        while file.written_bytes < backup_mib * MIB && file.write_all(&vec![0; 1 << 20]).is_ok() {
+            free.fetch_sub(1, Ordering::Relaxed);
+        }
+        free.load(Ordering::Relaxed)
+    }
+
+    #[test]
+    fn backup_uses_the_reserve_only_if_all_of_it_fits() {
+        assert_eq!([10, 36, 37].map(|backup_mib| left_mib(40, backup_mib)), [30, 4, 20]);
+        assert_eq!([14, 15].map(|backup_mib| left_mib(18, backup_mib)), [4, 18]);
+        assert_eq!(left_mib(12, 50), 4, "writes were refused before it began");
+    }
 }
