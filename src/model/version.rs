@@ -5,7 +5,7 @@
 //! of the replicated state. The leader raises it when all members support the next one, and it never falls.
 //!
 //! A new kind of request, or a new field, gets its version in [`Request::needs`]. The patterns there name every field,
-//! so that one without a version does not compile.
+//! so that one without a version does not compile. A field that only members set belongs in the log's trailer (`store/mvcc/logged.rs`).
 
 use std::fmt;
 
@@ -89,8 +89,6 @@ impl Request {
             cuts_ranges,
             renewed_leases,
             nonce,
-            proposed_at_ms,
-            original_bytes,
             #[cfg(feature = "next-version")]
             runs_twice,
         } = self;
@@ -102,9 +100,6 @@ impl Request {
             return NEXT;
         }
         let of_op = of_op(op.as_ref());
-        if *proposed_at_ms != 0 || *original_bytes != 0 {
-            return of_op.max(ClusterVersion::FOURTH);
-        }
         if *nonce != 0 || !renewed_leases.is_empty() {
             return of_op.max(ClusterVersion::THIRD);
         }

@@ -18,6 +18,7 @@ use aspen_model::{AuthError, CompactionResponse, KvError, Reply, Request, reply}
 use self::lease_clock::LeaseChange;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::Head;
+use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::mvcc::sessions::Answer;
 use crate::mvcc::tables::{Savepoint, TableWriter};
 use crate::mvcc::{audit, times};
@@ -63,6 +64,8 @@ pub(crate) struct Applier<'t> {
     leases: Vec<LeaseChange>,
     /// Loaded when they are first asked for.
     members: Option<members::Members>,
+    /// From the trailer of the request that is being applied: not zero if its values are packed.
+    original_bytes: u64,
 }
 
 /// Where an applier stood before a request.
@@ -96,7 +99,7 @@ impl<'t> Applier<'t> {
     /// Begins where the tables stand.
     pub(crate) fn begin(tables: &'t mut TableWriter) -> Result<Self, StateError> {
         let head = Head::load(tables)?;
-        Ok(Self { tables, head, leases: Vec::new(), members: None })
+        Ok(Self { tables, head, leases: Vec::new(), members: None, original_bytes: 0 })
     }
 
     /// What [`Self::take_back`] needs to undo what follows.
@@ -112,13 +115,22 @@ impl<'t> Applier<'t> {
         self.members = None;
     }
 
+    /// Applies a request of the log, as its trailer says.
+    pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
+        let Trailer { proposed_at_ms, original_bytes } = logged.trailer;
+        // The time holds for later requests too, even if this one is refused.
+        if proposed_at_ms != 0 {
+            times::advance(self.tables, self.head.revisions, proposed_at_ms)?;
+        }
+        self.original_bytes = original_bytes;
+        let applied = self.apply(&logged.request);
+        self.original_bytes = 0;
+        applied
+    }
+
     /// Applies a request. The inner result is the client's, the same on every replica; the outer one
     /// says that the store is broken.
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Answer, StateError> {
-        // The time holds for later requests too, even if this one is refused.
-        if request.proposed_at_ms != 0 {
-            times::advance(self.tables, self.head.revisions, request.proposed_at_ms)?;
-        }
         let auth = self.head.auth;
         let rights_apply = auth.is_enabled || request.is_of_client;
         if rights_apply && request.auth_revision.is_some_and(|seen| seen != auth.revision) {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aspen_model::request::Op;
-use aspen_model::{Request, Revision, admission};
+use aspen_model::{Revision, admission};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder};
@@ -20,6 +20,7 @@ use crate::awaited_writes::{AwaitedWrites, Responder};
 use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
+use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::tables::{TableWriter, Tables};
 use crate::runtime;
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
@@ -58,7 +59,7 @@ impl BatchEntry {
     pub(crate) fn may_admit(&self) -> bool {
         match &self.payload {
             BatchPayload::Blank => false,
-            BatchPayload::Request(request) => match request.op() {
+            BatchPayload::Request(logged) => match logged.request.op() {
                 Op::Restore(step) => matches!(step.step, Some(aspen_model::restore_step::Step::Commit(_))),
                 op => matches!(op, Op::Admission(_) | Op::Auth(_)),
             },
@@ -67,7 +68,7 @@ impl BatchEntry {
     }
 
     fn raises_version(&self) -> bool {
-        let BatchPayload::Request(request) = &self.payload else { return false };
+        let BatchPayload::Request(LoggedRequest { request, .. }) = &self.payload else { return false };
         matches!(request.op(), Op::Admission(admission) if matches!(admission.op, Some(admission::Op::RaiseVersion(_))))
     }
 }
@@ -75,7 +76,7 @@ impl BatchEntry {
 /// What an entry holds.
 pub(crate) enum BatchPayload {
     Blank,
-    Request(Request),
+    Request(LoggedRequest),
     /// A command that release 9a7cb37 logged.
     Legacy(legacy::Command),
     Membership(StoredMembership),
@@ -84,8 +85,8 @@ pub(crate) enum BatchPayload {
 impl BatchPayload {
     /// Zero unless it is a request with compressed values.
     fn original_bytes(&self) -> usize {
-        let Self::Request(request) = self else { return 0 };
-        u32::try_from(request.original_bytes).unwrap_or(u32::MAX) as usize
+        let Self::Request(logged) = self else { return 0 };
+        u32::try_from(logged.trailer.original_bytes).unwrap_or(u32::MAX) as usize
     }
 
     fn decode(entry: Entry) -> Result<Self, StateError> {
@@ -151,8 +152,8 @@ impl Batch {
     /// Has the replies to the writes that this node has forwarded passed to those who wait for them.
     pub(crate) fn respond_to(&mut self, awaited: &AwaitedWrites) {
         for (entry, responder) in self.entries.iter_mut().zip(&mut self.responders) {
-            if let (BatchPayload::Request(request), None) = (&entry.payload, &responder) {
-                *responder = awaited.responder(request.nonce, entry.log_id.index);
+            if let (BatchPayload::Request(logged), None) = (&entry.payload, &responder) {
+                *responder = awaited.responder(logged.request.nonce, entry.log_id.index);
                 entry.is_awaited = responder.is_some();
             }
         }
@@ -165,7 +166,9 @@ impl Batch {
     }
 
     fn push(&mut self, log_id: LogId, payload: BatchPayload, responder: Option<ApplyResponder<TypeConfig>>) {
-        if let BatchPayload::Request(Request { op: Some(Op::Txn(txn)), .. }) = &payload {
+        if let BatchPayload::Request(logged) = &payload
+            && let Some(Op::Txn(txn)) = &logged.request.op
+        {
             self.operations += txn.operation_count();
         }
         self.entries.push(BatchEntry { log_id, payload, is_awaited: responder.is_some() });
@@ -200,7 +203,7 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
         let before = applier.before();
         let result = match &entry.payload {
             BatchPayload::Blank => applier.begin_term().map(|()| Applied::Nothing),
-            BatchPayload::Request(request) => applier.apply(request).map(Applied::Request),
+            BatchPayload::Request(logged) => applier.apply_logged(logged).map(Applied::Request),
             BatchPayload::Legacy(command) => legacy::apply(&mut applier, command).map(Applied::Request),
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),
         };

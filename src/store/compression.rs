@@ -1,6 +1,6 @@
 //! Compresses the values of a request, on the member that accepts it.
 //!
-//! A request whose `original_bytes` is not zero has all of its values packed (`format/packed.rs`): those of puts, of a
+//! A request whose trailer has `original_bytes` has all of its values packed (`format/packed.rs`): those of puts, of a
 //! restore's rows and of mirrored events. Applying it copies them into the tables as they are, so replicas agree whatever
 //! their own settings and libraries are. Keys, and the operands of comparisons, are never compressed.
 //!
@@ -19,8 +19,9 @@ use prost::Message;
 
 use crate::backup::{BackupRow, is_old_chunk, rows_of};
 use crate::format::packed::{self, COMPRESSED_MIN_BYTES, ExpandError, Value};
-use crate::mvcc::encoding::encode_request;
+use crate::mvcc::encoding::{encode_request, encode_with};
 use crate::mvcc::error::DecodeRequestError;
+use crate::mvcc::logged::{LoggedRequest, Trailer};
 use crate::types::Proposal;
 
 /// The values of a request. They share its memory, and can be compressed on another thread.
@@ -65,10 +66,10 @@ impl PackedValues {
     pub fn encode(mut self, request: &mut Request) -> Result<Proposal, KvError> {
         let original_bytes = request.encoded_len();
         self.swap(request);
-        request.original_bytes = original_bytes as u64;
-        let is_used = original_bytes <= limits::ENTRY_MAX_BYTES && request.encoded_len() < original_bytes;
-        let encoded = is_used.then(|| encode_request(request));
-        request.original_bytes = 0;
+        let trailer = Trailer { original_bytes: original_bytes as u64, ..Trailer::default() };
+        let is_shorter = request.encoded_len() + trailer.encoded_len() < original_bytes;
+        let encoded =
+            (is_shorter && original_bytes <= limits::ENTRY_MAX_BYTES).then(|| encode_with(request, trailer));
         self.swap(request);
         encoded.unwrap_or_else(|| encode_request(request))
     }
@@ -91,21 +92,16 @@ pub(crate) fn encode_compressed(request: &Request) -> Result<Proposal, KvError> 
 
 /// The length of a proposal before compression. It skips the operation, so it takes no longer for a large one.
 pub fn original_bytes(proposal: &Proposal) -> usize {
-    #[derive(Message)]
-    struct OfRequest {
-        #[prost(uint64, tag = "33")]
-        original_bytes: u64,
-    }
-    let bytes = OfRequest::decode(&proposal.0[..]).map_or(0, |request| request.original_bytes);
+    let bytes = Trailer::decode(&proposal.0[..]).map_or(0, |trailer| trailer.original_bytes);
     usize::try_from(bytes).unwrap_or(usize::MAX).max(proposal.0.len())
 }
 
-/// Restores a request that the leader has not added its time to, as it was before compression.
+/// Restores a request as it was before compression.
 ///
 /// # Errors
 /// If a value does not expand, or the request does not have its recorded length.
-pub fn expand(mut request: Request) -> Result<Request, DecodeRequestError> {
-    let bytes = usize::try_from(mem::take(&mut request.original_bytes)).unwrap_or(usize::MAX);
+pub fn expand(LoggedRequest { mut request, trailer }: LoggedRequest) -> Result<Request, DecodeRequestError> {
+    let bytes = usize::try_from(trailer.original_bytes).unwrap_or(usize::MAX);
     if bytes == 0 {
         return Ok(request);
     }

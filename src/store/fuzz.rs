@@ -37,6 +37,7 @@ use crate::mvcc::check;
 use crate::mvcc::encoding::{self, Change, Changed, Live, decode_request, encode_request};
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{Head, Restored, Restoring, Revisions, SessionTotals};
+use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::sessions::{Answer, SessionRow};
 use crate::mvcc::table::Table;
 use crate::mvcc::tables::{TableWriter, Tables};
@@ -87,7 +88,11 @@ impl Store {
     pub fn apply(&mut self, request: Request) -> Result<Reply, KvError> {
         let proposal = encode_request(&request)?;
         let decoded = decode_request(&proposal).expect("what was encoded can be decoded");
-        assert_eq!(decoded, request, "a request changes on its way into the log");
+        assert_eq!(decoded, request.into(), "a request changes on its way into the log");
+        self.apply_logged(decoded)
+    }
+
+    fn apply_logged(&mut self, decoded: LoggedRequest) -> Result<Reply, KvError> {
         let entry = BatchEntry::awaited(log_id(self.index), BatchPayload::Request(decoded));
         self.index += 1;
         let applied = batch::apply(&mut self.tables, &[entry]);
@@ -457,16 +462,16 @@ pub fn records(input: &[u8]) -> bool {
 
 /// A request as the log holds it. What decodes is what was encoded.
 pub fn request(proposal: &Proposal) -> bool {
-    let Ok(request) = decode_request(proposal) else { return false };
-    match encode_request(&request) {
-        Ok(again) => assert_eq!(decode_request(&again).expect("it was encoded"), request),
+    let Ok(logged) = decode_request(proposal) else { return false };
+    match encoding::encode_with(&logged.request, logged.trailer) {
+        Ok(again) => assert_eq!(decode_request(&again).expect("it was encoded"), logged),
         // One that is too long never came into a log.
-        Err(KvError::RequestTooLarge { .. }) => {}
+        Err(KvError::RequestTooLarge { .. }) => return true,
         Err(error) => panic!("a request that was decoded cannot be encoded: {error}"),
     }
     // Whatever a log holds is applied, or refused the same way by every member.
-    if crate::compression::expand(request.clone()).is_ok_and(|original| original.validate().is_ok()) {
-        Store::seeded().apply(request).ok();
+    if crate::compression::expand(logged.clone()).is_ok_and(|original| original.validate().is_ok()) {
+        Store::seeded().apply_logged(logged).ok();
     }
     true
 }

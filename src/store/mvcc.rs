@@ -9,6 +9,7 @@ pub mod error;
 pub(crate) mod head;
 pub(crate) mod leases;
 pub mod listing;
+pub mod logged;
 pub mod machine;
 pub(crate) mod read;
 pub(crate) mod sessions;

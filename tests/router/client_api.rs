@@ -14,7 +14,8 @@ use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::{RaftCluster, removal};
 use aspen_store::metadata::Metadata;
-use aspen_store::mvcc::encoding::encode_request;
+use aspen_store::mvcc::encoding::{encode_request, encode_with};
+use aspen_store::mvcc::logged::Trailer;
 use aspen_store::types::{Proposal, TypeConfig};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -454,7 +455,8 @@ async fn a_write_that_the_leader_cannot_apply_is_refused_and_stops_nobody(storag
     let (router, services) = three(storage).await;
     let before = router.metrics(1).last_log_index;
     let garbage = |bytes: &[u8]| Proposal(Bytes::copy_from_slice(bytes));
-    let packed = |value| encode_request(&Request { original_bytes: 100, ..put("k", value) }).unwrap();
+    let trailer = Trailer { original_bytes: 100, ..Trailer::default() };
+    let packed = |value| encode_with(&put("k", value), trailer).unwrap();
     let no_sequence = Session::of(Uuid::new_v4(), 0, Revision(0));
     let revocation = Admission::revoke(TicketId::of(&SecretHash([7; 32])));
     for (proposal, reason) in [

@@ -35,14 +35,6 @@ pub struct Request {
     /// it has applied it. Zero if it waits for the leader's reply.
     #[prost(fixed64, tag = "31")]
     pub nonce: u64,
-    /// The second in which the leader proposed the request, in milliseconds since 1970. It is the time of all revisions from
-    /// here on. Only the leader sets it, on the first requests of each second.
-    #[prost(uint64, tag = "32")]
-    pub proposed_at_ms: u64,
-    /// The encoded length of the request before its values were compressed, or zero if none is. Otherwise each value that it
-    /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
-    #[prost(uint64, tag = "33")]
-    pub original_bytes: u64,
     /// Only programs with the feature `next-version` know it. They stand for the next version in tests of an upgrade: what
     /// is to be done is done twice.
     #[prost(bool, tag = "100")]

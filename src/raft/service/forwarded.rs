@@ -78,19 +78,20 @@ impl ForwardedRequests {
         if bytes > max_bytes {
             return Err(refusal(KvError::RequestTooLarge { bytes, max_bytes }.to_string()));
         }
-        let request = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
+        let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
+        let (request, trailer) = (&logged.request, logged.trailer);
         // No member could decode an entry that has the field twice.
-        if request.proposed_at_ms != 0 {
+        if trailer.proposed_at_ms != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
-        let checked = match request.original_bytes {
+        let checked = match trailer.original_bytes {
             0 => request.validate(),
             // The expanded copy is dropped before any wait, because it can be far longer than the message.
-            _ => compression::expand(request.clone()).map_err(|error| refusal(error.to_string()))?.validate(),
+            _ => compression::expand(logged.clone()).map_err(|error| refusal(error.to_string()))?.validate(),
         };
         checked.map_err(|error| refusal(error.to_string()))?;
-        state.ensure_supported(&request, until).await?;
-        Ok((if request.may_delete_many() { deadline_of(&request) } else { until }, request.nonce != 0))
+        state.ensure_version(logged.needs(), until).await?;
+        Ok((if request.may_delete_many() { deadline_of(request) } else { until }, request.nonce != 0))
     }
 }
 

@@ -293,8 +293,7 @@ impl Replica {
     }
 
     /// Refuses a request that needs a newer cluster version than this node has applied.
-    pub(crate) fn ensure_supported(&self, request: &Request) -> Result<(), KvError> {
-        let needed = request.needs();
+    pub(crate) fn ensure_version(&self, needed: ClusterVersion) -> Result<(), KvError> {
         if needed == ClusterVersion::FIRST || needed <= self.cluster_version()? {
             return Ok(());
         }

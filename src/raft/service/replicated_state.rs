@@ -72,9 +72,8 @@ impl ReplicatedState {
     ) -> Result<(u64, Reply), KvError> {
         let repeatable = request.session.is_some() || request.is_idempotent();
         request.accepted_at_ms = self.replica.reader.clock().now_ms();
-        request.original_bytes = 0;
         self.replica.choose_rules(request)?;
-        self.ensure_supported(request, until).await?;
+        self.ensure_version(request.needs(), until).await?;
         let awaited = self.router.distant_writes.register(request);
         request.nonce = awaited.as_ref().map_or(0, AwaitedWrite::nonce);
         let proposed = ForwardRequest::Propose(self.encode(request).await?);
@@ -175,14 +174,14 @@ impl ReplicatedState {
 
     /// Refuses a request that a member may not know. Once the cluster has a version, it never loses it: what passes here
     /// may be logged by any later leader.
-    pub(crate) async fn ensure_supported(&self, request: &Request, until: Instant) -> Result<(), KvError> {
-        if self.replica.ensure_supported(request).is_ok() {
+    pub(crate) async fn ensure_version(&self, needed: ClusterVersion, until: Instant) -> Result<(), KvError> {
+        if self.replica.ensure_version(needed).is_ok() {
             return Ok(());
         }
         // This node may lag behind the one that raised the version.
         Box::pin(self.await_linearizable(until)).await?;
         Box::pin(upgrade::await_first_version(&self.replica)).await;
-        self.replica.ensure_supported(request)
+        self.replica.ensure_version(needed)
     }
 }
 

@@ -41,8 +41,6 @@ pub(crate) struct Run {
     /// Present if keys may be deferred.
     inline: Option<Allowance>,
     stores_value_lengths: bool,
-    /// The field of the request: not zero if its values are packed.
-    original_bytes: u64,
 }
 
 impl Run {
@@ -53,16 +51,7 @@ impl Run {
             budget: Budget::of(request),
             inline: request.may_defer_keys.then_some(INLINE),
             stores_value_lengths: request.follows_version_2,
-            original_bytes: request.original_bytes,
         }
-    }
-
-    /// The value that a field of the request holds.
-    pub(super) fn value<'v>(&self, field: &'v [u8]) -> Result<Value<'v>, StateError> {
-        if self.original_bytes == 0 {
-            return Ok(Value::Plain(field));
-        }
-        Ok(Value::unpack(field).map_err(|error| DecodeRequestError::of_value(self.original_bytes, &error))?)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -71,6 +60,14 @@ impl Run {
 }
 
 impl Applier<'_> {
+    /// The value that a field of the request holds.
+    pub(super) fn value<'v>(&self, field: &'v [u8]) -> Result<Value<'v>, StateError> {
+        if self.original_bytes == 0 {
+            return Ok(Value::Plain(field));
+        }
+        Ok(Value::unpack(field).map_err(|error| DecodeRequestError::of_value(self.original_bytes, &error))?)
+    }
+
     /// Changes keys, all at one revision or none.
     pub(super) fn write(&mut self, request: &Request) -> Result<reply::Outcome, Failure> {
         let mut run = Run::new(self.head.revisions.current, request);
@@ -148,7 +145,7 @@ impl Applier<'_> {
         }
         let mut response = PutResponse::default();
         let row;
-        let mut value = run.value(&put.value)?;
+        let mut value = self.value(&put.value)?;
         let may_defer = put.prev_kv && run.inline.is_some();
         if may_defer {
             let RangeResponse { header, mut kvs, .. } =

@@ -121,8 +121,9 @@ impl Applier<'_> {
             return Ok(Err(KvError::RestoreOutOfOrder { given: number, expected }));
         }
         // The checksum and the limits are those of the original rows.
-        let packed = (request.original_bytes != 0).then_some(rows);
-        let malformed = |error| DecodeRequestError::of_value(request.original_bytes, &error);
+        let original_bytes = self.original_bytes;
+        let packed = (original_bytes != 0).then_some(rows);
+        let malformed = |error| DecodeRequestError::of_value(original_bytes, &error);
         let expanded = packed
             .map(|packed| expand_rows(packed, limits::ENTRY_MAX_BYTES))
             .transpose()

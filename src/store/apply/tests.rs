@@ -35,8 +35,15 @@ pub(crate) fn txns() -> impl Strategy<Value = TxnRequest> {
 
 /// Applies one request as a batch of its own.
 pub(crate) fn apply(tables: &mut TableWriter, request: &Request) -> Result<Reply, KvError> {
+    apply_logged(tables, &request.clone().into())
+}
+
+pub(crate) fn apply_logged(
+    tables: &mut TableWriter,
+    logged: &crate::mvcc::logged::LoggedRequest,
+) -> Result<Reply, KvError> {
     let mut applier = Applier::begin(tables).unwrap();
-    let reply = applier.apply(request).unwrap();
+    let reply = applier.apply_logged(logged).unwrap();
     applier.finish();
     reply
 }

@@ -8,7 +8,7 @@ use aspen_model::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::apply::tests::{apply, txns};
+use crate::apply::tests::{apply, apply_logged, txns};
 use crate::backup::{self, ChunkSteps};
 use crate::mvcc::check::check_row;
 use crate::mvcc::encoding::decode_request;
@@ -18,7 +18,7 @@ use crate::mvcc::tables::TableWriter;
 use crate::mvcc::value::{original_row_bytes, seal_change};
 use crate::mvcc::{encoding, listing, read};
 
-fn logged(request: &Request) -> Request {
+fn logged(request: &Request) -> LoggedRequest {
     decode_request(&encode_compressed(request).unwrap()).unwrap()
 }
 
@@ -33,7 +33,7 @@ impl Twins {
     fn apply(&mut self, request: &Request) -> Result<Reply, KvError> {
         let logged = logged(request);
         assert_eq!(&expand(logged.clone()).unwrap(), request);
-        let reply = apply(&mut self.compressed, &logged);
+        let reply = apply_logged(&mut self.compressed, &logged);
         assert_eq!(reply, apply(&mut self.plain, request));
         reply
     }
@@ -141,15 +141,19 @@ fn limits_apply_to_the_original_request() {
 
     let packed = PutRequest::new("k", packed::compress(&half.value).unwrap());
     for (count, original_bytes) in [(1, 100), (1, 6_000_000), (10_000, u64::MAX)] {
-        let request = Request { original_bytes, ..Request::all(vec![packed.clone().into(); count]) };
-        assert!(expand(request).is_err(), "{count} values in {original_bytes} bytes");
+        let request = Request::all(vec![packed.clone().into(); count]);
+        let trailer = Trailer { original_bytes, ..Trailer::default() };
+        assert!(
+            expand(LoggedRequest { request, trailer }).is_err(),
+            "{count} values in {original_bytes} bytes"
+        );
     }
 }
 
 #[test]
 fn value_that_does_not_expand_is_corruption_although_its_checksum_holds() {
     let (mut tables, value) = (TableWriter::default(), vec![7; 5_000]);
-    apply(&mut tables, &logged(&Request::put("k", value.clone()))).unwrap();
+    apply_logged(&mut tables, &logged(&Request::put("k", value.clone()))).unwrap();
     let (live, packed) = (read::live(&tables, b"k").unwrap().unwrap(), packed::compress(&value).unwrap());
     let cut = Value::Compressed(value.len(), &packed[..packed.len() - 1]);
     let (key, row) = (live.changed.to_key(), seal_change(b"k", live, encoding::Previous::None, cut));

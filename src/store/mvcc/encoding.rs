@@ -14,6 +14,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::{DecodeRequestError, StateError};
+use super::logged::{LoggedRequest, Trailer};
 use super::table::Table;
 use super::tight::Tight;
 use crate::types::Proposal;
@@ -26,11 +27,21 @@ pub(super) const CHECKSUM_BYTES: usize = size_of::<u32>();
 /// # Errors
 /// [`KvError::RequestTooLarge`].
 pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
-    let (bytes, max_bytes) = (request.encoded_len(), limits::ENTRY_MAX_BYTES);
+    encode_with(request, Trailer::default())
+}
+
+/// Encodes a request and its trailer for the log.
+///
+/// # Errors
+/// [`KvError::RequestTooLarge`].
+pub fn encode_with(request: &Request, trailer: Trailer) -> Result<Proposal, KvError> {
+    let (bytes, max_bytes) = (request.encoded_len() + trailer.encoded_len(), limits::ENTRY_MAX_BYTES);
     if bytes > max_bytes {
         return Err(KvError::RequestTooLarge { bytes, max_bytes });
     }
-    Ok(Proposal(request.encode_to_vec().into()))
+    let mut encoded = Vec::with_capacity(bytes);
+    request.encode(&mut encoded).and_then(|()| trailer.encode(&mut encoded)).expect("a vector grows");
+    Ok(Proposal(encoded.into()))
 }
 
 /// Decodes a request from the log, or one that is to go there.
@@ -38,17 +49,19 @@ pub fn encode_request(request: &Request) -> Result<Proposal, KvError> {
 /// # Errors
 /// Where this version cannot know for sure what the request says. A field that it left out would be applied by newer
 /// members, and the replicas would differ.
-pub fn decode_request(proposal: &Proposal) -> Result<Request, DecodeRequestError> {
+pub fn decode_request(proposal: &Proposal) -> Result<LoggedRequest, DecodeRequestError> {
     let bytes = proposal.0.len();
-    let Tight(request) = Tight::<Request>::decode(proposal.0.clone())
-        .map_err(|error| DecodeRequestError { bytes, reason: error.to_string() })?;
-    if request.encoded_len() != bytes || !request.is_known() {
+    let malformed = |error: prost::DecodeError| DecodeRequestError { bytes, reason: error.to_string() };
+    // Each message skips the fields of the other.
+    let Tight(request) = Tight::<Request>::decode(proposal.0.clone()).map_err(malformed)?;
+    let trailer = Trailer::decode(&proposal.0[..]).map_err(malformed)?;
+    if request.encoded_len() + trailer.encoded_len() != bytes || !request.is_known() {
         return Err(DecodeRequestError {
             bytes,
             reason: "it has fields or values that this version does not support".to_owned(),
         });
     }
-    Ok(request)
+    Ok(LoggedRequest { request, trailer })
 }
 
 /// A change of one key: the revision, and the change's number inside it.
@@ -273,7 +286,17 @@ mod tests {
         let encoded = encode_request(&request).unwrap();
         // Field 3, 6 bytes: field 1 with "k", field 2 with "v".
         assert_eq!(&encoded.0[..], [0x1a, 6, 0x0a, 1, b'k', 0x12, 1, b'v']);
-        assert_eq!(decode_request(&encoded).unwrap(), request);
+        assert_eq!(decode_request(&encoded).unwrap(), request.into());
+    }
+
+    #[test]
+    fn trailer_is_stable_and_has_its_fields_in_any_order_but_only_once() {
+        let (request, trailer) = (Request::put("k", "v"), Trailer { proposed_at_ms: 7, original_bytes: 9 });
+        let (plain, time, length) = (encode_request(&request).unwrap().0, [0x80, 2, 7], [0x88, 2, 9]);
+        let with = |first: [u8; 3], second: [u8; 3]| Proposal([&plain[..], &first, &second].concat().into());
+        assert_eq!(encode_with(&request, trailer).unwrap().0, with(time, length).0);
+        assert_eq!(decode_request(&with(length, time)), Ok(LoggedRequest { request, trailer }));
+        assert!(decode_request(&with(time, time)).is_err());
     }
 
     #[test]
@@ -336,7 +359,7 @@ mod tests {
         #[test]
         fn any_request_comes_back(requests in requests()) {
             for request in requests {
-                prop_assert_eq!(decode_request(&encode_request(&request).unwrap()).unwrap(), request);
+                prop_assert_eq!(decode_request(&encode_request(&request).unwrap()).unwrap(), request.into());
             }
         }
 

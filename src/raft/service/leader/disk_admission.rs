@@ -35,7 +35,7 @@ async fn decode(proposal: &Proposal) -> Result<Request, KvError> {
         let proposal = proposal.clone();
         runtime::blocking(move || decode_request(&proposal)).await.map_err(unreadable)?
     };
-    decoded.map_err(|error| KvError::Storage { reason: error.to_string() })
+    decoded.map(|logged| logged.request).map_err(|error| KvError::Storage { reason: error.to_string() })
 }
 
 /// Reserves disk space for the leader's proposals.

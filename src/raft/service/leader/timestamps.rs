@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aspen_model::clock::whole_second_ms;
 use aspen_model::request::Op;
 use aspen_model::{ClusterVersion, Noop, Request};
+use aspen_store::mvcc::logged::Trailer;
 use aspen_store::state::StateReader;
 use aspen_store::types::Proposal;
 use prost::Message;
@@ -36,12 +37,12 @@ impl Timestamps {
 
 /// Adds a time to a proposal that has none. For a long one, it returns an entry that must precede it instead.
 pub(super) fn stamp(proposal: &mut Proposal, proposed_at_ms: u64) -> Option<Proposal> {
-    if proposal.0.len() > COPIED_MAX_BYTES {
-        let noop = Request { proposed_at_ms, ..Request::new(Op::Noop(Noop {})) };
-        return Some(Proposal(noop.encode_to_vec().into()));
-    }
+    let time = Trailer { proposed_at_ms, ..Trailer::default() }.encode_to_vec();
     // Protobuf merges concatenated messages.
-    let field = Request { proposed_at_ms, ..Request::default() }.encode_to_vec();
-    proposal.0 = [&proposal.0[..], &field].concat().into();
+    let stamped = |encoded: &[u8]| Proposal([encoded, &time].concat().into());
+    if proposal.0.len() > COPIED_MAX_BYTES {
+        return Some(stamped(&Request::new(Op::Noop(Noop {})).encode_to_vec()));
+    }
+    *proposal = stamped(&proposal.0);
     None
 }

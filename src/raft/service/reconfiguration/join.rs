@@ -114,7 +114,7 @@ impl Admissions {
             Request { accepted_at_ms: self.replica.reader.clock().now_ms(), ..Request::new(admission) };
         // A leader that has applied an entry of its own term knows the cluster's version.
         let is_current = self.has_applied_an_own_entry();
-        let supported = self.replica.ensure_supported(&request);
+        let supported = self.replica.ensure_version(request.needs());
         if supported.is_err() && !is_current {
             return Attempt::NotDelivered(JUST_ELECTED.to_owned());
         }

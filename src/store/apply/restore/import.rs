@@ -129,7 +129,7 @@ impl Applier<'_> {
                         version,
                         lease,
                     };
-                    self.set_key(key, before, live, run.value(value)?, &mut run)?;
+                    self.set_key(key, before, live, self.value(value)?, &mut run)?;
                 }
                 (EventType::Delete, Some(before)) => self.delete_key(key, before, &mut run),
                 (EventType::Delete, None) => {}

@@ -7,10 +7,11 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
-use crate::apply::tests::apply;
+use crate::apply::tests::{apply, apply_logged};
 use crate::compression::encode_compressed;
 use crate::mvcc::encoding::decode_request;
 use crate::mvcc::head::Head;
+use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::tables::TableWriter;
 
 fn name(number: usize) -> String {
@@ -143,7 +144,7 @@ fn encode(tables: &Tables, request: RangeRequest, max_bytes: usize) -> Vec<u8> {
 }
 
 /// A put of zeros, compressed as the log has it.
-fn compressed_put(number: usize, bytes: usize) -> Request {
+fn compressed_put(number: usize, bytes: usize) -> LoggedRequest {
     let put =
         Request { follows_version_2: number.is_multiple_of(2), ..Request::put(name(number), vec![0; bytes]) };
     let proposal = encode_compressed(&put).unwrap();
@@ -156,7 +157,7 @@ fn compressed_values_count_with_their_original_length() {
     const BYTES: usize = 500_000;
     let mut tables = TableWriter::default();
     for number in 0..5 {
-        apply(&mut tables, &compressed_put(number, BYTES)).unwrap();
+        apply_logged(&mut tables, &compressed_put(number, BYTES)).unwrap();
     }
     let source = Source::new(&tables, Head::load(&tables).unwrap().revisions, None);
     let (mut listing, mut kvs) = (Listing::new(KeyRange::all().into(), source.next), Vec::new());
@@ -173,11 +174,11 @@ fn compressed_values_count_with_their_original_length() {
 
 #[test]
 fn value_is_expanded_only_when_it_is_returned() {
-    let (mut tables, mut request) = (TableWriter::default(), compressed_put(1, 100_000));
-    let Some(Op::Put(put)) = &mut request.op else { panic!("it is a put") };
+    let (mut tables, mut logged) = (TableWriter::default(), compressed_put(1, 100_000));
+    let Some(Op::Put(put)) = &mut logged.request.op else { panic!("it is a put") };
     // Every attempt to expand this value fails.
     put.value.truncate(put.value.len() - 3);
-    apply(&mut tables, &request).unwrap();
+    apply_logged(&mut tables, &logged).unwrap();
 
     let all = RangeRequest::from(KeyRange::all());
     assert!(measure(&tables, all.clone()).0.measured_bytes() > 100_000);

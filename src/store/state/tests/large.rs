@@ -42,7 +42,7 @@ async fn a_task_leaves_a_long_expansion_to_another_thread() {
         let logged = encode_compressed(&Request::put(vec![1], vec![1; bytes])).unwrap();
         apply(&mut state, vec![Entry::new(log_id(1), EntryPayload::Normal(logged))]).await;
         let keep = Request::new(PutRequest { ignore_value: true, ..PutRequest::new(vec![1], "") });
-        let batch = [BatchEntry::awaited(log_id(2), BatchPayload::Request(keep))];
+        let batch = [BatchEntry::awaited(log_id(2), BatchPayload::Request(keep.into()))];
         assert_eq!(state.state.apply_in_task(&batch).unwrap().len(), applied_count, "{bytes} bytes");
     }
 }

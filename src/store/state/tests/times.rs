@@ -1,17 +1,23 @@
 //! The times of revisions in the files of the state.
 
 use super::*;
+use crate::mvcc::encoding::encode_with;
+use crate::mvcc::logged::Trailer;
 use crate::offline::verify;
 
 #[tokio::test]
 async fn times_come_with_refused_requests_too_and_travel_in_snapshots() {
     let (leader_disk, disk) = (Disk::new(), Disk::new());
     let (mut leader, mut state) = (leader_disk.open(), disk.open());
-    let put = |proposed_at_ms| Request { proposed_at_ms, ..Request::put("k", "v") };
+    let put = Request::put("k", "v");
     let refused =
         Request::new(aspen_model::PutRequest { lease: 9, ..aspen_model::PutRequest::new("k", "v") });
-    let requests = [put(0), put(7_000), put(0), Request { proposed_at_ms: 9_000, ..refused }, put(0)];
-    apply(&mut leader, (1..).zip(&requests).map(|(index, request)| entry(index, request)).collect()).await;
+    let requests = [(&put, 0), (&put, 7_000), (&put, 0), (&refused, 9_000), (&put, 0)];
+    let entries = (1..).zip(requests).map(|(index, (request, proposed_at_ms))| {
+        let proposal = encode_with(request, Trailer { proposed_at_ms, ..Trailer::default() }).unwrap();
+        Entry::new(log_id(index), EntryPayload::Normal(proposal))
+    });
+    apply(&mut leader, entries.collect()).await;
     let sent = snapshot(&mut leader).await;
     let data = received(&sent, &state).await;
     state.install_snapshot(&sent.meta, data).await.unwrap();

@@ -151,6 +151,10 @@ fn compressed_values_are_mirrored() {
     let proposal =
         crate::compression::encode_compressed(&Request::new(RestoreStep::mirror(id(1), 0, events))).unwrap();
     assert!(proposal.0.len() < 500);
-    apply(&mut tables, &crate::mvcc::encoding::decode_request(&proposal).unwrap()).unwrap();
+    crate::apply::tests::apply_logged(
+        &mut tables,
+        &crate::mvcc::encoding::decode_request(&proposal).unwrap(),
+    )
+    .unwrap();
     assert_eq!(kvs(&tables), kvs(&source));
 }

@@ -70,7 +70,7 @@ fn a_store_of_format_1_has_its_metadata_log_and_vote() {
         (21..60).map(id).collect::<Vec<_>>()
     );
     let EntryPayload::Normal(proposal) = &entries[0].payload else { panic!("{:?}", entries[0]) };
-    let request = decode_request(proposal).unwrap();
+    let request = decode_request(proposal).unwrap().request;
     assert_eq!(request.session.as_ref().unwrap().sequence, 21);
     let Op::Put(put) = request.op() else { panic!("{request:?}") };
     assert_eq!((&*put.key, put.value.starts_with(b"value 21 xx")), (&b"key-1"[..], true));
@@ -96,8 +96,11 @@ fn a_store_of_format_1_answers_a_retry_as_it_did_first() {
     let open = Open::at(store.dir()).unwrap();
     let tag = Session::of(uuid::Uuid::from_u128(2), 56, Revision(0));
     let retry = Request::put(key("key-6"), Bytes::from("other")).within(tag);
-    let applied =
-        open.state.on_disk().apply(&[BatchEntry::awaited(id(60), BatchPayload::Request(retry))]).unwrap();
+    let applied = open
+        .state
+        .on_disk()
+        .apply(&[BatchEntry::awaited(id(60), BatchPayload::Request(retry.into()))])
+        .unwrap();
     let [Applied::Request(Ok(reply))] = &applied[..] else { panic!("{applied:?}") };
     assert!(reply.replayed && reply.revision == 54, "{reply:?}");
     assert_eq!(open.state.reader().revision(), Revision(57), "it was applied once");

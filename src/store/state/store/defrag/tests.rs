@@ -94,8 +94,9 @@ impl Store {
 
 fn apply(state: &OpenStore, first: u64, requests: Vec<Request>) {
     let leader = openraft::alias::LeaderIdOf::<TypeConfig>::new(1, NodeId(1));
-    let entry =
-        |(index, request)| BatchEntry::awaited(LogId::new(leader, index), BatchPayload::Request(request));
+    let entry = |(index, request)| {
+        BatchEntry::awaited(LogId::new(leader, index), BatchPayload::Request(Request::into(request)))
+    };
     let entries: Vec<BatchEntry> = (first..).zip(requests).map(entry).collect();
     let mut left = &entries[..];
     while !left.is_empty() {

@@ -1,0 +1,45 @@
+//! A request with the fields that only the log has.
+//!
+//! Programs that use the client library construct [`Request`], so a new field there would break them. These fields are encoded
+//! behind the request instead, under numbers that it reserves.
+
+use aspen_model::{ClusterVersion, Request};
+use prost::Message;
+
+/// What members add to a request. It is on disk, and must stay stable.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Trailer {
+    /// The second in which the leader proposed the request, in milliseconds since 1970. It is the time of all revisions from
+    /// here on. Only the leader sets it, on the first requests of each second.
+    #[prost(uint64, tag = "32")]
+    pub proposed_at_ms: u64,
+    /// The encoded length of the request before its values were compressed, or zero if none is. Otherwise each value that it
+    /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
+    #[prost(uint64, tag = "33")]
+    pub original_bytes: u64,
+}
+
+/// A decoded entry of the log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LoggedRequest {
+    /// Its values are packed if the trailer has `original_bytes`.
+    pub request: Request,
+    /// Empty before cluster version 4.
+    pub trailer: Trailer,
+}
+
+impl LoggedRequest {
+    /// The version that the cluster must have before this may be in its log.
+    pub fn needs(&self) -> ClusterVersion {
+        match self.trailer {
+            Trailer { proposed_at_ms: 0, original_bytes: 0 } => self.request.needs(),
+            _ => self.request.needs().max(ClusterVersion::FOURTH),
+        }
+    }
+}
+
+impl From<Request> for LoggedRequest {
+    fn from(request: Request) -> Self {
+        Self { request, trailer: Trailer::default() }
+    }
+}
