@@ -147,8 +147,10 @@ impl AspenCluster {
 
 /// Runs `aspen` against a node.
 async fn run(programs: &Path, addr: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output =
-        Command::new(programs.join("aspen")).arg("--addr").arg(addr).args(arguments).output().await?;
+    let mut aspen = Command::new(programs.join("aspen"));
+    // Without a home it remembers no cluster, and so accepts a new one at a port of an earlier run.
+    aspen.env_remove("HOME").env_remove("XDG_STATE_HOME");
+    let output = aspen.arg("--addr").arg(addr).args(arguments).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
