@@ -32,8 +32,12 @@ const WHOLE_LISTS: u64 = 3;
 const IDLE_DURATION_FACTOR: u64 = 5;
 
 /// A load without a duration runs this many operations, and more for each request in flight, so it has many batches.
-const FIXED_OPERATIONS: u64 = 200;
-const FIXED_OPERATIONS_PER_WORKER: u64 = 12;
+/// With fewer, a periodic check that happens to run during the load shows in the counts.
+const FIXED_OPERATIONS: u64 = 400;
+const FIXED_OPERATIONS_PER_WORKER: u64 = 64;
+
+/// A get costs less than a put, so it takes this many times as many to outweigh such a check.
+const FIXED_GETS_FACTOR: u64 = 6;
 
 /// Such a load has fewer keys, because storing them under Valgrind takes long.
 const FIXED_KEYS: u64 = 1_000;
@@ -193,8 +197,8 @@ impl Bench {
         let no_real_values = "this load needs --values";
         let timed = match load {
             Load::Put(in_flight) => self.small(in_flight).put(values).await,
-            Load::Get(in_flight) => self.small(in_flight).get(options).await,
-            Load::StaleGet(in_flight) => self.small(in_flight).get(options.with_serializable()).await,
+            Load::Get(in_flight) => self.gets(in_flight).get(options).await,
+            Load::StaleGet(in_flight) => self.gets(in_flight).get(options.with_serializable()).await,
             Load::Idle => {
                 idle(self.sizes.duration.map_or(1, |time| time.as_secs()) * IDLE_DURATION_FACTOR).await
             }
@@ -225,6 +229,14 @@ impl Bench {
     fn small(&self, in_flight: usize) -> Small<'_> {
         let keys = if self.sizes.duration.is_some() { KEYS } else { FIXED_KEYS };
         Small { clients: &self.clients, keys, in_flight, until: self.until(in_flight) }
+    }
+
+    fn gets(&self, in_flight: usize) -> Small<'_> {
+        let mut gets = self.small(in_flight);
+        if let Until::Count(count) = &mut gets.until {
+            *count *= FIXED_GETS_FACTOR;
+        }
+        gets
     }
 
     fn until(&self, in_flight: usize) -> Until {

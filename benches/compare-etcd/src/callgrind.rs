@@ -11,8 +11,8 @@ use tokio::process::Command;
 use crate::drive::STALL_TIMEOUT;
 use crate::figure::{Figure, Figures};
 
-/// The time over which the work of idle nodes is counted: three heartbeats.
-const IDLE_WINDOW: Duration = Duration::from_secs(6);
+/// The time over which the work of idle nodes is counted: two heartbeats.
+const IDLE_WINDOW: Duration = Duration::from_secs(4);
 
 /// A node runs some tens of times slower, so its timers would start that much more work for each operation.
 const RARE_TIMERS: [&str; 4] = [
@@ -68,13 +68,18 @@ pub async fn count<T>(
     let done = work.await?;
     let idle_windows = began.elapsed().div_duration_f64(IDLE_WINDOW);
     let mut counts = totals(dir, pids).await?;
-    send(dir, pids, "zero").await?;
-    tokio::time::sleep(IDLE_WINDOW).await;
-    let idle = totals(dir, pids).await?;
+    // One window may hold a rare check, or work that the load has deferred.
+    let (first, second) = (idle_totals(dir, pids).await?, idle_totals(dir, pids).await?);
     for (figure, count) in &mut counts {
-        *count -= idle[figure] * idle_windows;
+        *count -= first[figure].min(second[figure]) * idle_windows;
     }
     Ok((done, counts))
+}
+
+async fn idle_totals(dir: &Path, pids: &[u32]) -> anyhow::Result<Figures> {
+    send(dir, pids, "zero").await?;
+    tokio::time::sleep(IDLE_WINDOW).await;
+    totals(dir, pids).await
 }
 
 /// The counts of all nodes since the command `zero`.
