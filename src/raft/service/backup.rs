@@ -1,7 +1,7 @@
 //! Backups: begun at a linearizable point, written by the state, handed over within bounds.
 //!
 //! # Invariants
-//! A node makes `BACKUPS_MAX_COUNT` at a time, none that its disk has no room for, and ends one
+//! A node makes `BACKUPS_MAX_COUNT` at a time. It refuses or ends one that its disk has no room for, and ends one
 //! whose receiver takes longer than [`limits::BACKUP_PIECE_TIMEOUT_MS`] for a piece.
 
 use std::io;
@@ -39,7 +39,7 @@ pub(super) struct Backups {
     state: Arc<ReplicatedState>,
     running: Arc<Semaphore>,
     /// Whether the last backup that began has failed. The next one is then checked however much space is free, because
-    /// only a refusal can tell a client the cause.
+    /// only a refusal can tell a client the cause. If the state is too large to measure, only the log has it.
     has_failed: Arc<AtomicBool>,
 }
 

@@ -2,12 +2,13 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::{BackupOrigin, Revision};
 
 use super::Store;
 use super::snapshots::Counted;
-use super::within_space::WithinSpace;
+use super::within_space::{MEASURE_TIMEOUT_MS, WithinSpace, measure_within};
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
 use crate::backup::{self, BackupPieces};
@@ -55,10 +56,8 @@ impl Store {
         let file = temporary.reader();
         let paced = PacedWriter::new(temporary.writer(), move || file.sync());
         let (same_copy, same_tables) = (copy.clone(), tables.clone());
-        let measure = move || {
-            let mut out = Counted(0);
-            same_copy(&same_tables, &mut out).map(|()| out.0)
-        };
+        let timeout = Duration::from_millis(MEASURE_TIMEOUT_MS);
+        let measure = move || measure_within(timeout, |out| same_copy(&same_tables, out));
         let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
         let write = move || {
             let mut out = BufWriter::new(published);

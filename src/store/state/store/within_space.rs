@@ -1,17 +1,21 @@
 //! Ends a backup before its temporary file takes the disk space that the log needs.
 //!
 //! A backup holds original values, so the size of the state does not limit its size. Before it uses the reserve, which makes
-//! writes fail, it is measured, and it continues only if all of it fits.
+//! writes fail, it is measured, and it continues only if all that was measured fits.
 
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 
-use crate::disk_space::{Fullness, NoRoom, Space};
+use crate::disk_space::{NoRoom, Space};
 
 /// Bytes that are written between two checks of the free space. It is a small part of the smallest reserve.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
+
+/// Time to measure a backup that has begun. Nothing is sent meanwhile, and a client gives up after 30 s without data.
+pub(super) const MEASURE_TIMEOUT_MS: u64 = 10_000;
 
 /// A file that fails once a write does not fit.
 pub(crate) struct WithinSpace<W, M> {
@@ -19,20 +23,18 @@ pub(crate) struct WithinSpace<W, M> {
     space: Arc<Space>,
     written_bytes: u64,
     unchecked_bytes: usize,
-    /// Returns the whole length. It reads all of the state, and so is called at most once.
+    /// Returns the whole length, or a lower bound. It reads all of the state, and so is called at most once.
     measure: Option<M>,
 }
 
 impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
     pub(crate) fn new(file: W, space: Arc<Space>, measure: M) -> Self {
-        // If writes are refused already, a backup that fails harms nobody.
-        let is_roomy = space.look().is_some_and(|found| found.fullness == Fullness::Roomy);
-        Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: is_roomy.then_some(measure) }
+        Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: Some(measure) }
     }
 
     fn check(&mut self, next_bytes: u64) -> io::Result<()> {
         let needed_bytes = match self.measure.take_if(|_| !self.space.fits_beside_writes(next_bytes)) {
-            Some(measure) => measure()?.saturating_sub(self.written_bytes),
+            Some(measure) => measure()?.saturating_sub(self.written_bytes).max(next_bytes),
             None => next_bytes,
         };
         self.space.fits_now(needed_bytes).map_err(full)
@@ -51,6 +53,39 @@ impl<W: Write, M: FnOnce() -> io::Result<u64>> Write for WithinSpace<W, M> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
+    }
+}
+
+/// Counts the bytes that `copy` writes, and stops it at its first write after the timeout.
+pub(super) fn measure_within(
+    timeout: Duration,
+    copy: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut out = TimedCount { bytes: 0, until: Instant::now() + timeout, is_late: false };
+    match copy(&mut out) {
+        Err(error) if !out.is_late => Err(error),
+        _ => Ok(out.bytes),
+    }
+}
+
+struct TimedCount {
+    bytes: u64,
+    until: Instant,
+    is_late: bool,
+}
+
+impl Write for TimedCount {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.is_late = Instant::now() >= self.until;
+        if self.is_late {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -89,6 +124,13 @@ mod tests {
     fn backup_uses_the_reserve_only_if_all_of_it_fits() {
         assert_eq!([10, 36, 37].map(|backup_mib| left_mib(40, backup_mib)), [30, 4, 20]);
         assert_eq!([14, 15].map(|backup_mib| left_mib(18, backup_mib)), [4, 18]);
-        assert_eq!(left_mib(12, 50), 4, "writes were refused before it began");
+        assert_eq!(left_mib(12, 50), 12, "deletes need the rest of a full disk");
+    }
+
+    #[test]
+    fn measurement_ends_at_its_timeout_and_hides_no_other_error() {
+        let (copy, ample) = (|out: &mut dyn Write| out.write_all(b"abc"), Duration::from_secs(3_600));
+        assert_eq!([ample, Duration::ZERO].map(|timeout| measure_within(timeout, copy).unwrap()), [3, 0]);
+        assert!(measure_within(ample, |_| Err(io::ErrorKind::TimedOut.into())).is_err());
     }
 }
