@@ -138,6 +138,8 @@ struct State {
     since_look: u64,
     /// Whether writes that add data are refused.
     refusing: bool,
+    /// The next refusal of writes ends as soon as the reserve is free, because a temporary file causes it.
+    is_use_temporary: bool,
 }
 
 impl Space {
@@ -159,6 +161,7 @@ impl Space {
             saves: progress.saves(),
             since_look: 0,
             refusing: false,
+            is_use_temporary: false,
         };
         let (state, blind) = (Mutex::new(state), AtomicBool::new(false));
         let watched = Watched { probe, reserve_bytes, progress, state, blind, turned: Notify::new() };
@@ -249,6 +252,14 @@ impl Space {
         watched.look(&mut state);
         state.free() >= watched.recovered_mark(&state).saturating_add(needed_bytes)
     }
+
+    /// Announces a write to a temporary file. Writes that are accepted now must be accepted again when that file is gone, even
+    /// if less is free than a recovery usually takes.
+    pub(crate) fn note_temporary_use(&self) {
+        let Some(watched) = &self.0 else { return };
+        let mut state = watched.lock();
+        state.is_use_temporary |= !state.refusing && state.room.free_bytes < watched.recovered_mark(&state);
+    }
 }
 
 impl std::fmt::Debug for Space {
@@ -300,10 +311,11 @@ impl Watched {
             }
         }
         let (reserve, _) = self.marks(state);
-        let recovered = self.recovered_mark(state);
+        let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
         let refusing = state.room.free_bytes < if state.refusing { recovered } else { reserve };
         if refusing != state.refusing {
             state.refusing = refusing;
+            state.is_use_temporary &= refusing;
             self.turned.notify_one();
         }
     }

@@ -29,6 +29,7 @@ pub(crate) struct WithinSpace<W, M> {
 
 impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
     pub(crate) fn new(file: W, space: Arc<Space>, measure: M) -> Self {
+        space.note_temporary_use();
         Self { file, space, written_bytes: 0, unchecked_bytes: 0, measure: Some(measure) }
     }
 
@@ -37,6 +38,7 @@ impl<W, M: FnOnce() -> io::Result<u64>> WithinSpace<W, M> {
             Some(measure) => measure()?.saturating_sub(self.written_bytes).max(next_bytes),
             None => next_bytes,
         };
+        self.space.note_temporary_use();
         self.space.fits_now(needed_bytes).map_err(full)
     }
 }
@@ -103,21 +105,41 @@ mod tests {
 
     use super::*;
     use crate::disk::Room;
+    use crate::disk_space::Fullness;
 
     const MIB: u64 = 1024 * 1024;
 
     /// The MiB that a backup leaves free. The reserve has 16, and its last part 4.
     fn left_mib(free_mib: u64, backup_mib: u64) -> u64 {
+        back_up(free_mib, backup_mib).0.load(Ordering::Relaxed)
+    }
+
+    fn back_up(free_mib: u64, backup_mib: u64) -> (Arc<AtomicU64>, Arc<Space>) {
         let free = Arc::new(AtomicU64::new(free_mib));
         let asked = free.clone();
         let probe =
             move || Ok(Room { total_bytes: 64 * MIB, free_bytes: asked.load(Ordering::Relaxed) * MIB });
         let space = Arc::new(Space::watch(Box::new(probe), None, Arc::default()).unwrap());
-        let mut file = WithinSpace::new(io::sink(), space, || Ok(backup_mib * MIB));
+        let mut file = WithinSpace::new(io::sink(), space.clone(), || Ok(backup_mib * MIB));
         while file.written_bytes < backup_mib * MIB && file.write_all(&vec![0; 1 << 20]).is_ok() {
             free.fetch_sub(1, Ordering::Relaxed);
         }
-        free.load(Ordering::Relaxed)
+        (free, space)
+    }
+
+    #[test]
+    fn writes_that_a_backup_has_stopped_resume_when_its_file_is_gone() {
+        let (free, space) = back_up(18, 10);
+        let accepts_writes_with = |free_mib| {
+            free.store(free_mib, Ordering::Relaxed);
+            space.look().unwrap().fullness == Fullness::Roomy
+        };
+        assert_eq!([8, 18].map(accepts_writes_with), [false, true]);
+        assert_eq!(
+            [15, 18, 20].map(accepts_writes_with),
+            [false, false, true],
+            "a later recovery is as usual"
+        );
     }
 
     #[test]
