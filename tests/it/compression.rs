@@ -8,9 +8,9 @@ use serde_json::json;
 use crate::support::bearer::{begin, read_until};
 use crate::support::cluster::Cluster;
 use crate::support::disk::Disk;
-use crate::support::eventually;
 use crate::support::node::Node;
 use crate::support::tunnel::aspen;
+use crate::support::{eventually, wait_until};
 
 /// A value that shrinks. The longer ones are compressed on another thread.
 fn value(key: &str) -> String {
@@ -101,9 +101,15 @@ async fn a_backup_that_outgrows_the_disk_is_logged_and_then_refused_with_its_cau
     backup.args(["--addr", &node.http().to_string(), "backup"]).arg(dir.path().join("backup"));
 
     assert!(!backup.output().unwrap().status.success());
-    assert!(node.log().contains("a backup failed: the backup was stopped, because it needs"));
-    let refusal = String::from_utf8(backup.output().unwrap().stderr).unwrap();
-    assert!(refusal.contains("free or add space on that node"), "{refusal}");
+    wait_until("the cause is logged", || {
+        node.log().contains("a backup failed: the backup was stopped, because it needs")
+    });
+    // A busy node may not finish measuring in time, and then begins the backup again.
+    wait_until("a backup is refused with its cause", || {
+        let output = backup.output().unwrap();
+        assert!(!output.status.success());
+        String::from_utf8_lossy(&output.stderr).contains("free or add space on that node")
+    });
     node.put("writes", "go on");
 
     disk.remount("size=256m");

@@ -147,11 +147,12 @@ mod tests {
 
     #[test]
     fn stale_file_passes_on_neither_its_mode_nor_its_other_names() {
-        let dir = tempfile::tempdir().unwrap();
-        let [path, partial, other] = ["monday", "monday.partial", "other"].map(|name| dir.path().join(name));
-        fs::write(&other, "public").unwrap();
-        fs::set_permissions(&other, fs::Permissions::from_mode(0o644)).unwrap();
         for link in [fs::hard_link, symlink] {
+            let dir = tempfile::tempdir().unwrap();
+            let [path, partial, other] =
+                ["monday", "monday.partial", "other"].map(|name| dir.path().join(name));
+            fs::write(&other, "public").unwrap();
+            fs::set_permissions(&other, fs::Permissions::from_mode(0o644)).unwrap();
             link(&other, &partial).unwrap();
             let mut backup = Partial::create(&path).unwrap();
             backup.write(b"secret").unwrap();
