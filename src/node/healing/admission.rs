@@ -53,8 +53,15 @@ impl Admission {
         let bytes = serde_json::to_vec(self).expect("an admission is JSON");
         let write = move || {
             let new = dir.join(FILE).with_extension("new");
-            // A stale file would keep its mode. If it cannot be removed, the next line fails.
-            fs::remove_file(&new).ok();
+            // A stale file would keep its mode.
+            if let Err(error) = fs::remove_file(&new)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(io::Error::new(
+                    error.kind(),
+                    format!("cannot remove {}: {error}", new.display()),
+                ));
+            }
             let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
             file.write_all(&bytes)?;
             file.sync_all()?;
