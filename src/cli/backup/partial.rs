@@ -153,7 +153,7 @@ mod tests {
                 ["monday", "monday.partial", "other"].map(|name| dir.path().join(name));
             fs::write(&other, "public").unwrap();
             fs::set_permissions(&other, fs::Permissions::from_mode(0o644)).unwrap();
-            link(&other, &partial).unwrap();
+            link(other.clone(), partial).unwrap();
             let mut backup = Partial::create(&path).unwrap();
             backup.write(b"secret").unwrap();
             backup.keep(&path).unwrap();
