@@ -2,13 +2,12 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
-use std::time::Duration;
 
 use aspen_model::{BackupOrigin, Revision};
 
 use super::Store;
 use super::snapshots::Counted;
-use super::within_space::{MEASURE_TIMEOUT_MS, WithinSpace, measure_within};
+use super::within_space::{MEASURE_TIMEOUT, WithinSpace, measure_within};
 use crate::background::throttle::PacedWriter;
 use crate::backup::growing;
 use crate::backup::{self, BackupPieces};
@@ -24,7 +23,8 @@ impl Store {
         space: Arc<Space>,
         origin: BackupOrigin,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(space, move |tables, mut out| backup::write(tables, origin, &mut out))
+        let copy = move |tables: &Tables, mut out: &mut dyn Write| backup::write(tables, origin, &mut out);
+        self.begin_copy(space, copy, move |tables| measure_within(MEASURE_TIMEOUT, |out| copy(tables, out)))
     }
 
     /// The same for the keys of an earlier revision.
@@ -34,7 +34,10 @@ impl Store {
         origin: BackupOrigin,
         revision: Revision,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(space, move |tables, mut out| backup::write_at(tables, origin, revision, &mut out))
+        let copy = move |tables: &Tables, mut out: &mut dyn Write| {
+            backup::write_at(tables, origin, revision, &mut out)
+        };
+        self.begin_copy(space, copy, move |tables| measure_within(MEASURE_TIMEOUT, |out| copy(tables, out)))
     }
 
     /// The same for a snapshot in etcd's format.
@@ -43,21 +46,30 @@ impl Store {
         space: Arc<Space>,
         export: Export,
     ) -> io::Result<(impl FnOnce() + Send + use<>, BackupPieces)> {
-        self.begin_copy(space, move |tables, out| export.write(tables, out))
+        // Measuring needs no timeout here: the client has already waited for the same scan before the first byte.
+        let measured = export.clone();
+        self.begin_copy(
+            space,
+            move |tables, out| export.write(tables, out),
+            move |tables| measured.measure(tables),
+        )
     }
 
-    fn begin_copy<C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Clone + Send>(
+    fn begin_copy<
+        C: FnOnce(&Tables, &mut dyn Write) -> io::Result<()> + Send,
+        M: FnOnce(&Tables) -> io::Result<u64> + Send,
+    >(
         self: &Arc<Self>,
         space: Arc<Space>,
         copy: C,
-    ) -> io::Result<(impl FnOnce() + Send + use<C>, BackupPieces)> {
+        measure: M,
+    ) -> io::Result<(impl FnOnce() + Send + use<C, M>, BackupPieces)> {
         let (store, tables) = (self.clone(), self.tables());
         let temporary = self.snapshots.create_temporary()?;
         let file = temporary.reader();
         let paced = PacedWriter::new(temporary.writer(), move || file.sync());
-        let (same_copy, same_tables) = (copy.clone(), tables.clone());
-        let timeout = Duration::from_millis(MEASURE_TIMEOUT_MS);
-        let measure = move || measure_within(timeout, |out| same_copy(&same_tables, out));
+        let same_tables = tables.clone();
+        let measure = move || measure(&same_tables);
         let (published, pieces) = growing(temporary, WithinSpace::new(paced, space, measure));
         let write = move || {
             let mut out = BufWriter::new(published);

@@ -15,7 +15,7 @@ use crate::disk_space::{NoRoom, Space};
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;
 
 /// Time to measure a backup that has begun. Nothing is sent meanwhile, and a client gives up after 30 s without data.
-pub(super) const MEASURE_TIMEOUT_MS: u64 = 10_000;
+pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A file that fails once a write does not fit.
 pub(crate) struct WithinSpace<W, M> {
