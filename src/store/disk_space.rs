@@ -311,6 +311,7 @@ impl Watched {
             }
         }
         let (reserve, _) = self.marks(state);
+        state.is_use_temporary &= state.room.free_bytes < self.recovered_mark(state);
         let recovered = if state.is_use_temporary { reserve } else { self.recovered_mark(state) };
         let refusing = state.room.free_bytes < if state.refusing { recovered } else { reserve };
         if refusing != state.refusing {
