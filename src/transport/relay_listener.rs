@@ -41,6 +41,10 @@ pub(crate) const RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT: usize = 64;
 /// Time for a connection to the relay to prove its key, and for all connections to end at a stop.
 pub(crate) const RELAY_HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
+/// What a key that is not admitted is told. Clients recognize it, so it must stay stable.
+pub(crate) const NOT_ADMITTED: &str =
+    "this relay serves only a cluster's members, declared peers and clients";
+
 const _: () = assert!(RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT * 2 <= RELAY_ARRIVALS_MAX_COUNT);
 
 /// What is answered beside the relay itself: what endpoints measure the way to it by.

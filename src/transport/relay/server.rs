@@ -7,8 +7,8 @@
 //! # Invariants
 //! - At most `RELAY_CLIENTS_MAX_COUNT` connections of those who are let in; whoever comes beyond that
 //!   is told so. Others are bounded by themselves (`arrivals`), so that strangers take no place of theirs.
-//! - Who is let in no more is cut off as soon as this node learns of it, and at the latest
-//!   `RELAY_CHECK_INTERVAL_MS` afterwards.
+//! - A removed member is disconnected as soon as this node learns of it. Any other key that is no longer admitted opens no new
+//!   connection, and loses its open ones after `RELAY_GRACE_MS`, within two checks.
 //! - What a connection has been sent and does not take is dropped: for those who speak through a relay it
 //!   is a network that may lose datagrams.
 
@@ -26,20 +26,23 @@ use iroh::EndpointId;
 use iroh_relay::KeyCache;
 use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId, RelayService};
 use tokio::net::TcpListener;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::relay_pass::RelayPass;
-use crate::relay_listener::{self, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
+use crate::relay_listener::{self, NOT_ADMITTED, RELAY_HANDSHAKE_TIMEOUT_MS, handlers};
 use crate::ticket::node::public_key;
 
 /// Pause between two checks whether connected callers are still admitted. A change of the membership causes a
-/// check at once; only tickets expire without one.
+/// check at once; clients and tickets change without one.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// What a stranger is told.
-const REFUSED: &str = "this relay serves only a cluster's members, declared peers and clients";
+/// Time for which a revoked key keeps its connection, because a member's refusal may have no other way to reach it. If that
+/// packet is lost, a tunnel has time to ask another member.
+const RELAY_GRACE_MS: u64 = 8_000;
+
+const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
 
 /// What is told to those for whom there is no room.
 const FULL: &str = "this relay has reached its connection limit";
@@ -118,7 +121,7 @@ impl AccessControl for RelayAccess {
         if self.endpoint.stranger_log.is_worth_a_line(key) {
             tracing::warn!(%key, "the relay rejected a connection: the key is neither a member's, a declared peer's nor a client's, and shows no valid join ticket");
         }
-        Access::Deny { reason: Some(REFUSED.to_owned()) }
+        Access::Deny { reason: Some(NOT_ADMITTED.to_owned()) }
     }
 
     fn on_disconnect(&self, _: EndpointId, connection_id: ConnectionId) {
@@ -179,13 +182,21 @@ impl RelayAccess {
         let mut changes = self.endpoint.book().changes();
         let mut ticks = tokio::time::interval(Duration::from_millis(RELAY_CHECK_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut refused_since: HashMap<ConnectionId, Instant> = HashMap::new();
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 changed = changes.changed() => changed.expect("this holds the book"),
             }
-            let clients = self.clients().clone();
-            for (connection_id, client) in clients.iter().filter(|(_, client)| !self.admits(client)) {
+            let mut refused = self.clients().clone();
+            refused.retain(|_, client| !self.admits(client));
+            refused_since.retain(|connection_id, _| refused.contains_key(connection_id));
+            for (connection_id, client) in &refused {
+                let since = refused_since.entry(*connection_id).or_insert_with(Instant::now);
+                let was_member = self.endpoint.book.was_member(&public_key(&client.id));
+                if !was_member && since.elapsed() < Duration::from_millis(RELAY_GRACE_MS) {
+                    continue;
+                }
                 let peer = client.id.fmt_short();
                 tracing::info!(%peer, "the relay disconnects {peer}, which is no longer admitted");
                 service.clients().disconnect(client.id, Some(*connection_id));

@@ -3,16 +3,19 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use aspen_access::Configured;
 use aspen_access::open_files::{RELAY_ARRIVALS_MAX_COUNT, RELAY_CLIENTS_MAX_COUNT};
+use futures::{SinkExt, StreamExt};
 use iroh::dns::DnsResolver;
 use iroh::{RelayUrl, SecretKey};
 use iroh_relay::client::{Client, ClientBuilder};
+use iroh_relay::protos::relay::{ClientToRelayMsg, RelayToClientMsg};
 use iroh_relay::tls::{CaTlsConfig, default_provider};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::support::{PATIENCE, TestNode, client_secret, counted, recorder};
+use super::support::{Identity, PATIENCE, TestNode, client_secret, counted, recorder};
 use crate::relay_listener::{RELAY_ARRIVALS_OF_SOURCE_MAX_COUNT, RELAY_HANDSHAKE_TIMEOUT_MS};
 
 const LIMIT: Duration = Duration::from_millis(RELAY_HANDSHAKE_TIMEOUT_MS);
@@ -159,4 +162,33 @@ async fn a_client_too_many_is_told_so_and_comes_in_once_another_has_left() {
         assert!(begun.elapsed() < PATIENCE, "{refused}");
         tokio::task::yield_now().await;
     }
+}
+
+#[tokio::test]
+async fn a_revoked_key_opens_no_connection_and_loses_its_own_after_a_grace_period() {
+    let relay = Relay::start().await;
+    let mut client = relay.enter().await.unwrap();
+    let (member, book, grace) = (Identity::of(2), relay.node.transport.book(), Duration::from_secs(8));
+    relay.node.knows(&member.at(relay.addr));
+    book.recall_members(&[member.at(relay.addr).info.public_key]);
+    let mut removed = relay.enter_as(member.secret_key).await.unwrap();
+    // The relay registers a connection after it has admitted it, and before it answers.
+    removed.send(ClientToRelayMsg::Ping([0; 8])).await.unwrap();
+    tokio::time::timeout(PATIENCE, removed.next()).await.expect("the relay answers");
+    let revoked_at = Instant::now();
+    relay.node.transport.endpoint.access.reload(Configured::default()).unwrap();
+    book.forget(member.node_id);
+    let closed = async { while let Some(Ok(_)) = removed.next().await {} };
+    tokio::time::timeout(grace, closed).await.expect("a removed member gets no grace period");
+    relay.enter().await.unwrap_err();
+    let closed = async {
+        while let Some(Ok(message)) = client.next().await {
+            // The relay would close a connection that ignores pings, too.
+            if let RelayToClientMsg::Ping(data) = message {
+                client.send(ClientToRelayMsg::Pong(data)).await.ok();
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE * 2, closed).await.expect("the relay closes it");
+    assert!(revoked_at.elapsed() >= grace, "{:?}", revoked_at.elapsed());
 }
