@@ -127,6 +127,11 @@ impl RelayMux {
         }
     }
 
+    /// The relays that do not admit this endpoint's key.
+    pub(crate) fn refusing(&self) -> Vec<RelayUrl> {
+        lock(&self.links).iter().filter(|(_, link)| link.is_refused()).map(|(url, _)| url.clone()).collect()
+    }
+
     fn open_link(self: &Arc<Self>, url: &RelayUrl) -> Link {
         let (mux, relay) = (Arc::downgrade(self), url.clone());
         Link::open(url.clone(), (self.client)(url.clone()), move |peer, datagrams| {

@@ -5,15 +5,20 @@
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
 use iroh::{EndpointId, RelayUrl};
-use iroh_relay::client::{Client, ClientBuilder, ClientSink, ClientStream};
+use iroh_relay::client::{Client, ClientBuilder, ClientSink, ClientStream, ConnectError};
+use iroh_relay::protos::handshake::Error::ServerDeniedAuth;
 use iroh_relay::protos::relay::{ClientToRelayMsg, Datagrams, RelayToClientMsg};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::relay_listener::NOT_ADMITTED;
 
 /// Messages that wait for the connection. iroh's own queues hold about as many.
 const QUEUE_MAX_COUNT: usize = 256;
@@ -42,6 +47,7 @@ const _: () = assert!(3 * PING_INTERVAL_MS < RESPONSE_TIMEOUT_MS);
 /// A relay that is in use. Dropping it closes the connection.
 pub(super) struct Link {
     queue: mpsc::Sender<ClientToRelayMsg>,
+    is_refused: Arc<AtomicBool>,
     _running: AbortOnDropHandle<()>,
 }
 
@@ -53,8 +59,20 @@ impl Link {
         deliver: impl Fn(EndpointId, Datagrams) + Send + Sync + 'static,
     ) -> Self {
         let (queue, queued) = mpsc::channel(QUEUE_MAX_COUNT);
-        let task = LinkTask { url, queue: queue.clone(), queued, deliver: Box::new(deliver) };
-        Self { queue, _running: AbortOnDropHandle::new(tokio::spawn(task.run(client))) }
+        let is_refused = Arc::<AtomicBool>::default();
+        let task = LinkTask {
+            url,
+            queue: queue.clone(),
+            queued,
+            deliver: Box::new(deliver),
+            is_refused: is_refused.clone(),
+        };
+        Self { queue, is_refused, _running: AbortOnDropHandle::new(tokio::spawn(task.run(client))) }
+    }
+
+    /// Whether the relay answered the last attempt by saying that it does not admit the key.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
     }
 
     /// Queues datagrams for a peer, or drops them if the queue is full.
@@ -71,6 +89,7 @@ struct LinkTask {
     queue: mpsc::Sender<ClientToRelayMsg>,
     queued: mpsc::Receiver<ClientToRelayMsg>,
     deliver: Deliver,
+    is_refused: Arc<AtomicBool>,
 }
 
 impl LinkTask {
@@ -79,7 +98,10 @@ impl LinkTask {
         let (mut lost_at, mut has_warned, mut pause_ms) = (Instant::now(), false, RETRY_MIN_MS);
         loop {
             let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-            let reason = match timeout(limit, Box::pin(builder.connect())).await {
+            let connected = timeout(limit, Box::pin(builder.connect())).await;
+            self.is_refused
+                .store(matches!(&connected, Ok(Err(error)) if is_refusal(error)), Ordering::Relaxed);
+            let reason = match connected {
                 Ok(Ok(client)) => {
                     if std::mem::take(&mut has_warned) {
                         tracing::info!("the relay {url} can be reached again");
@@ -128,6 +150,10 @@ impl LinkTask {
             () = moved => "this machine has changed its address".to_owned(),
         }
     }
+}
+
+fn is_refusal(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::Handshake { source: ServerDeniedAuth { reason, .. }, .. } if reason == NOT_ADMITTED)
 }
 
 async fn read(mut stream: ClientStream, queue: &mpsc::Sender<ClientToRelayMsg>, deliver: &Deliver) -> String {

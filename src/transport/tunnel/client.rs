@@ -26,6 +26,7 @@ use super::DRAIN_TIMEOUT;
 use super::endpoint::{ClientEndpoint, TunnelError};
 use super::member::{Member, Trouble};
 use super::{ClientTicket, Hello, nat};
+use crate::cause;
 use crate::endpoint::close_endpoint;
 use crate::endpoint::observed::ObservedAddresses;
 use crate::endpoint::quic::WIRE_STREAMS_MAX_COUNT;
@@ -234,16 +235,18 @@ impl Tunnel {
         used: &Member,
         tell: &mut dyn FnMut(TunnelEvent),
     ) -> Result<Member, TunnelError> {
-        let mut is_told = false;
+        // Each set of refusals is told once, because a relay that comes and goes would repeat them.
+        let mut told = Vec::new();
         loop {
             let found = self.find(Some(used)).await;
             let answers = used.trouble() == Some(Trouble::NoLeader);
             self.current.send_replace(answers.then(|| used.connection.clone()));
+            let refusals = self.endpoint.relay_refusals();
             match found {
                 Ok(next) if next.trouble().is_none() || !answers => return Ok(next),
-                Err(TunnelError::Unreachable(reasons)) if !answers && !is_told => {
-                    tell(TunnelEvent::Unreachable(reasons));
-                    is_told = true;
+                Err(TunnelError::Unreachable(reasons)) if !answers && !told.contains(&refusals) => {
+                    tell(TunnelEvent::Unreachable(cause::append(reasons, &refusals)));
+                    told.push(refusals);
                 }
                 Ok(_) | Err(TunnelError::Unreachable(_)) => {}
                 Err(error) => return Err(error),

@@ -6,6 +6,7 @@ use aspen_model::{NodeInfo, Peer};
 use iroh::endpoint::{PortmapperConfig, VarInt, presets};
 use iroh::{Endpoint, RelayMap, RelayMode, RelayUrl, SecretKey};
 
+use crate::cause::Cause;
 use crate::crypto_provider;
 use crate::endpoint::quic::{LinkTimeouts, quic_builder};
 use crate::endpoint::relay_pass::RelayPass;
@@ -80,6 +81,15 @@ impl ClientEndpoint {
         if let Some(mux) = &self.relays {
             mux.set_relays(relays_of(members));
         }
+    }
+
+    /// The refusals of relays. They end no tunnel, because a relay is not authenticated, and its node may lag.
+    pub(super) fn relay_refusals(&self) -> Vec<Cause> {
+        let refusal = |url| Cause {
+            observation: format!("the relay {url} does not admit this client's key"),
+            action: "check with `aspen client list` on that relay's node whether the key was revoked",
+        };
+        self.relays.iter().flat_map(|mux| mux.refusing()).map(refusal).collect()
     }
 
     /// A member's addresses as iroh must dial them.

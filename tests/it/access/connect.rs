@@ -1,6 +1,10 @@
 //! `aspen connect`: tickets, failover and revocation.
 
+use std::path::Path;
+
 use aspen_model::clock::now_ms;
+use aspen_model::{NodeId, PublicKey};
+use aspen_transport::ticket::node::NodeTicket;
 use iroh::SecretKey;
 use iroh::endpoint::ConnectionError;
 use serde_json::json;
@@ -9,6 +13,7 @@ use super::{assert_closed, get, put, watch, write_secret};
 use crate::support::bearer::post;
 use crate::support::cluster::{Cluster, client_of};
 use crate::support::http::{connect, request};
+use crate::support::node::{Node, free_tcp_port};
 use crate::support::tunnel::{Tunnel, keygen};
 use crate::support::writers::{Load, check};
 use crate::support::{PATIENCE, wait_until};
@@ -71,6 +76,48 @@ async fn a_revoked_key_loses_its_watch_and_stays_out() {
     assert_closed(open);
     tunnel.assert_ends(4, "was revoked");
     Tunnel::spawn(cluster.dir(), &[&ticket]).assert_ends(4, "was revoked");
+}
+
+/// A node that only its own relay leads to.
+fn behind_own_relay(dir: &Path, flags: &[&str]) -> Node {
+    let relay = free_tcp_port().to_string();
+    let mut node = Node::new(1, dir, flags)
+        .with_flags(["--serve-relay", &relay, "--iroh-paths", "relay"])
+        .at_http_addr(free_tcp_port());
+    node.start_serving();
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_relay_still_carries_the_refusal_of_a_revoked_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = behind_own_relay(dir.path(), &[]);
+    let (client, mut peer) = (node.client(), node.peer());
+    (peer.node_id, peer.info.public_key) = (NodeId(2), PublicKey(*SecretKey::generate().public().as_bytes()));
+    let tunnel = Tunnel::open(dir.path(), &[&node.aspen("client add app")]);
+    let open = watch(tunnel.addr, "", "a");
+    client.revoke_client("app").await.unwrap();
+    // A new peer makes the relay check its keys at once, before the node closes the tunnel.
+    client.add_peers(vec![NodeTicket(peer).to_string()]).await.unwrap();
+    assert_closed(open);
+    tunnel.assert_ends(4, "was revoked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_that_missed_its_revocation_says_that_the_relay_refuses_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((key_file, key), config) = (keygen(dir.path(), "ci.key"), dir.path().join("aspen.toml"));
+    let admitting = format!("client_keys = [{{ name = 'ci', public_key = '{key}', prefixes = [''] }}]");
+    write_secret(&config, &admitting);
+    let mut node = behind_own_relay(dir.path(), &["--config", config.to_str().unwrap()]);
+    let tunnel = Tunnel::open(dir.path(), &[&node.endpoint(), "--key-file", &key_file]);
+    node.kill();
+    wait_until("the tunnel reports the outage", || tunnel.log().contains("still trying"));
+    let is_told = || tunnel.log().contains("does not admit this client's key");
+    assert!(!is_told(), "a relay that is down refuses nobody");
+    write_secret(&config, "");
+    node.start_serving();
+    wait_until("the tunnel reports the refusal", is_told);
 }
 
 #[tokio::test(flavor = "multi_thread")]
