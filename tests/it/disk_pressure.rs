@@ -302,3 +302,20 @@ async fn quorum_with_full_disks_refuses_data_by_name_and_takes_deletes() {
     nodes[2].wait_until_writable();
     write(&nodes[0], 10).ok();
 }
+
+#[test]
+fn the_file_of_a_killed_backup_does_not_keep_writes_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let reserve = (200 * MIB).to_string();
+    let mut node =
+        Node::new(1, dir.path(), &[]).with_env("ASPEN_STORAGE_OPTIONS__DISK_RESERVE_BYTES", &reserve);
+    let Some(disk) = Disk::mount(&node.dir, "size=300m", "the_file_of_a_killed_backup") else { return };
+    node.start_serving();
+    node.kill();
+    // This is above the reserve, and below what ends a refusal.
+    disk.fill_up_to(235 * MIB);
+    std::fs::write(node.dir.join("snapshots/1.tmp"), vec![1; 50 << 20]).unwrap();
+    node.start_serving();
+    write(&node, 0).ok();
+    assert!(node.terminate().success());
+}

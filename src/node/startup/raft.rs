@@ -79,10 +79,6 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         cache_bytes: medium.cache_bytes(config.storage_options.cache_bytes),
         checkpoint_interval: Duration::from_millis(config.storage_options.checkpoint_interval_ms),
     };
-    let reserve = config.storage_options.disk_reserve_bytes;
-    let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
-    let unknown = StorageError::io("determine the free space in", data_dir.path());
-    let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
     let log = DiskLog::open_on(medium.disk(), &path, progress.clone())?;
     let state = store::open_on(medium.disk(), data_dir.path(), options, progress.clone())
         .map_err(|source| NodeError::state(data_dir.path(), source))?;
@@ -90,6 +86,11 @@ pub(crate) async fn start(resources: &Resources) -> Result<StartedRaft, NodeErro
         return Err(NodeError::StateBehindLog { dir: data_dir.path().to_owned(), applied, purged });
     }
     state.ensure_supported().map_err(NodeError::NotSupported)?;
+    // Opening the state has removed leftover files, which would have made the disk count as full.
+    let reserve = config.storage_options.disk_reserve_bytes;
+    let space = Space::watch(medium.probe(data_dir.path()), reserve, progress.clone());
+    let unknown = StorageError::io("determine the free space in", data_dir.path());
+    let space = Arc::new(space.map_err(|source| NodeError::Storage(unknown(source)))?);
     let mut state = state.within(space.clone());
     let unreadable =
         |source| NodeError::Storage(StorageError::io("read the state in", data_dir.path())(source));
