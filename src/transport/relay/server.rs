@@ -7,8 +7,8 @@
 //! # Invariants
 //! - At most `RELAY_CLIENTS_MAX_COUNT` connections of those who are let in; whoever comes beyond that
 //!   is told so. Others are bounded by themselves (`arrivals`), so that strangers take no place of theirs.
-//! - A removed member is disconnected as soon as this node learns of it. Any other key that is no longer admitted opens no new
-//!   connection, and loses its open ones after `RELAY_GRACE_MS`, within two checks.
+//! - A key that is no longer admitted opens no new connection, and loses its open ones after `RELAY_GRACE_MS`, within
+//!   two checks.
 //! - What a connection has been sent and does not take is dropped: for those who speak through a relay it
 //!   is a network that may lose datagrams.
 
@@ -38,8 +38,8 @@ use crate::ticket::node::public_key;
 /// check at once; clients and tickets change without one.
 const RELAY_CHECK_INTERVAL_MS: u64 = 10_000;
 
-/// Time for which a revoked key keeps its connection, because a member's refusal may have no other way to reach it. If that
-/// packet is lost, a tunnel has time to ask another member.
+/// Time for which a revoked client or a removed member keeps its connection, because the members' refusals may have no other
+/// way to reach it. If such a packet is lost, there is time to ask again.
 const RELAY_GRACE_MS: u64 = 8_000;
 
 const _: () = assert!(RELAY_GRACE_MS < RELAY_CHECK_INTERVAL_MS);
@@ -193,8 +193,7 @@ impl RelayAccess {
             refused_since.retain(|connection_id, _| refused.contains_key(connection_id));
             for (connection_id, client) in &refused {
                 let since = refused_since.entry(*connection_id).or_insert_with(Instant::now);
-                let was_member = self.endpoint.book.was_member(&public_key(&client.id));
-                if !was_member && since.elapsed() < Duration::from_millis(RELAY_GRACE_MS) {
+                if since.elapsed() < Duration::from_millis(RELAY_GRACE_MS) {
                     continue;
                 }
                 let peer = client.id.fmt_short();

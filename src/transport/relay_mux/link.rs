@@ -121,9 +121,15 @@ impl LinkTask {
             tracing::debug!("no connection to the relay {url}: {reason}");
             if !has_warned && lost_at.elapsed() >= Duration::from_millis(WARN_AFTER_MS) {
                 has_warned = true;
-                tracing::warn!(
-                    "the relay {url} cannot be reached: {reason}. Check that it is running and that its TCP port is open"
-                );
+                if self.is_refused.load(Ordering::Relaxed) {
+                    tracing::warn!(
+                        "the relay {url} does not admit this machine's key. Check with `aspen member list` on that relay's node whether it was removed or is not a member yet"
+                    );
+                } else {
+                    tracing::warn!(
+                        "the relay {url} cannot be reached: {reason}. Check that it is running and that its TCP port is open"
+                    );
+                }
             }
             while self.queued.try_recv().is_ok() {}
             sleep(Duration::from_millis(pause_ms)).await;

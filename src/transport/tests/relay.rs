@@ -168,18 +168,10 @@ async fn a_client_too_many_is_told_so_and_comes_in_once_another_has_left() {
 async fn a_revoked_key_opens_no_connection_and_loses_its_own_after_a_grace_period() {
     let relay = Relay::start().await;
     let mut client = relay.enter().await.unwrap();
-    let (member, book, grace) = (Identity::of(2), relay.node.transport.book(), Duration::from_secs(8));
-    relay.node.knows(&member.at(relay.addr));
-    book.recall_members(&[member.at(relay.addr).info.public_key]);
-    let mut removed = relay.enter_as(member.secret_key).await.unwrap();
-    // The relay registers a connection after it has admitted it, and before it answers.
-    removed.send(ClientToRelayMsg::Ping([0; 8])).await.unwrap();
-    tokio::time::timeout(PATIENCE, removed.next()).await.expect("the relay answers");
     let revoked_at = Instant::now();
     relay.node.transport.endpoint.access.reload(Configured::default()).unwrap();
-    book.forget(member.node_id);
-    let closed = async { while let Some(Ok(_)) = removed.next().await {} };
-    tokio::time::timeout(grace, closed).await.expect("a removed member gets no grace period");
+    // A new peer makes the relay check its keys at once.
+    relay.node.knows(&Identity::of(2).at(relay.addr));
     relay.enter().await.unwrap_err();
     let closed = async {
         while let Some(Ok(message)) = client.next().await {
@@ -190,5 +182,5 @@ async fn a_revoked_key_opens_no_connection_and_loses_its_own_after_a_grace_perio
         }
     };
     tokio::time::timeout(PATIENCE * 2, closed).await.expect("the relay closes it");
-    assert!(revoked_at.elapsed() >= grace, "{:?}", revoked_at.elapsed());
+    assert!(revoked_at.elapsed() >= Duration::from_secs(8), "{:?}", revoked_at.elapsed());
 }

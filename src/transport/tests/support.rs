@@ -128,8 +128,8 @@ pub(super) fn client_secret() -> SecretKey {
 /// Who a node is, before it runs and after it has stopped.
 #[derive(Clone)]
 pub(super) struct Identity {
-    pub(super) node_id: NodeId,
-    pub(super) secret_key: SecretKey,
+    node_id: NodeId,
+    secret_key: SecretKey,
 }
 
 impl Identity {

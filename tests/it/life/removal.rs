@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{cluster, ids, temporary_directory, voters, wait_for_log, wait_until_missed};
 use crate::support::cluster::Cluster;
-use crate::support::node::{Node, coverage_file};
+use crate::support::node::{Node, coverage_file, free_tcp_port};
 use crate::support::wait_until;
 
 /// The command line client, on these nodes.
@@ -67,6 +67,26 @@ async fn a_leader_that_is_removed_hands_over_first_and_says_that_it_was_removed(
     wait_until("some elections' time has passed", || std::time::Instant::now() >= until);
     assert_eq!(cluster(through)["term"], term, "the removed node moved nobody to another term");
     assert_eq!(through.value("after").as_deref(), Some("the removal"));
+}
+
+#[test]
+fn a_member_that_needs_the_relay_learns_of_its_removal() {
+    let (dir, relay) = (tempfile::tempdir().unwrap(), free_tcp_port().to_string());
+    let mut first = Node::new(1, dir.path(), &["--serve-relay", &relay]);
+    first.start_serving();
+    let (ticket, url) = (first.post("/tickets", &json!({"uses": 2})).ok(), format!("http://{relay}"));
+    let flags = ["--join", ticket["ticket"].as_str().unwrap(), "--iroh-relay", &url, "--iroh-paths", "relay"];
+    let [_second, third] = [2, 3].map(|id| {
+        let mut node = Node::new(id, dir.path(), &flags).without_id().at_http_addr(free_tcp_port());
+        node.start_serving();
+        node
+    });
+    wait_until("all three vote", || voters(&third).len() == 3);
+    first.aspen("member remove 3");
+    wait_until("its status says so", || cluster(&third)["state"] == "removed");
+    wait_for_log(&first, &["which is no longer admitted"]);
+    wait_for_log(&third, &["does not admit this machine's key"]);
+    assert_eq!(cluster(&third)["state"], "removed", "it remembers that without the relay");
 }
 
 #[tokio::test(flavor = "multi_thread")]
