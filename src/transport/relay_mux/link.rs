@@ -1,7 +1,8 @@
 //! The connection to one relay, which is opened again whenever it fails.
 //!
 //! # Invariants
-//! One warning is logged for each outage that lasts `WARN_AFTER_MS`, and one line when it is over.
+//! One warning is logged for each outage that lasts `WARN_AFTER_MS`, and one line when it is over. A refusal of the key
+//! gets a warning of its own.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -96,6 +97,7 @@ impl LinkTask {
     async fn run(mut self, builder: ClientBuilder) {
         let url = self.url.clone();
         let (mut lost_at, mut has_warned, mut pause_ms) = (Instant::now(), false, RETRY_MIN_MS);
+        let mut has_told_refusal = false;
         loop {
             let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
             let connected = timeout(limit, Box::pin(builder.connect())).await;
@@ -103,6 +105,7 @@ impl LinkTask {
                 .store(matches!(&connected, Ok(Err(error)) if is_refusal(error)), Ordering::Relaxed);
             let reason = match connected {
                 Ok(Ok(client)) => {
+                    has_told_refusal = false;
                     if std::mem::take(&mut has_warned) {
                         tracing::info!("the relay {url} can be reached again");
                     }
@@ -119,9 +122,11 @@ impl LinkTask {
                 Err(_) => format!("no connection within {RESPONSE_TIMEOUT_MS} ms"),
             };
             tracing::debug!("no connection to the relay {url}: {reason}");
-            if !has_warned && lost_at.elapsed() >= Duration::from_millis(WARN_AFTER_MS) {
+            let is_new_refusal = self.is_refused.load(Ordering::Relaxed) && !has_told_refusal;
+            if (!has_warned || is_new_refusal) && lost_at.elapsed() >= Duration::from_millis(WARN_AFTER_MS) {
                 has_warned = true;
-                if self.is_refused.load(Ordering::Relaxed) {
+                if is_new_refusal {
+                    has_told_refusal = true;
                     tracing::warn!(
                         "the relay {url} does not admit this machine's key. Check with `aspen member list` on that relay's node whether it was removed or is not a member yet"
                     );
