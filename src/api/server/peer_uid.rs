@@ -197,6 +197,11 @@ mod tests {
         if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
             let (server, _client) = connected("::1", Ipv6Addr::LOCALHOST.into()).await;
             assert_eq!(SocketOwner::of(&server).unwrap().user().await.unwrap(), own_user);
+        } else {
+            // Unlike `eprintln!`, this is not captured, so that the test script can count it.
+            let line = "skipped: user_of_an_open_connection_is_found_and_of_a_closed_one_is_not: \
+                        its part for IPv6 needs the address ::1\n";
+            io::Write::write_all(&mut io::stderr(), line.as_bytes()).ok();
         }
     }
 

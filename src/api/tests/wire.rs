@@ -89,6 +89,8 @@ async fn stopping_waits_for_requests_in_work_but_not_for_ever() {
     });
     started.notified().await;
     let idle = TcpStream::connect(address).await.unwrap();
+    // Stopping waits only for timers, so the paused clock runs to the next one.
+    tokio::time::pause();
     shutdown.cancel();
     let bound = Duration::from_millis(limits::STOP_TIMEOUT_MS * 2);
     tokio::time::timeout(bound, served).await.expect("it stops in time").unwrap();

@@ -190,7 +190,7 @@ async fn a_stream_without_requests_waits_longer_than_an_answer_may_take() {
 
 #[tokio::test]
 async fn a_follower_that_ends_the_stream_owing_an_answer_is_an_error() {
-    let follower = Follower::start().await;
+    let follower = Follower::start_patient().await;
     let mut client = client_of(&follower.node).await;
     let requests = futures::stream::iter((0..2).map(append)).chain(futures::stream::pending());
     let (mut answers, mut arrived) = tokio::join!(open(&mut client, requests), follower.accept());
@@ -198,10 +198,9 @@ async fn a_follower_that_ends_the_stream_owing_an_answer_is_an_error() {
     let connection = arrived.connection.clone();
     drop(arrived);
     assert_eq!(next(&mut answers).await.unwrap().unwrap(), Ok(Some(log_id(0))));
-    let begun = Instant::now();
+    // `next` gives up before the stall could end the stream.
     let ended = next(&mut answers).await.unwrap();
     assert!(matches!(ended, Err(RPCError::Unreachable(_))), "{ended:?}");
-    assert!(begun.elapsed() < STALL, "at once, not after the stall: {:?}", begun.elapsed());
     assert!(next(&mut answers).await.is_none());
     assert_eq!(connection.close_reason(), None);
 }

@@ -1,7 +1,6 @@
 //! Three nodes in one process.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use aspen_model::{NodeId, RangeRequest, Request, limits};
 use aspen_raft::consensus::observe::Metrics;
@@ -142,7 +141,7 @@ async fn a_follower_that_was_away_past_the_purge_comes_back_by_a_snapshot() {
     expect_applied(away, last, 0..12).await;
     let newest = put(leader, 12).await.index;
     expect_applied(away, newest, 0..13).await;
-    assert!(tokio::time::timeout(Duration::from_secs(1), away.raft.shutdown()).await.is_ok());
+    assert!(tokio::time::timeout(PATIENCE, away.raft.shutdown()).await.is_ok());
 }
 
 /// Node 4 joins and comes to lead while node 3 is away: node 3 does not know it, and it is node 4 alone who

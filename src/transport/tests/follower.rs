@@ -8,7 +8,7 @@ use irpc::WithChannels;
 use irpc::channel::mpsc;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 
-use super::support::{Caller, Identity, TestNode, process};
+use super::support::{Caller, Identity, PATIENCE, TestNode, process};
 use crate::LinkTimeouts;
 use crate::wire::messages::{HelloMessage, HelloProtocol, RaftRpcMessage, RaftRpcProtocol, Welcome};
 
@@ -50,7 +50,16 @@ impl Arrived {
 
 impl Follower {
     pub(super) async fn start() -> Self {
-        let timeouts = LinkTimeouts { stall: STALL, rpc: STALL, ..LinkTimeouts::lan() };
+        Self::start_with(STALL).await
+    }
+
+    /// Its leader waits for an answer longer than a test waits for anything.
+    pub(super) async fn start_patient() -> Self {
+        Self::start_with(PATIENCE * 2).await
+    }
+
+    async fn start_with(stall: Duration) -> Self {
+        let timeouts = LinkTimeouts { stall, rpc: stall, ..LinkTimeouts::lan() };
         let node = TestNode::start_as(Identity::of(1), timeouts).await;
         let caller = Caller::known_to(&node).await;
         Self { caller, node }

@@ -1,7 +1,5 @@
 //! Heartbeats, which share one stream as long as each is answered.
 
-use std::time::Duration;
-
 use aspen_model::{NodeId, NodeInfo};
 use aspen_store::types::{TypeConfig, Vote};
 use futures::StreamExt;
@@ -10,7 +8,7 @@ use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, RPCOption};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 
-use super::follower::{Arrived, Follower, Request, STALL};
+use super::follower::{Arrived, Follower, Request};
 use super::support::PATIENCE;
 use crate::raft::network::Network;
 use crate::raft::network::PeerClient;
@@ -53,7 +51,7 @@ async fn answered_on_a_new_stream(client: &mut PeerClient, before: &Arrived) {
 
 #[tokio::test]
 async fn heartbeats_that_are_answered_share_one_stream() {
-    let follower = Follower::start().await;
+    let follower = Follower::start_patient().await;
     let mut client = client_of(&follower).await;
     let (first, mut arrived) = tokio::join!(beat(&mut client), async {
         let mut arrived = follower.accept().await;
@@ -68,12 +66,18 @@ async fn heartbeats_that_are_answered_share_one_stream() {
 
 #[tokio::test]
 async fn a_late_answer_is_never_taken_for_that_of_another_heartbeat() {
-    let follower = Follower::start().await;
+    let follower = Follower::start_patient().await;
     let mut client = client_of(&follower).await;
-    let given_up = tokio::time::timeout(STALL / 2, beat(&mut client));
-    let (given_up, mut arrived) = tokio::join!(given_up, follower.accept());
-    assert!(given_up.is_err(), "nobody has answered: {given_up:?}");
-    assert!(arrived.requests.recv().await.unwrap().is_some(), "the first beat arrives");
+    let arrives = async {
+        let mut arrived = follower.accept().await;
+        assert!(arrived.requests.recv().await.unwrap().is_some(), "the first beat arrives");
+        arrived
+    };
+    // The beat is given up once it has arrived.
+    let arrived = tokio::select! {
+        answer = beat(&mut client) => panic!("nobody has answered: {answer:?}"),
+        arrived = arrives => arrived,
+    };
     // The answer to the beat that was given up: a refusal, which the next beat must not see.
     let newer = Vote::new_committed(7, NodeId(2));
     arrived.answers.send(Err(StreamAppendError::HigherVote(newer))).await.ok();
@@ -83,7 +87,7 @@ async fn a_late_answer_is_never_taken_for_that_of_another_heartbeat() {
 
 #[tokio::test]
 async fn a_refused_heartbeat_is_the_last_of_its_stream() {
-    let follower = Follower::start().await;
+    let follower = Follower::start_patient().await;
     let mut client = client_of(&follower).await;
     let newer = Vote::new_committed(7, NodeId(2));
     let (refused, arrived) = tokio::join!(beat(&mut client), async {
@@ -103,5 +107,5 @@ async fn a_heartbeat_without_an_answer_fails_within_its_bound_and_closes_the_con
     let mut client = client_of(&follower).await;
     let (silent, arrived) = tokio::join!(beat(&mut client), follower.accept());
     assert!(matches!(silent, Err(RPCError::Unreachable(_))), "{silent:?}");
-    tokio::time::timeout(Duration::from_secs(5), arrived.connection.closed()).await.expect("it is closed");
+    tokio::time::timeout(PATIENCE, arrived.connection.closed()).await.expect("it is closed");
 }

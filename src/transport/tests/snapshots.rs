@@ -118,7 +118,7 @@ async fn snapshot_of_a_leader_that_makes_no_offer_is_installed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_that_drops_the_offer_gets_all_of_the_snapshot() {
-    let follower = Follower::start().await;
+    let follower = Follower::start_patient().await;
     let (snapshot, bytes) = snapshot_of(&follower.node).await;
     let receive = async {
         let connection = follower.welcome().await;

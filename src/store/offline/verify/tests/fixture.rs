@@ -123,8 +123,11 @@ fn a_store_of_format_1_has_its_snapshot() {
 
 #[test]
 fn a_fixture_is_written_where_it_is_asked_for() {
-    let Some(dir) = std::env::var_os("ASPEN_WRITE_FIXTURE") else { return };
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = match std::env::var_os("ASPEN_WRITE_FIXTURE") {
+        Some(dir) => Path::new(env!("CARGO_MANIFEST_DIR")).join(dir),
+        None => scratch.path().join("fixture"),
+    };
     assert!(!dir.exists(), "{} stands already, and a fixture is never changed", dir.display());
     let store = Store::written(Closed::Cleanly);
     for (path, bytes) in super::files(store.dir()) {
@@ -132,4 +135,5 @@ fn a_fixture_is_written_where_it_is_asked_for() {
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::write(to, bytes).unwrap();
     }
+    assert_eq!(super::files(&dir).len(), super::files(store.dir()).len());
 }
