@@ -5,6 +5,7 @@ mod etcd_habits;
 mod members;
 mod secrets;
 mod suggestions;
+mod waiting;
 
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};

@@ -1,13 +1,11 @@
 //! Behaviour that programs of 9a7cb37 rely on, and that neither its examples nor its interface list show.
 
-use std::process::{Command, Stdio};
-
 use serde_json::{Value, json};
 
 use crate::support::bearer::post;
-use crate::support::node::{Node, free_tcp_port};
+use crate::support::node::Node;
 use crate::support::tunnel::{Tunnel, aspen};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::wait_until;
 
 #[test]
 fn revision_zero_is_empty_until_it_is_compacted_and_compaction_can_be_repeated() {
@@ -57,25 +55,6 @@ fn a_transaction_of_the_command_line_says_that_a_delete_is_complete() {
     std::fs::write(&file, r#"{"success": [{"delete_prefix": {"prefix": "a/"}}]}"#).unwrap();
     let reply: Value = serde_json::from_str(&node.aspen(&format!("--json txn {}", file.display()))).unwrap();
     assert_eq!(reply["results"], json!([{"delete": {"deleted": 1, "more": false}}]));
-}
-
-#[test]
-fn a_script_waits_for_a_node_that_does_not_listen_yet_and_a_person_does_not() {
-    let dir = tempfile::tempdir().unwrap();
-    let addr = free_tcp_port().to_string();
-    let put = || -> Command {
-        let mut command = aspen(dir.path());
-        command.args(["--addr", &addr, "put", "a", "1"]);
-        command
-    };
-    let mut script = put().stderr(Stdio::null()).spawn().unwrap();
-    let mut person = rexpect::session::spawn_command(put(), Some(PATIENCE.as_secs() * 1_000)).unwrap();
-    let told = person.exp_eof().unwrap();
-    let is_waiting = script.try_wait().unwrap().is_none();
-    script.kill().ok();
-    script.wait().unwrap();
-    assert!(told.contains("refused"), "{told}");
-    assert!(is_waiting, "the script gave up as early as the person");
 }
 
 #[test]
