@@ -71,6 +71,10 @@ def routes(source: str) -> Iterator[str]:
     for path, handlers in re.findall(r'\.route\("([^"]+)", (.*)', source):
         for method in re.findall(r"\b(get|post|put|delete)\(", handlers):
             yield f"route {method.upper()} {path}"
+        # From release d3cc058 on, the probes share one filter of methods.
+        if handlers.startswith("on(methods,"):
+            methods = re.findall(r"let methods = (MethodFilter::.*)", source)[0]
+            yield from (f"route {method} {path}" for method in re.findall(r"MethodFilter::(\w+)", methods))
     for name, paths in re.findall(r'"([\w.]+\.\w+/\w+)",\s*(&\[[^\]]*\]|"[^"]*")', source):
         yield f"route POST /{name}"
         for path in re.findall(r'"([^"]+)"', paths):
@@ -132,7 +136,7 @@ def metrics(pages: dict[str, str], source: str) -> Iterator[str]:
             yield " ".join(["series", page, name, *sorted(re.findall(r'(\w+)="', labels))])
     # Releases up to 7a7473f describe their metrics in tuples, and later ones by calls.
     described = re.findall(r'"(aspen_\w+)",\s*Kind::', source)
-    for name in described + re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(aspen_\w+)"', source):
+    for name in described + re.findall(r'\b(?:counter|gauge|histogram)\(\s*"(\w+)"', source):
         if name not in shown:
             yield f"metric {name}"
 
