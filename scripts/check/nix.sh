@@ -181,7 +181,7 @@ released_options_in_source() {
   local option code=0
   while read -r option; do
     if ! sed 's/\\//g' docs/nixos-options.md | grep -xF "## $option" >/dev/null ||
-      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/{module,backup,clients,connect,monitoring,ready,tls,users}.nix; then
+      ! grep -qE "(^ +|\.)${option##*.} =( |$)" nixos/{module,backup,clients,connect,monitoring,ready,socket,tls,users}.nix; then
       echo "$option is gone"
       code=1
     fi

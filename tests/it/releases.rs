@@ -3,6 +3,11 @@
 //! Each `tests/fixtures/release-*` was written by that release and is never rewritten: a data directory after a clean
 //! stop, one after `kill -9`, a backup, and what they hold (`expected*.json`). Its secrets are for tests alone.
 //! Release e7f28e7 also has a backup with a value that is stored in several rows, and a snapshot in etcd's format.
+//! Release d3cc058 also has a backup chain, and its data has compressed values and times of revisions.
+
+mod backup;
+mod chain;
+mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,17 +15,14 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use aspen_client::KvClient;
-use aspen_model::{ClusterVersion, Peer, limits};
+use aspen_model::Peer;
 use aspen_store::StorageOptions;
-use aspen_store::metadata::Metadata;
 use aspen_store::state::store;
 use aspen_transport::ticket::node::NodeTicket;
 use data_encoding::{BASE64, HEXLOWER};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::support::eventually;
 use crate::support::node::Node;
 
 /// The error code of gRPC for a compacted revision.
@@ -44,11 +46,33 @@ fn expected_after_kill(release: &str) -> Value {
     expected
 }
 
+/// Reads an expected file of d3cc058, and adds what its samples hold but the file leaves out.
+fn expected_of_d3cc058(file: &str) -> Value {
+    let mut expected = read_json(&format!("d3cc058/{file}"));
+    // The last write of each sample is a put.
+    let revision = list(&expected["kvs"]).iter().map(|kv| number(&kv["mod_revision"])).max();
+    expected["revision"] = json!(revision);
+    expected["compacted_revision"] = json!(20);
+    expected["node_id"] = json!(1);
+    expected["cluster_id"] = json!("d2864eb3-d50e-4ce5-a627-c07814139ba1");
+    expected["roles"] = json!({ "reader": [{ "permType": "READ", "key": "key/", "range_end": "key0" }] });
+    expected["auth_enabled"] = json!(false);
+    expected["clients"] = json!([]);
+    expected
+}
+
 fn output_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{command:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
     stdout
+}
+
+/// Runs `aspen --json` against a node.
+fn aspen(node: &Node, words: &[&str]) -> Value {
+    let mut command = crate::support::tunnel::aspen(&node.dir.with_extension("home"));
+    command.args(["--json", "--addr", &node.http().to_string()]).args(words);
+    serde_json::from_str(&output_of(&mut command)).unwrap()
 }
 
 fn assert_verifies(dir: &Path) {
@@ -79,18 +103,32 @@ fn all_keys_at(revision: u64) -> Value {
     json!({ "key": "AA==", "range_end": "AA==", "revision": revision })
 }
 
+/// A key of etcd's JSON with all of its fields, so that two can be compared.
+fn row(kv: &Value) -> Value {
+    let mut row = json!({ "key": kv["key"], "value": kv["value"].as_str().unwrap_or_default() });
+    for field in ["create_revision", "mod_revision", "version", "lease"] {
+        row[field] = number(&kv[field]).into();
+    }
+    row
+}
+
 /// Compares all keys at a revision, of which 0 is the newest.
 fn assert_keys(node: &Node, revision: u64, expected: &[Value]) {
     let reply = etcd(node, "kv/range", &all_keys_at(revision));
     let found = list(&reply["kvs"]);
     assert_eq!(found.len(), expected.len(), "the number of keys at revision {revision}");
     for (kv, expected) in found.iter().zip(expected) {
-        let mut row = json!({ "key": kv["key"], "value": kv["value"].as_str().unwrap_or_default() });
-        for field in ["create_revision", "mod_revision", "version", "lease"] {
-            row[field] = number(&kv[field]).into();
-        }
-        assert_eq!(row, *expected, "at revision {revision}");
+        assert_eq!(row(kv), row(expected), "at revision {revision}");
     }
+}
+
+/// The keys after a restore, whose revision becomes the `mod_revision` of each.
+fn restored_at(revision: u64, kvs: &Value) -> Vec<Value> {
+    let mut kvs = list(kvs).to_vec();
+    for kv in &mut kvs {
+        kv["mod_revision"] = revision.into();
+    }
+    kvs
 }
 
 fn assert_identity(node: &Node, expected: &Value) {
@@ -122,9 +160,19 @@ fn assert_history(node: &Node, expected: &Value) {
     for large in list(&expected["large_values"]) {
         assert_large_value(node, number(&large["revision"]), large);
     }
+}
+
+fn assert_compaction(node: &Node, expected: &Value) {
     let compacted = number(&expected["compacted_revision"]);
     etcd(node, "kv/range", &all_keys_at(compacted));
     assert_eq!(node.post("/v3/kv/range", &all_keys_at(compacted - 1)).json()["code"], OUT_OF_RANGE);
+}
+
+fn assert_times(node: &Node, expected: &Value) {
+    for (time, revision) in expected["revision_at_time"].as_object().unwrap() {
+        let keys = aspen(node, &["range", "--rev", &revision.to_string()]);
+        assert!(aspen(node, &["range", "--at", time]) == keys, "{time} is not revision {revision}");
+    }
 }
 
 fn assert_retry_is_replayed(node: &Node, expected: &Value) {
@@ -172,6 +220,11 @@ fn assert_access(node: &Node, expected: &Value) {
 
 /// Enables authentication, without which no password is checked.
 fn assert_passwords(node: &Node, expected: &Value) {
+    // Authentication requires the user `root`, which the samples of d3cc058 do not have.
+    if expected["users"]["root"].is_null() {
+        etcd(node, "auth/user/add", &json!({ "name": "root", "password": "root-password" }));
+        etcd(node, "auth/user/grant", &json!({ "user": "root", "role": "root" }));
+    }
     etcd(node, "auth/enable", &json!({}));
     for (name, user) in expected["users"].as_object().unwrap() {
         let reply = etcd(node, "auth/authenticate", &json!({ "name": name, "password": user["password"] }));
@@ -208,6 +261,7 @@ fn assert_ticket_is_stored(dir: &Path, expected: &Value) {
 fn assert_holds(node: &Node, expected: &Value) {
     assert_identity(node, expected);
     assert_history(node, expected);
+    assert_compaction(node, expected);
     assert_retry_is_replayed(node, expected);
     assert_leases(node, list(&expected["leases"]));
     // Release 9a7cb37 had no users.
@@ -252,6 +306,46 @@ fn assert_opens(archive: &str, expected: &Value) {
     }
     assert!(node.terminate().success(), "{}", node.log());
     assert_ticket_is_stored(&node.dir, expected);
+}
+
+/// The expected files of d3cc058 have times of revisions, but no log indexes or tickets.
+fn assert_d3cc058_opens(archive: &str, expected: &Value) {
+    let base = tempfile::tempdir().unwrap();
+    let mut node = unpacked(archive, base.path());
+    assert_verifies(&node.dir);
+    // The archive has the ticket that the release wrote.
+    let public_key = node.peer().info.public_key;
+    let assert_intact = |node: &Node| {
+        let status = node.get("/cluster").ok();
+        for field in ["node_id", "cluster_id", "compacted_revision"] {
+            assert_eq!(status[field], expected[field], "{field}");
+        }
+        assert_eq!(node.peer().info.public_key, public_key);
+        assert_history(node, expected);
+        assert_compaction(node, expected);
+        assert_times(node, expected);
+        assert_retry_is_replayed(node, expected);
+        assert_leases(node, list(&expected["leases"]));
+        assert_access(node, expected);
+    };
+
+    node.start_serving();
+    assert_keys(&node, 0, list(&expected["kvs"]));
+    assert_intact(&node);
+
+    write_and_restart(&mut node, number(&expected["revision"]));
+    assert_intact(&node);
+    assert_passwords(&node, expected);
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_d3cc058_opens_intact() {
+    assert_d3cc058_opens("d3cc058/data-dir.tar.gz", &expected_of_d3cc058("expected.json"));
+}
+
+#[test]
+fn the_data_directory_of_a_killed_d3cc058_opens_intact() {
+    assert_d3cc058_opens("d3cc058/data-dir-killed.tar.gz", &expected_of_d3cc058("expected-killed.json"));
 }
 
 #[tokio::test]
@@ -309,182 +403,4 @@ async fn the_offline_tools_recognize_a_data_directory_of_9a7cb37() {
     assert_verifies(&dir);
     node.start_serving();
     assert_keys(&node, 0, list(&expected["kvs"]));
-}
-
-/// The log is not purged, so the new member applies all old entries.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_joins_a_migrated_cluster_and_agrees_with_it() {
-    let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("9a7cb37/data-dir-killed.tar.gz", base.path());
-    node.start_serving();
-    assert!(node.log().contains("migrating the data of release 0.1.0: converting keys"), "{}", node.log());
-    assert!(node.status().await.cluster_version >= Some(ClusterVersion::SECOND));
-
-    let ticket = node.post("/tickets", &json!({})).ok();
-    let mut joiner = Node::new(2, base.path(), &["--join", ticket["ticket"].as_str().unwrap()]).without_id();
-    joiner.start_serving();
-    let expected = expected_after_kill("9a7cb37");
-    assert_history(&joiner, &expected);
-    assert_retry_is_replayed(&joiner, &expected);
-    let hash = |node| etcd(node, "maintenance/hashkv", &json!({}))["hash"].clone();
-    assert_eq!(hash(&joiner), hash(&node));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_7a7473f_keeps_its_limits_until_its_version_rises() {
-    const KEYS: usize = limits::DELETE_MAX_KEYS + 1;
-    let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("7a7473f/data-dir.tar.gz", base.path());
-    node.start_serving();
-    let fill = async |client: KvClient| {
-        for first in (0..KEYS).step_by(limits::TXN_OPS_MAX_COUNT) {
-            let keys = first..KEYS.min(first + limits::TXN_OPS_MAX_COUNT);
-            client.set_multi(keys.map(|key| (format!("many/{key:06}"), ""))).await.unwrap();
-        }
-    };
-    fill(node.client()).await;
-    let delete = json!({ "key": BASE64.encode(b"many/"), "range_end": BASE64.encode(b"many0") });
-    let put = json!({ "key": BASE64.encode(&[b'k'; limits::KEY_MAX_BYTES + 1]) });
-    for (path, request) in [("/v3/kv/deleterange", &delete), ("/v3/kv/put", &put)] {
-        let refused = node.post(path, request);
-        assert!(refused.status == 400 && refused.body.contains("requires cluster version 2"), "{refused:?}");
-    }
-    let twice =
-        json!({ "set_multi": { "pairs": [{ "key": "a", "value": "1" }, { "key": "a", "value": "2" }] } });
-    assert_eq!(node.post("/write", &twice).json()["error"]["code"], "cluster_version");
-    let deleted = node.client().delete_prefix("many/").await.unwrap();
-    assert_eq!(deleted.deleted, KEYS as u64, "the client library deletes them in parts");
-
-    fill(node.client()).await;
-    node.kill();
-    let mut node = node.with_env("ASPEN_RAFT__VERSION_RAISED_AFTER_MS", "0");
-    node.start_serving();
-    eventually("the version rises", async || {
-        node.status().await.cluster_version >= Some(ClusterVersion::SECOND)
-    })
-    .await;
-    assert_eq!(number(&etcd(&node, "kv/deleterange", &delete)["deleted"]), KEYS as u64);
-    etcd(&node, "kv/put", &put);
-    node.post("/write", &twice).ok();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_rollback_window_outlasts_a_restart_and_ends_with_one_audit_record() {
-    let base = tempfile::tempdir().unwrap();
-    let mut node = unpacked("e7f28e7/data-dir.tar.gz", base.path());
-    node.start_serving();
-    eventually("the window is open", async || node.status().await.upgrade.is_some()).await;
-    let mut status = Command::new(env!("CARGO_BIN_EXE_aspen"));
-    let status = output_of(status.env_clear().args(["--addr", &node.http().to_string(), "status"]));
-    assert!(status.contains("version 3 is possible until 2") && status.contains("by list"), "{status}");
-    let elapsed_ms = |node: &Node| {
-        let report = node.get("/nodes/1").ok();
-        report["vitals"]["declaration"]["rollback"]["timer"]["elapsed_ms"].as_u64().unwrap()
-    };
-    for _ in 0..2 {
-        // The second step shows that the save after the first has ended.
-        let before_ms = elapsed_ms(&node);
-        eventually("the timer runs", async || elapsed_ms(&node) > before_ms + 1_000).await;
-    }
-    node.kill();
-
-    let mut node = node.with_env("ASPEN_ROLLBACK_WINDOW_S", "3");
-    let saved = Metadata::read_only(&node.dir).unwrap().unwrap().window_timer();
-    assert!(saved.elapsed_ms > 0, "{saved:?}");
-    node.start_serving();
-    assert!(elapsed_ms(&node) >= saved.elapsed_ms);
-    eventually("the version rises", async || {
-        node.status().await.cluster_version == Some(ClusterVersion::NEWEST)
-    })
-    .await;
-    assert!(!node.client().finalize_upgrade().await.unwrap().raised);
-    let audit = node.get("/audit").body;
-    assert_eq!(audit.matches("the rollback window has ended").count(), 1, "{audit}");
-}
-
-fn decompressed(name: &str, base: &Path) -> PathBuf {
-    let file = base.join("decompressed");
-    output_of(Command::new("gzip").arg("-dc").arg(fixture(name)).stdout(fs::File::create(&file).unwrap()));
-    file
-}
-
-/// A new node into which a file was restored.
-struct Restored {
-    node: Node,
-    /// The output of `aspen backup --check`.
-    checked: Value,
-    revision: u64,
-}
-
-fn restore(file: &Path, base: &Path) -> Restored {
-    let mut node = Node::new(1, base, &[]);
-    node.start_serving();
-    let aspen = |words: &[&str]| -> Value {
-        let mut command = crate::support::tunnel::aspen(base);
-        command.args(["--json", "--addr", &node.http().to_string()]).args(words);
-        serde_json::from_str(&output_of(command.arg(file))).unwrap()
-    };
-    let checked = aspen(&["backup", "--check"]);
-    let revision = number(&aspen(&["restore"])["revision"]);
-    Restored { node, checked, revision }
-}
-
-/// Compares the keys and leases of a restored backup before and after a restart, and returns the node.
-fn assert_backup_restores(file: &Path, expected: &Value, base: &Path) -> Node {
-    let Restored { mut node, checked, revision } = restore(file, base);
-    for field in ["cluster_id", "node_id", "revision"] {
-        assert_eq!(checked[field], expected[field], "{field}");
-    }
-    assert_eq!(checked["keys"], list(&expected["kvs"]).len());
-
-    assert!(revision > number(&expected["revision"]), "revision {revision} was seen before");
-    let mut kvs = list(&expected["kvs"]).to_vec();
-    for kv in &mut kvs {
-        kv["mod_revision"] = revision.into();
-    }
-    assert_keys(&node, 0, &kvs);
-    assert_leases(&node, list(&expected["leases"]));
-
-    write_and_restart(&mut node, revision);
-    assert_keys(&node, revision, &kvs);
-    assert_leases(&node, list(&expected["leases"]));
-    node
-}
-
-#[test]
-fn a_backup_of_7a7473f_is_checked_and_restored() {
-    let (mut expected, base) = (read_json("7a7473f/expected.json"), tempfile::tempdir().unwrap());
-    // Its backups have only the leases that have keys.
-    expected["leases"].as_array_mut().unwrap().retain(|lease| !list(&lease["keys"]).is_empty());
-    assert_backup_restores(&fixture("7a7473f/backup.aspen"), &expected, base.path());
-}
-
-#[test]
-fn a_backup_of_e7f28e7_is_restored_with_its_users_and_clients() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
-    let node = assert_backup_restores(&fixture("e7f28e7/backup.aspen"), &expected, base.path());
-    assert_access(&node, &expected);
-    assert_passwords(&node, &expected);
-}
-
-#[test]
-fn a_backup_of_e7f28e7_with_a_large_value_is_restored() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
-    let file = decompressed("e7f28e7/backup-large.aspen.gz", base.path());
-    let Restored { mut node, checked, revision } = restore(&file, base.path());
-    for field in ["revision", "keys"] {
-        assert_eq!(checked[field], expected["large_backup"][field], "{field}");
-    }
-    write_and_restart(&mut node, revision);
-    assert_eq!(checked["keys"], number(&etcd(&node, "kv/range", &all_keys_at(revision))["count"]));
-    assert_large_value(&node, 0, &expected["large_values"][0]);
-}
-
-#[test]
-fn a_snapshot_that_e7f28e7_wrote_for_etcd_is_restored_with_its_users_and_clients() {
-    let (expected, base) = (read_json("e7f28e7/expected.json"), tempfile::tempdir().unwrap());
-    let node =
-        assert_backup_restores(&decompressed("e7f28e7/snapshot.db.gz", base.path()), &expected, base.path());
-    assert_access(&node, &expected);
-    assert_passwords(&node, &expected);
 }

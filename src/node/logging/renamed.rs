@@ -13,8 +13,9 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
-/// Today's path of a module, and its paths in releases 9a7cb37 and 7a7473f. Submodules follow their parent unless they
-/// have a row. When a module moves, change its first column, or add a row with all of its released paths.
+/// Today's path of a module, and its other paths in the releases. Release d3cc058 has today's paths. Submodules follow their
+/// parent unless they have a row. When a module moves, change its first column and add the former path to the second, or
+/// add a row with all of its released paths.
 const MODULES: &[(&str, &[&str])] = &[
     ("aspen_access", &["aspen_node::access"]),
     ("aspen_access::open_files", &["aspen::node::open_files", "aspen_node::open_files"]),

@@ -46,13 +46,21 @@ const DIFFERENCES: &[Difference] = &[
         documented: r#""supports_version":3"#,
         today: r#""supports_version":…"#,
     },
+    Difference {
+        release: "d3cc058", documented: r#""cluster_version":4"#, today: r#""cluster_version":…"#
+    },
+    Difference {
+        release: "d3cc058",
+        documented: r#""supports_version":4"#,
+        today: r#""supports_version":…"#,
+    },
 ];
 
 /// Parses a documented reply. `…` in place of a value becomes the string `"…"`, and in place of fields it is dropped.
 fn pattern(documented: &str) -> Option<Value> {
     let (mut json, mut in_string, mut is_escaped) = (String::new(), false, false);
-    for character in documented.replace(",…}", "}").replace("{…}", "{}").replace("}…]", "},…]").chars()
-    {
+    let documented = documented.replace(",…}", "}").replace(",…,\"", ",\"").replace("{…}", "{}");
+    for character in documented.replace("}…}", "}}").replace("}…]", "},…]").chars() {
         match character {
             '…' if !in_string => json += "\"…\"",
             _ => json.push(character),
@@ -146,4 +154,9 @@ fn only_further_fields_and_other_wording_are_compatible() {
     }
     assert!(!is_compatible(COUNTS_FROM_ZERO, documented, reply));
     assert!(is_compatible(COUNTS_FROM_ZERO, documented, &reply.replace(":1,", ":2,")));
+}
+
+#[test]
+fn omitted_fields_may_be_between_others_or_after_an_object() {
+    assert_eq!(pattern(r#"{"a":1,…,"b":{…}…}"#), Some(serde_json::json!({ "a": 1, "b": {} })));
 }
