@@ -22,7 +22,7 @@ BACKOFF_MAX_S = 0.5
 WRITE_TIMEOUT_S = 10
 # No lease expires during a run.
 LEASE_TTL_S = 3600
-# Such a value is compressed from cluster version 4 on. An earlier release could not read that.
+# Such a value is compressed from cluster version 4 on. A release before 0.1.3 could not read that.
 PUT_BYTES = 600
 
 

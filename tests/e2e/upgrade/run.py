@@ -19,6 +19,8 @@ BULK_COUNT = 25_000
 BULK = b"bulk/"
 LEASED = b"leased/"
 NEW = "aspen-node"
+# The newest cluster version of this build. An upgrade from a release that has it opens no rollback window.
+NEWEST_VERSION = 4
 WRITES_EACH = 20
 
 
@@ -64,6 +66,12 @@ def assert_finalize_is_refused(store: Aspen, reason: str) -> None:
     assert reason in said, said
 
 
+def assert_finalize_changes_nothing(store: Aspen, member: int) -> None:
+    said = store.host.run(f"aspen --addr {store.address(member)} upgrade finalize")
+    assert f"already at version {NEWEST_VERSION}" in said, said
+    assert not status(store, member).get("upgrade")
+
+
 def make_leader(store: Aspen, member: int) -> None:
     def leads() -> bool:
         store.request(store.leader(), "/transfer-leader", {"to": member})
@@ -103,11 +111,15 @@ def upgrade_all(store: Aspen, load: Load) -> None:
 
 
 def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_version: int) -> None:
-    with phase("the rollback window is open, and each member writes a snapshot"):
-        wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
-        assert status(store, 1)["upgrade"]["rollback_until_ms"]
-        first_starts = dict(timer(store, 1)["old_starts"])
-        for node_id in first_starts:
+    has_window = old_version < NEWEST_VERSION
+    first_starts = {}
+    if has_window:
+        with phase("the rollback window is open"):
+            wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
+            assert status(store, 1)["upgrade"]["rollback_until_ms"]
+            first_starts = dict(timer(store, 1)["old_starts"])
+    with phase("each member writes a snapshot"):
+        for node_id in [member["node_id"] for member in status(store, 1)["members"]]:
             wait_for("a snapshot", lambda node_id=node_id: store.request(1, f"/nodes/{node_id}/snapshot", {}))
     with phase("the earlier release verifies each directory and runs on it, also after a crash"):
         for member in store.members:
@@ -118,14 +130,21 @@ def roll_back_and_forward(store: Aspen, load: Load, old_program: str, old_versio
             store.host.run(f"{old_program} verify --data-dir aspen{member}")
             start(store, load, member, old_program)
         load.check()
-    with phase("all members are upgraded again, and the window begins again"):
+    with phase("all members are upgraded again"):
         upgrade_all(store, load)
-        wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
-        assert all(start > first_starts[node_id] for node_id, start in timer(store, 1)["old_starts"])
-        assert cluster_versions(store) == {old_version}
+    if has_window:
+        with phase("the window begins again"):
+            wait_for("the window", lambda: timer(store, 1)["elapsed_ms"] > 0)
+            assert all(start > first_starts[node_id] for node_id, start in timer(store, 1)["old_starts"])
+    assert cluster_versions(store) == {old_version}
 
 
-def finalize(store: Aspen, load: Load) -> None:
+def finalize(store: Aspen, load: Load, old_version: int) -> None:
+    if old_version == NEWEST_VERSION:
+        with phase(f"the cluster stays at version {old_version}, and there is nothing to finalize"):
+            assert_finalize_changes_nothing(store, store.leader() % len(store.members) + 1)
+            assert cluster_versions(store) == {old_version}
+        return
     with phase("a member's pin holds the version, also while that member is down"):
         stop(store, 3)
         start(store, load, 3, f"{NEW} --cluster-version-max {status(store, 1)['cluster_version']}")
@@ -134,6 +153,7 @@ def finalize(store: Aspen, load: Load) -> None:
         assert_finalize_is_refused(store, "pins the version")
         start(store, load, 3, NEW)
     version = status(store, 1)["upgrade"]["version"]
+    assert version == NEWEST_VERSION, f"set NEWEST_VERSION to {version}"
     with phase(f"a follower finalizes the upgrade, and the rise to version {version} is audited once"):
         follower = store.leader() % len(store.members) + 1
         store.host.run(f"aspen --addr {store.address(follower)} upgrade finalize")
@@ -189,7 +209,10 @@ def use_mixed_cluster(store: Aspen, load: Load, clients: list[Client], old_versi
             make_leader(store, member)
             load.await_writes(WRITES_EACH)
             assert_control_calls_cross_versions(store)
-            assert_finalize_is_refused(store, "is not upgraded yet")
+            if old_version < NEWEST_VERSION:
+                assert_finalize_is_refused(store, "is not upgraded yet")
+            else:
+                assert_finalize_changes_nothing(store, 1)
             if refused:
                 assert_large_delete_is_refused(clients)
         if member != 2:
@@ -222,7 +245,7 @@ def play(old_program: str) -> None:
             if member != store.members[-1]:
                 use_mixed_cluster(store, load, clients, old_version)
         roll_back_and_forward(store, load, old_program, old_version)
-        finalize(store, load)
+        finalize(store, load, old_version)
         with phase(f"one request deletes {BULK_COUNT} keys at one revision"):
             assert_large_delete_is_atomic(clients)
         check_writes(load)
@@ -237,7 +260,7 @@ def play_with_names(old_program: str, old_version: int) -> None:
             wait_for(f"version {old_version}", lambda: cluster_versions(store) == {old_version})
             upgrade_all(store, load)
         roll_back_and_forward(store, load, old_program, old_version)
-        finalize(store, load)
+        finalize(store, load, old_version)
         check_writes(load)
 
 

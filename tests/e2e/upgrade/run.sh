@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
 # Takes three members under load from a real build of an earlier release to this one, back, and forward again, first with
 # declared keys and then with host names. It checks that no acknowledged write is lost, that watches see each write once,
-# that the members agree, and that the cluster's version rises only when the upgrade is finalized.
+# that the members agree, and that the cluster's version rises only when the upgrade is finalized. Release d3cc058
+# already has the newest cluster version, so the rollback window and the rise are tested only from an earlier one.
 #
-#   tests/e2e/upgrade/run.sh              from e7f28e7, which it builds from git's history in the target directory
-#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag
+#   tests/e2e/upgrade/run.sh              from d3cc058, which it builds from git's history in the target directory
+#   tests/e2e/upgrade/run.sh COMMIT       from another commit or tag, such as e7f28e7
 #   tests/e2e/upgrade/run.sh DIRECTORY    from the aspen-node in this directory
 #
 # Needs root or user namespaces. ASPEN_BINARIES is a directory with the aspen-node and aspen to upgrade to; without it
 # they are built with the profile release.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments, 77 it cannot run here.
 set -euo pipefail
-from="${1:-e7f28e7}"
+from="${1:-d3cc058}"
 [[ ! -d $from ]] || from="$(realpath "$from")"
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
