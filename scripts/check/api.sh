@@ -1,42 +1,82 @@
 #!/usr/bin/env bash
-# Checks that programs written against the crates aspen-client and aspen-model of a release still compile. It compares
-# rustdoc's JSON of that release with that of the working tree. scripts/check/api/accepted-COMMIT.txt lists the accepted
-# breaks of a release that has any, each with its reason.
+# Checks that programs written against a release still compile with aspen-client, aspen-model and the library in
+# src/legacy. It compares rustdoc's JSON of the release with that of the working tree, and refuses new public types that
+# are exhaustive. CONTRIBUTING.md has the rules, under "Compatibility".
 #
-#   scripts/check/api.sh           against e7f28e7, which it takes from git's history
-#   scripts/check/api.sh COMMIT    against another commit or tag, such as 7a7473f
+#   scripts/check/api.sh           against every release that has the crates, which it takes from git's history
+#   scripts/check/api.sh COMMIT    against one commit or tag, such as 7a7473f
 #
-# The first run checks the dependencies of both crates, which takes a few minutes. Needs git and python3.
+# It builds in the directory `api` of the target directory, and keeps the JSON of releases there. Needs git and
+# Python 3.11.
 # Exit code: 0 passed, 1 failed, 2 wrong arguments.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-release="${1:-e7f28e7}"
-if (($# > 1)) || [[ $release == -* ]]; then
+# Release 9a7cb37 has none of the crates. Its programs are in tests/fixtures/programs-9a7cb37.
+RELEASES=(7a7473f e7f28e7 d3cc058)
+# The last release that broke programs. It never moves: no later break is accepted.
+BASELINE=d3cc058
+TOOLS=scripts/check/api
+
+if (($# > 1)) || [[ ${1:-} == -* ]]; then
   echo "usage: scripts/check/api.sh [COMMIT]" >&2
   exit 2
 fi
-if ! commit="$(git rev-parse --quiet --verify "$release^{commit}")"; then
-  echo "$release is not a commit. A shallow clone needs: git fetch --unshallow" >&2
-  exit 2
-fi
-work="$(realpath -m "${CARGO_TARGET_DIR:-target}/api")"
+(($# == 0)) || RELEASES=("$1")
+for release in "$BASELINE" "${RELEASES[@]}"; do
+  if ! git rev-parse --quiet --verify "$release^{commit}" >/dev/null; then
+    echo "$release is not a commit. A shallow clone needs: git fetch --unshallow" >&2
+    exit 2
+  elif ! git cat-file -e "$release:src/client/Cargo.toml" 2>/dev/null; then
+    echo "$release has no crate aspen-client. The first release that has it is 7a7473f" >&2
+    exit 2
+  fi
+done
 
-# document DIRECTORY: writes the JSON of the workspace in the current directory to DIRECTORY. The format is unstable, so
-# the two crates are allowed to use unstable options.
+work="$(realpath -m "${CARGO_TARGET_DIR:-target}/api")"
+mkdir -p "$work"
+# All versions are documented in one build directory, so a second run must wait.
+exec 9>"$work/lock"
+flock 9
+# Sources are unpacked outside this workspace, which cargo would otherwise take for their own.
+scratch="$(mktemp -d)"
+trap 'rm -rf "$scratch"' EXIT
+# A release is documented again when rustc or the way of documenting changes.
+method="$({ rustc -vV && cat "$TOOLS/document.py" "$TOOLS/stand_ins.rs"; } | git hash-object --stdin)"
+
+# document DIRECTORY: writes the JSON of the source archive on the standard input to DIRECTORY.
 document() {
-  # Cargo cannot tell the two versions of a crate apart by the times of their files.
-  CARGO_TARGET_DIR="$work/build" cargo clean --quiet -p aspen-client -p aspen-model
-  RUSTC_BOOTSTRAP=aspen_client,aspen_model RUSTDOCFLAGS="-Z unstable-options --output-format json" \
-    CARGO_TARGET_DIR="$work/build" cargo doc --locked --no-deps --lib -p aspen-client -p aspen-model
-  mkdir -p "$1"
-  mv "$work/build/doc/"aspen_{client,model}.json "$1"
+  rm -rf "$scratch/source" "$1" "$work/partial"
+  mkdir -p "$scratch/source" "$(dirname "$1")"
+  # Cargo tells two versions of a crate apart only by the times of their files.
+  tar --extract --touch --directory "$scratch/source"
+  python3 "$TOOLS/document.py" "$scratch/source" "$work/build" "$work/partial"
+  mv "$work/partial" "$1"
 }
 
-# The source is unpacked outside this workspace, which cargo would otherwise take for its own.
-source="$(mktemp -d)"
-trap 'rm -rf "$source"' EXIT
-git archive "$commit" | tar --extract --directory "$source"
-(cd "$source" && document "$work/release")
-document "$work/current"
-python3 scripts/check/api/compare.py "$work/release" "$work/current" "scripts/check/api/accepted-${commit:0:7}.txt"
+json_of() { echo "$work/releases/${method:0:12}/$(git rev-parse "$1^{commit}")"; }
+
+python3 -B "$TOOLS/test_compare.py"
+
+for release in "$BASELINE" "${RELEASES[@]}"; do
+  [[ ! -d $(json_of "$release") ]] || continue
+  echo "documenting $release"
+  git archive "$release" | document "$(json_of "$release")"
+done
+echo "documenting the working tree"
+git ls-files -z --cached --others --exclude-standard |
+  tar --create --null --ignore-failed-read --warning=no-failed-read --files-from - | document "$work/current"
+
+status=0
+for release in "${RELEASES[@]}"; do
+  echo "against $release:"
+  commit="$(git rev-parse "$release^{commit}")"
+  accepted=()
+  if ! git merge-base --is-ancestor "$BASELINE" "$commit"; then
+    accepted=(--accepted "$TOOLS/accepted-${commit:0:7}.txt" "$(json_of "$BASELINE")")
+  fi
+  python3 "$TOOLS/compare.py" breaks "$(json_of "$release")" "$work/current" "${accepted[@]}" || status=1
+done
+echo "types that $BASELINE lacks:"
+python3 "$TOOLS/compare.py" new-types "$(json_of "$BASELINE")" "$work/current" || status=1
+exit "$status"
