@@ -39,7 +39,7 @@ build_programs() {
   "$1-linux-gnu-gcc" -O2 -Wall -Werror -fPIE -c scripts/packages/resolver.c -o "$resolver"
   for program in "${PROGRAMS[@]}"; do
     # Packed relocations save 1.5 MB. A linker that lacks them ignores the option.
-    cargo rustc --profile packages --locked "${cross[@]}" --bin "$program" -- \
+    cargo rustc --profile packages --locked "${cross[@]}" --package aspen --bin "$program" -- \
       -C target-feature=+crt-static -C "link-arg=$resolver" -C link-arg=-Wl,-z,pack-relative-relocs
   done
 }
