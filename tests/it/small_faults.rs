@@ -9,16 +9,13 @@ use crate::support::cluster::Cluster;
 use crate::support::http::request;
 use crate::support::node::Node;
 use crate::support::writers::Load;
-use crate::support::{skipped, wait_until};
+use crate::support::{preload, wait_until};
 
 /// Longer than a sync may take before its disk counts as stalled.
 const PAUSE: Duration = Duration::from_millis(3_500);
 
 /// Longer than a node defers the warning about a key that may belong to a joining node.
 const JOINING_GRACE: Duration = Duration::from_secs(6);
-
-/// The numbers of `fsync` and `fdatasync`.
-const SYNC_CALLS: [&str; 2] = if cfg!(target_arch = "x86_64") { ["74", "75"] } else { ["82", "83"] };
 
 fn let_pass(time: Duration) {
     let until = Instant::now() + time;
@@ -64,42 +61,32 @@ async fn a_client_learns_the_prefixes_that_it_and_its_roles_may_read() {
     assert_eq!(prefixes(""), json!({"prefixes": [""]}));
 }
 
-/// Whether a thread of a process that was sent SIGSTOP stopped in a sync.
-fn has_stopped_in_a_sync(node: &Node) -> bool {
-    let of_threads = |file: &str| -> Vec<String> {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
-        threads.filter_map(|thread| std::fs::read_to_string(thread.path().join(file)).ok()).collect()
-    };
-    wait_until("all threads have stopped", || of_threads("stat").iter().all(|stat| stat.contains(") T ")));
-    of_threads("syscall")
-        .iter()
-        .any(|call| call.split(' ').next().is_some_and(|call| SYNC_CALLS.contains(&call)))
+fn has_stopped(node: &Node) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
+    let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    states.all(|stat| stat.contains(") T "))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_is_paused_during_a_sync_does_not_blame_its_disk() {
-    let cluster = Cluster::start(1, &[]).await;
-    let node = &cluster.nodes[0];
+    let dir = tempfile::tempdir().unwrap();
+    let library = preload::build(dir.path(), include_str!("small_faults/paused_sync.c"), &[]);
+    let pause = dir.path().join("pause");
+    let mut node = Node::new(1, dir.path(), &[])
+        .with_env("LD_PRELOAD", library.to_str().unwrap())
+        .with_env("PAUSE_ONCE", pause.to_str().unwrap());
+    node.start_serving();
     let load = Load::start(&node.client());
-    for _ in 0..200 {
-        load.progress(8).await;
-        node.signal("STOP");
-        if has_stopped_in_a_sync(node) {
-            let_pass(PAUSE);
-            node.signal("CONT");
-            load.progress(50).await;
-            load.stop().await;
-            // A busy machine can make the disk slow, but a stall lasts for 30 s.
-            assert_ne!(node.get("/cluster").ok()["disk"]["state"], "stalled");
-            assert!(!node.log().contains("is stalled"));
-            return;
-        }
-        node.signal("CONT");
-    }
-    skipped(
-        "a_process_that_is_paused_during_a_sync_does_not_blame_its_disk",
-        "no pause was seen to hit a sync",
-    );
+    load.progress(8).await;
+    std::fs::write(pause, "").unwrap();
+    wait_until("the node has stopped in a sync", || has_stopped(&node));
+    let_pass(PAUSE);
+    node.signal("CONT");
+    load.progress(50).await;
+    load.stop().await;
+    // A busy machine can make the disk slow, but a stall lasts for 30 s.
+    assert_ne!(node.get("/cluster").ok()["disk"]["state"], "stalled");
+    assert!(!node.log().contains("is stalled"));
 }
 
 #[test]

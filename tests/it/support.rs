@@ -11,6 +11,7 @@ pub mod hosts;
 pub mod http;
 pub mod node;
 mod ports;
+pub mod preload;
 pub mod tunnel;
 pub mod writers;
 
@@ -53,8 +54,8 @@ pub async fn eventually_within(patience: Duration, what: &str, condition: impl A
     }
 }
 
-/// Says that a test found out nothing, and why. Past the capture of output, for a test that is left out
-/// passes, and `scripts/test.sh` is to name it.
+/// Says that a test found out nothing, and why. The test passes, so this bypasses the capture of output.
+/// `scripts/test.sh` counts these lines, and fails if it runs as root.
 pub fn skipped(test: &str, reason: &str) {
     writeln!(std::io::stderr(), "skipped: {test}: {reason}").ok();
 }

@@ -1,34 +1,17 @@
 //! Elections on slow disks, and elections that fail.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use serde_json::json;
 
 use super::{temporary_directory, wait_for_log};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::{PATIENCE, wait_within};
-
-/// Builds a library that delays each sync by two seconds while the file that `SLOW_WHILE` names exists.
-fn build_slow_syncs(dir: &Path) -> PathBuf {
-    let (source, library) = (dir.join("slow.c"), dir.join("slow.so"));
-    std::fs::write(&source, include_str!("slow_syncs.c")).unwrap();
-    assert!(
-        Command::new("cc")
-            .args(["-shared", "-fPIC", "-DDELAY_MS=2000", "-o"])
-            .args([&library, &source])
-            .status()
-            .unwrap()
-            .success()
-    );
-    library
-}
+use crate::support::{PATIENCE, preload, wait_within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_elected_when_each_sync_takes_two_seconds() {
     let dir = temporary_directory();
-    let (library, slow) = (build_slow_syncs(dir.path()), dir.path().join("slow"));
+    let library = preload::build(dir.path(), include_str!("slow_syncs.c"), &["-DDELAY_MS=2000"]);
+    let slow = dir.path().join("slow");
     let node = |id| {
         let node = Node::new(id, dir.path(), &[]).with_env("LD_PRELOAD", library.to_str().unwrap());
         node.with_env("SLOW_WHILE", slow.to_str().unwrap())
