@@ -8,13 +8,6 @@ use serde_json::json;
 
 use crate::support::cluster::Cluster;
 use crate::support::grpc::Grpc;
-use crate::support::node::Node;
-
-fn peak_mib(node: &Node) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    kib.trim_end_matches("kB").trim().parse::<u64>().unwrap() / 1024
-}
 
 fn all(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
@@ -24,9 +17,9 @@ fn all(success: Vec<RequestOp>) -> TxnRequest {
 async fn dense_requests_take_little_memory_on_every_way_in() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
-    let (grpc, before) = (Grpc::connect(node.http()).await, peak_mib(node));
+    let (grpc, before) = (Grpc::connect(node.http()).await, node.peak_mib());
     let assert_small = |what: &str| {
-        let grown = peak_mib(node).saturating_sub(before);
+        let grown = node.peak_mib().saturating_sub(before);
         assert!(grown < 64, "after {what}, the node has grown by {grown} MiB");
     };
     let list = |element: &str, count: usize| vec![element; count].join(",");
@@ -71,14 +64,14 @@ async fn dense_requests_take_little_memory_on_every_way_in() {
 async fn nested_transactions_at_once_wait_for_memory() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
-    let (grpc, before) = (Grpc::connect(node.http()).await, peak_mib(node));
+    let (grpc, before) = (Grpc::connect(node.http()).await, node.peak_mib());
     // The branch that does not run takes memory too, and little time.
     let reads = all(vec![RangeRequest::get("a").into(); 128]);
     let txn = TxnRequest { failure: vec![reads.into(); 128], ..TxnRequest::default() };
     for reply in join_all((0..40).map(|_| grpc.call::<TxnResponse>("KV/Txn", &txn))).await {
         assert!(reply.unwrap().succeeded);
     }
-    let grown = peak_mib(node).saturating_sub(before);
+    let grown = node.peak_mib().saturating_sub(before);
     assert!(grown < 64, "the node has grown by {grown} MiB");
 }
 

@@ -339,13 +339,18 @@ async fn updates_of_kubernetes_wait_for_a_commit_that_is_held_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_requests_on_one_connection_wait_for_memory_and_all_succeed() {
-    let (_dir, _node, client) = single(&[]).await;
+    let (_dir, node, client) = single(&[]).await;
+    let before_mib = node.peak_mib();
     // They take the memory of large bodies, and write nothing.
     let compare = vec![Compare::new("absent", CompareResult::Equal, TargetUnion::Value(value(0, 1_000_000)))];
     let write = TxnRequest { compare, ..all_of(vec![RangeRequest::get("a").into()]) };
     for ran in join_all((0..200).map(|_| txn(&client, &write))).await {
         assert!(!ran.unwrap().succeeded);
     }
+    // The bodies alone would take 190 MiB if none had waited for the 64 MiB of their pool.
+    let grown_mib = node.peak_mib() - before_mib;
+    println!("the node has grown by {grown_mib} MiB");
+    assert!(grown_mib < 160);
 }
 
 #[tokio::test(flavor = "multi_thread")]

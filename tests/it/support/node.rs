@@ -243,6 +243,13 @@ impl Node {
         self.process.as_ref().expect("the node runs").id()
     }
 
+    /// The most memory that the process has had resident.
+    pub fn peak_mib(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        kib.trim_end_matches("kB").trim().parse::<u64>().unwrap() / 1024
+    }
+
     /// Whether the process was started and not ended by the test.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
