@@ -5,7 +5,7 @@ set positional-arguments
 _default:
     @just --list --unsorted
 
-# Before a merge: format, lints, licences, unit tests and a smoke test. Changes nothing.
+# Before a merge: the short tests. Changes nothing.
 verify:
     @scripts/test.sh
 
@@ -17,13 +17,14 @@ unit CRATE *FILTER:
 fix:
     cargo clippy --workspace --fix --allow-dirty --all-targets
     cargo fmt
+    cargo fmt --manifest-path src/netdev/Cargo.toml
     cargo fmt --manifest-path tests/sim/Cargo.toml
 
-# Run the named steps of scripts/test.sh, such as clippy, lint-scripts or test.
-check +STEPS:
+# Run groups or steps of scripts/test.sh, such as processes or clippy. --list names them.
+check +NAMES:
     @scripts/test.sh "$@"
 
-# Run every step, as CI does.
+# Run all groups of tests.
 test:
     @scripts/test.sh --all
 
@@ -51,7 +52,7 @@ power-cuts *CUTS:
 coverage *ARGS:
     @scripts/check/coverage.sh "$@"
 
-# Compare the client library's API with that of a release.
+# Compare the Rust API with that of each release, or of one.
 api *RELEASE:
     @scripts/check/api.sh "$@"
 

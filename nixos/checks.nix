@@ -59,11 +59,12 @@ in
   tools = own.aspen-tools;
   simulation = pkgs.callPackage ./simulation.nix { };
 
-  # The steps `test` and `doctests` of scripts/test.sh. Tests that need root, etcd or libfaketime skip themselves.
+  # All Rust tests, in one build. Tests that need root, etcd or libfaketime skip themselves.
   # With a progress bar, Nix's log would show nothing of nextest's output.
   tests = cargo "tests" [ pkgs.cargo-nextest pkgs.curl pkgs.util-linux ] ''
     source scripts/lib/tested-build.sh
-    build_next_version
+    # With these flags, it shares all dependencies with the build of the tests.
+    build_next_version cargo --workspace --example handshake-flood
     ${withRoot} cargo nextest run --offline ${features} --show-progress=counter
     cargo test --offline ${features} --doc
   '';
@@ -74,6 +75,7 @@ in
   '';
   fmt = cargo "fmt" [ pkgs.rustfmt ] ''
     cargo fmt --check
+    cargo fmt --check --manifest-path src/netdev/Cargo.toml
     cargo fmt --check --manifest-path tests/sim/Cargo.toml
     cargo fmt --check --manifest-path benches/compare-etcd/Cargo.toml
   '';

@@ -29,19 +29,49 @@ defaults:
     shell: bash
 
 jobs:
-  lint:
-    name: fmt, clippy, deny
+  # Together, these are `scripts/test.sh --all`.
+  test:
+    name: tests, ${{ matrix.group }}
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [short, processes, suites, hiqlite, simulation, static]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
+          # The check of the Rust API takes the releases from the history.
+          fetch-depth: 0
       - uses: ./.github/actions/setup
-      - run: >-
-          scripts/test.sh format lint-scripts imports messages clippy deny benchmarks-format benchmarks-clippy
-          simulation-format simulation-clippy default-build rustdoc
-
+      # The scripts install nextest, cargo-deny, Kubernetes, docker-compose and SeaweedFS with it.
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          post-cleanup: none
+      # This shows that the short tests need no root.
+      - if: matrix.group == 'short'
+        run: scripts/test.sh
+      # As root, no test may skip itself. Ubuntu keeps namespaces from other users, which some tests become.
+      - if: matrix.group != 'short'
+        env:
+          GROUP: ${{ matrix.group }}
+        run: |
+          sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+          logs=()
+          [[ $GROUP != suites ]] || logs=("ASPEN_HOSTS_LOGS=$PWD/target/test-logs/hosts")
+          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" "${logs[@]}" scripts/test.sh "$GROUP"
+      - if: always()
+        run: sudo chown -R "$USER" target/test-logs
+      - if: always()
+        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: tests-${{ matrix.group }}
+          path: |
+            target/test-logs
+            target/test-times.tsv
+          retention-days: 14
   advisories:
     name: security advisories
     runs-on: ubuntu-24.04
@@ -53,21 +83,6 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
       - run: scripts/test.sh advisories
-
-  test:
-    name: tests
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      # As root, without which the tests on hosts of their own and on small disks are left out. What it builds is
-      # root's as well, so it comes last. The step `nix` installs what it needs, and runs a program of this build.
-      - run: >-
-          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          scripts/test.sh test doctests nix
 
   storage:
     name: storage and power cuts
@@ -81,24 +96,6 @@ jobs:
       - env:
           CUTS: ${{ github.event_name == 'schedule' && '100000' || '20000' }}
         run: scripts/check/power-cuts.sh "$CUTS"
-
-  simulation:
-    name: simulation
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      - run: scripts/test.sh simulation-test simulate-planted
-      - run: scripts/simulate.sh --seeds 200 --artifacts artifacts
-      - if: failure()
-        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
-        with:
-          name: simulation
-          path: artifacts
-          retention-days: 14
 
   simulation-nightly:
     name: simulation, thousands of seeds
@@ -120,63 +117,6 @@ jobs:
           name: simulation-nightly
           path: artifacts
           retention-days: 14
-
-  smoke:
-    name: smoke and documents
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      - run: scripts/test.sh aspen-cluster-smoke without-hiqlite aspen-hiqlite-smoke
-      # Ubuntu keeps namespaces from users who are not root, and the machines of documents are made of them.
-      - run: |
-          sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
-          unshare --net --map-root-user ip link set lo up
-          tests/e2e/documents/run.sh
-
-  hosts:
-    name: systemd hosts
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      # Hosts take root: each is a Debian under systemd-nspawn. Their nodes are those of the tests.
-      - run: >-
-          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          "ASPEN_HOSTS_LOGS=$PWD/hosts-logs" tests/e2e/hosts/run.sh
-      - run: sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH" scripts/test.sh console monitoring openapi
-      - if: failure()
-        run: sudo chown -R "$USER" hosts-logs
-      - if: failure()
-        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
-        with:
-          name: hosts
-          path: hosts-logs
-          retention-days: 14
-
-  integrations:
-    name: etcd's clients, Kubernetes and S3
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      # The scripts install Kubernetes, docker-compose and SeaweedFS with it.
-      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-        with:
-          init-shell: none
-          post-cleanup: none
-      - run: >-
-          sudo --preserve-env=CI,CARGO_HOME,RUSTUP_HOME env "HOME=$HOME" "PATH=$PATH"
-          scripts/test.sh etcd-clients nat sites kubernetes deploy s3
 
   nix:
     name: nix flake check
@@ -302,7 +242,7 @@ jobs:
   publish:
     name: publish a tag
     if: github.event_name == 'push' && startsWith(github.ref, 'refs/tags/v')
-    needs: [lint, test, storage, simulation, smoke, hosts, integrations, nix, release]
+    needs: [test, storage, nix, release]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

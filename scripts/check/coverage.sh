@@ -71,7 +71,7 @@ runner='test'
 # Thousands of processes add their counts to a few files. A file for each would fill the disk.
 export LLVM_PROFILE_FILE_NAME=aspen-%4m.profraw
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false
-"$llvm_cov" llvm-cov "$runner" --ignore-run-fail --locked "${TESTED_BUILD[@]}" --json --summary-only --output-path "$report"
+"$llvm_cov" llvm-cov "$runner" --ignore-run-fail --locked --workspace --features hiqlite --json --summary-only --output-path "$report"
 
 python3 - "$report" "$BASELINE" "$TOLERANCE_PERCENT" "${set_baseline:-no}" <<'PYTHON'
 import json

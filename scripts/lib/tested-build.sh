@@ -1,23 +1,33 @@
 # shellcheck shell=bash
-# Sourced by scripts: the build that is tested. All of them make the same one: for another set of features
-# the crates below are built once more, which takes minutes and gigabytes.
+# Sourced by scripts: the build that is tested. All of them make the same one, because other features or settings
+# would build the crates once more, which takes minutes and gigabytes.
 
-# All crates, and the features that are for use. build_next_version makes one without them.
-TESTED_BUILD=(--workspace --features hiqlite)
+# tested_cargo ARGUMENT...: cargo with the settings of the tested build. They apply only to Aspen's own crates, so the
+# dependencies are those of a plain `cargo run`.
+#
+# Clippy is the compiler, which saves a second pass for the lints. Incremental state takes gigabytes, and a panic names
+# its line without debug information. rustc's allocator is faster with huge pages.
+tested_cargo() {
+  RUSTC_WORKSPACE_WRAPPER=clippy-driver CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}" \
+    CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}" \
+    MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}" cargo "$@"
+}
 
-# build_tested: builds both programs as `cargo test` does. An example takes what tests take: without one, some of the
-# crates below had fewer features.
-build_tested() { cargo build --locked "${TESTED_BUILD[@]}" --bins --example handshake-flood; }
-
-# build_next_version: builds the program of the next version, which the tests of an upgrade upgrade to, and sets
-# ASPEN_NEXT_VERSION to it. It has no backend hiqlite, so that one build shows both. With the whole workspace and an
-# example it shares all dependencies with the tested build, whose programs take their place back with the next one.
-build_next_version() {
+# in_variant NAME COMMAND...: runs the command so that cargo puts its programs into NAME/debug in the target directory.
+# They do not replace the tested programs, and all crates that are the same in both builds are shared.
+in_variant() {
   local target="${CARGO_TARGET_DIR:-$PWD/target}"
-  cargo build --locked --workspace --bin aspen-node --example handshake-flood --features next-version &&
-    mkdir -p "$target/next-version" &&
-    cp "$target/debug/aspen-node" "$target/next-version/" &&
-    export ASPEN_NEXT_VERSION="$target/next-version/aspen-node"
+  CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target/$1" "${@:2}"
+}
+
+# build_tested: builds both programs as `cargo test` does. An example enables the features that the tests enable.
+build_tested() { tested_cargo build --locked --bins --example handshake-flood; }
+
+# build_next_version CARGO_COMMAND [FLAG...]: builds the node of the next cluster version, to which the tests of an
+# upgrade upgrade, and sets ASPEN_NEXT_VERSION to it.
+build_next_version() {
+  in_variant next-version "$1" build --locked --bin aspen-node --features next-version "${@:2}" &&
+    export ASPEN_NEXT_VERSION="${CARGO_TARGET_DIR:-$PWD/target}/next-version/debug/aspen-node"
 }
 
 # install_test_programs: installs the programs without which some tests skip themselves. It needs root and debian.sh.

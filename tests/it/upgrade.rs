@@ -1,5 +1,5 @@
 //! Three members under load are upgraded one after the other, from the tested program to one that supports the next cluster
-//! version and a request that is new with it, and back. `scripts/test.sh test` builds that program (`scripts/lib/tested-build.sh`).
+//! version and a request that is new with it, and back. `scripts/test.sh processes` builds that program (`scripts/lib/tested-build.sh`).
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ fn next_program(test: &str) -> Option<PathBuf> {
     if program.is_none() {
         skipped(
             test,
-            "ASPEN_NEXT_VERSION names no program of the next version; `scripts/test.sh test` builds one",
+            "ASPEN_NEXT_VERSION names no program of the next version; `scripts/test.sh processes` builds one",
         );
     }
     program

@@ -1,0 +1,133 @@
+# shellcheck shell=bash
+# Sourced by scripts/test.sh: runs steps, keeps their logs and times, and decides whether the run has passed.
+#
+# A step fails if its command fails. A command reports what it had to leave out with a line `skipped: TEST: REASON` or
+# `skip  WHAT`. The summary counts those lines, and they fail a run as root, because root can install and do everything.
+
+# begin_run DIRECTORY: the logs and the times are kept there.
+begin_run() {
+  LOGS="$1/test-logs" TIMES="$1/test-times.tsv" RUN="$(date --utc +%FT%TZ)"
+  mkdir -p "$LOGS"
+  [[ -s $TIMES ]] || printf 'run\tstep\ttest\tresult\tseconds\tcpu_seconds\n' >"$TIMES"
+  # Outcomes are kept in files, because some steps run in other processes.
+  STATE="$(mktemp -d)"
+  touch "$STATE"/{failed,failed-tests,skipped}
+  # The process groups that run in the background.
+  background=()
+  trap end_background EXIT
+}
+
+end_background() {
+  local group until=$((SECONDS + 10))
+  # As with Ctrl-C: Python removes its hosts on SIGINT, and the first process of a namespace ignores SIGTERM.
+  for group in "${background[@]}"; do
+    kill -TERM "$group" || true
+    kill -INT -- "-$group" || true
+  done 2>/dev/null
+  # A script that was started in the background ignores SIGINT, and so do its children.
+  for group in "${background[@]}"; do
+    while ((SECONDS < until)) && kill -0 -- "-$group"; do sleep 0.1; done
+    kill -TERM -- "-$group" || true
+  done 2>/dev/null
+  rm -rf "$STATE"
+}
+
+stop() {
+  printf 'FAIL  %s\n' "$1" >&2
+  exit 1
+}
+
+# in_background COMMAND...: starts the command in a process group of its own.
+in_background() {
+  set -m
+  "$@" </dev/null &
+  background+=($!)
+  set +m
+}
+
+await_background() {
+  local group
+  for group in "${background[@]}"; do
+    wait "$group" || stop "the steps in the background ended with exit code $?"
+  done
+  background=()
+}
+
+# step NAME ABOUT COMMAND...: runs the command once in a run, and prints its output if it fails. Bash ignores `set -e`
+# in the command, so a function must return its own failures.
+step() {
+  local name=$1 log="$LOGS/$1.log" began=$SECONDS code=0 cpu TIMEFORMAT='%0U + %0S'
+  mkdir "$STATE/$name.taken" 2>/dev/null || return 0
+  printf 'run           %s: %s\n' "$name" "$2"
+  { time "${@:3}" >"$log" 2>&1 </dev/null; } 2>"$STATE/$name.cpu" || code=$?
+  # The CPU time of a step in the foreground includes that of background steps which ended during it.
+  cpu=$(($(tail -n 1 "$STATE/$name.cpu")))
+  keep_times "$name" "$code" $((SECONDS - began)) "$cpu"
+  if ((code == 0)); then
+    printf 'ok    %4d s  %s (CPU %d s)\n' $((SECONDS - began)) "$name" "$cpu"
+  else
+    echo "$name" >>"$STATE/failed"
+    print_failure "$log"
+    test_results "$log" | awk -F '\t' -v step="$name" '$2 != "PASS" && $2 != "LEAK" {
+      printf "FAIL          %s: %s (%s)\n", step, $1, $2 }' | sort -u >>"$STATE/failed-tests"
+    printf 'FAIL  %4d s  %s (exit %d; the log is %s)\n' $((SECONDS - began)) "$name" "$code" "$log"
+  fi
+  local what
+  while IFS= read -r what; do
+    skip "$name" "$what"
+  done < <(LC_ALL=C sed -n -e 's/^ *skipped: //p' -e 's/^skip  *//p' "$log" | sort -u)
+}
+
+has_failed() { grep -qxF "$1" "$STATE/failed"; }
+
+# fail_step NAME WHY: records that a step could not start.
+fail_step() {
+  echo "$1" >>"$STATE/failed"
+  printf 'FAIL          %s: %s\n' "$1" "$2"
+}
+
+# skip STEP WHAT: records that a step, or a part of it, was left out.
+skip() { printf 'skip          %s: %s\n' "$1" "$2" | tee -a "$STATE/skipped"; }
+
+# test_results LOG: prints the name, the result and the seconds of each test in nextest's output, separated by tabs.
+# Failures are repeated after the summary.
+test_results() {
+  LC_ALL=C sed -nE -e '/^ *Summary \[/q' \
+    -e 's/^ *(PASS|LEAK|FAIL|FAIL \+ LEAK|TIMEOUT|SIG[A-Z]+) \[ *([0-9.]+)s\] (\[[^]]*\] )?(\([^)]*\) )?(.*)/\5\t\1\t\2/p' "$1"
+}
+
+# keep_times STEP EXIT_CODE SECONDS CPU_SECONDS: appends a row for the step, and one for each of its tests.
+keep_times() {
+  local result=PASS
+  (($2 == 0)) || result=FAIL
+  printf '%s\t%s\t\t%s\t%d\t%d\n' "$RUN" "$1" "$result" "$3" "$4" >>"$TIMES"
+  test_results "$LOGS/$1.log" | LC_ALL=C sed "s/.*/$RUN\t$1\t&\t/" >>"$TIMES"
+}
+
+# after_summary LOG: prints nextest's summary and what follows it, which is the output of the tests that failed.
+after_summary() { sed -n '/^ *Summary \[.*\(failed\|timed out\)/,$p' "$1"; }
+
+# print_failure LOG: prints the output of the tests that failed, or else the end of the log. Panics come first, because
+# a node's panic lies deep in the output.
+print_failure() {
+  after_summary "$1" | grep -a --max-count 10 --after-context 1 ' panicked at ' || true
+  after_summary "$1" | grep -a . || tail -n 200 "$1"
+}
+
+# end_run USER_ID: prints the summary, and returns whether the run has passed.
+end_run() {
+  local failed skipped
+  await_background
+  mapfile -t failed <"$STATE/failed"
+  skipped=$(wc -l <"$STATE/skipped")
+  printf '\nThe times of steps and tests are in %s\n' "$TIMES"
+  cat "$STATE/skipped" "$STATE/failed-tests"
+  if ((${#failed[@]} > 0)); then
+    printf 'FAIL  after %d s, %d skipped: %s\n' "$SECONDS" "$skipped" "${failed[*]}"
+    return 1
+  elif ((skipped > 0 && $1 == 0)); then
+    printf 'FAIL  after %d s, %d skipped: a run as root must skip nothing\n' "$SECONDS" "$skipped"
+    return 1
+  fi
+  printf 'PASS  in %d s, %d skipped\n' "$SECONDS" "$skipped"
+}

@@ -1,0 +1,275 @@
+# shellcheck shell=bash
+# Sourced by scripts/test.sh, after debian.sh and steps.sh: what each step does. A step first runs the builds that it needs.
+
+source scripts/lib/rust-tool.sh
+source scripts/lib/tested-build.sh
+
+# conda-forge has these versions.
+CARGO_DENY_VERSION=0.19.0
+NEXTEST_VERSION=0.9.132
+# nextest runs two tests for each core, up to this many. More would queue for the disk.
+TEST_THREADS_MAX_COUNT=16
+STRESS_ROUNDS_COUNT=20
+
+SIMULATION=tests/sim/Cargo.toml
+BENCHMARKS=benches/compare-etcd/Cargo.toml
+NETDEV=src/netdev/Cargo.toml
+# The packages that have code behind the feature, and the members of the workspace that the tested build leaves out.
+HIQLITE_BUILD=(
+  --locked --features hiqlite
+  --package aspen --package aspen-node --package aspen-hiqlite
+  --package aspen-man-pages --package aspen-messages --package aspen-netwatch
+)
+
+require_rust() {
+  command -v cargo >/dev/null || stop "cargo is missing. Install Rust from https://rustup.rs"
+  local tool
+  for tool in fmt clippy; do
+    cargo "$tool" --version >/dev/null 2>&1 || stop "cargo $tool is missing. Run: rustup component add rustfmt clippy"
+  done
+}
+
+# use_tool NAME VERSION: puts a cargo subcommand on the PATH, unless it is there.
+use_tool() {
+  local program
+  ! command -v "$1" >/dev/null || return 0
+  if ! program="$(find_tool "$1" "$1" "$2" "$1")"; then
+    echo "$1 cannot be installed. Try: cargo install $1 --locked"
+    return 1
+  fi
+  PATH="$(dirname "$program"):$PATH"
+}
+
+# needs STEP BUILD: runs the step BUILD unless it has run. If that has failed, STEP fails too.
+needs() {
+  "step_$2"
+  ! has_failed "$2" || { fail_step "$1" "it needs the step $2" && return 1; }
+}
+
+needs_build() { needs "$1" build; }
+
+# has_no_warnings STEP: checks the log of a build. Cargo repeats the warnings of what it has built before.
+has_no_warnings() { ! sed -n '/^warning/,/^$/p' "$LOGS/$1.log" | grep -a .; }
+
+# in_nextest ARGUMENT...: runs each selected test once.
+in_nextest() {
+  local threads=$((2 * $(nproc)))
+  ((threads <= TEST_THREADS_MAX_COUNT)) || threads=$TEST_THREADS_MAX_COUNT
+  # A test that skips itself passes, and says so only in its output.
+  use_tool cargo-nextest "$NEXTEST_VERSION" && NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$threads}" \
+    tested_cargo nextest run --retries 0 --status-level pass --success-output immediate --failure-output final "$@"
+}
+
+# The group `short`.
+
+check_format() {
+  local manifest code=0
+  for manifest in Cargo.toml "$SIMULATION" "$BENCHMARKS" "$NETDEV"; do
+    cargo fmt --check --manifest-path "$manifest" || code=1
+  done
+  return "$code"
+}
+
+# dependencies EDGES: prints the libraries that cargo builds for these kinds of dependencies, with their features.
+dependencies() {
+  cargo tree --locked --edges "$1" --prefix none --format '{p} {f}' | sed -e '/^aspen/d' -e 's/ (\*)$//' | sort -u
+}
+
+shares_dependencies() {
+  local plain tested
+  plain="$(dependencies normal,build)" && tested="$(dependencies normal,build,dev)" || return
+  ! comm -23 <(echo "$plain") <(echo "$tested") | grep . || {
+    echo "The tests enable more features of these libraries, and so build them again. See tests/router/Cargo.toml."
+    return 1
+  }
+}
+
+build_all_targets() {
+  tested_cargo build --locked --all-targets || return
+  # The first nodes' syncs would otherwise wait for the gigabytes that the build has written.
+  sync --file-system "$CARGO_TARGET_DIR"
+  export ASPEN_BINARIES="$CARGO_TARGET_DIR/debug"
+}
+
+# nextest accepts a name that matches nothing, so a test would change its group when it is renamed.
+are_named_tests_known() {
+  local tests name code=0
+  tests="$(tested_cargo nextest list --locked --cargo-quiet)" || return
+  while IFS= read -r name; do
+    grep -qE " ${name/%\*/.*}\$" <<<"$tests" && continue
+    echo ".config/nextest.toml names $name, but there is no such test"
+    code=1
+  done < <(sed -n 's/.*test([=#]\([^)]*\)).*/\1/p' .config/nextest.toml)
+  return "$code"
+}
+
+short_tests() { in_nextest --locked --profile short && are_named_tests_known; }
+
+step_format() { step format 'rustfmt on all Rust files' check_format; }
+step_lint-scripts() { step lint-scripts 'shellcheck, ruff and mypy on shell and Python files' scripts/check/lint.sh; }
+step_imports() { step imports 'cycles between modules' scripts/check/imports.py; }
+step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
+step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
+step_shared-build() { step shared-build 'that the tests share the dependencies of cargo run' shares_dependencies; }
+step_build() { step build 'the programs and their tests, compiled by clippy' build_all_targets; }
+step_clippy() { ! needs_build clippy || step clippy 'the warnings of that build' has_no_warnings build; }
+step_netdev() {
+  step netdev 'lints of the crate outside the workspace' \
+    cargo clippy --locked --manifest-path "$NETDEV" --target-dir "$CARGO_TARGET_DIR/netdev" -- -D warnings
+}
+step_short-tests() {
+  ! needs_build short-tests || step short-tests 'units, router, releases, and a cluster for each capability' short_tests
+}
+
+# The group `processes`.
+
+next_version() { build_next_version tested_cargo && has_no_warnings next-version; }
+
+refuses_hiqlite() {
+  local said
+  if said="$(env --unset ASPEN_BINARIES --unset ASPEN_NEXT_VERSION "$ASPEN_BINARIES/aspen-node" \
+    --control-backend hiqlite --check-config 2>&1)"; then
+    echo "a build without the feature hiqlite accepts the backend"
+    return 1
+  fi
+  grep -F 'not built into this program' <<<"$said" || { echo "$said" && return 1; }
+}
+
+long_tests() {
+  ((EUID != 0)) || (install_test_programs) || return
+  in_nextest --locked --profile short --ignore-default-filter --filterset 'not default()'
+}
+
+step_next-version() { step next-version 'the node of the next cluster version' next_version; }
+step_without-hiqlite() {
+  ! needs_build without-hiqlite || step without-hiqlite 'that a build without Hiqlite refuses it' refuses_hiqlite
+}
+step_long-tests() {
+  needs_build long-tests && needs long-tests next-version || return 0
+  step long-tests 'all Rust tests that the short tests leave out' long_tests
+}
+
+# The group `suites`.
+
+declare -A ABOUT_SUITE=(
+  [console]='every page of the web console in Chromium'
+  [deploy]='the Compose file and the StatefulSet, whose nodes move and lose their volumes'
+  [documents]='commands of the guides'
+  [etcd-clients]='test suites of four etcd clients'
+  [hosts]='a scenario on hosts with systemd'
+  [kubernetes]='a control plane on three nodes that are killed, and API servers with 70 MiB of objects'
+  [monitoring]='alerts and dashboard, with a Prometheus that scrapes three nodes'
+  [nat]='etcdctl and Kubernetes through two NATs while the leader dies'
+  [openapi]='generated requests against the OpenAPI description'
+  [s3]='encrypted backups to SeaweedFS, and restores from it'
+  [sites]='voters behind NAT and with host names, whose sites die and move'
+)
+
+# run_suite NAME: runs a suite of tests/e2e, or skips it if it cannot run here. After any other failure of its --check
+# it runs, and so reports that failure.
+run_suite() {
+  local run="tests/e2e/$1/run.sh" reason code=0 scenarios scenario
+  needs_build "$1" || return 0
+  reason="$("$run" --check 2>&1 </dev/null)" || code=$?
+  if ((code == 77)); then
+    skip "$1" "${reason##*$'\n'}"
+  elif [[ $1 != hosts ]]; then
+    step "$1" "${ABOUT_SUITE[$1]}" "$run"
+  else
+    # One after the other, because hosts may share their control groups on a machine without systemd.
+    scenarios="$("$run" --list)"
+    for scenario in $scenarios; do step "$1-$scenario" "${ABOUT_SUITE[$1]}" "$run" "$scenario"; done
+  fi
+}
+
+step_smoke() {
+  ! needs_build smoke || step smoke 'five nodes that lose their leader' env SMOKE_PROFILE=dev scripts/aspen-cluster-smoke.sh
+}
+step_nix() { ! needs_build nix || step nix 'flake, module and units' scripts/check/nix.sh; }
+
+# The group `hiqlite`.
+
+# The profile `hiqlite` selects tests by their names, so a test behind the feature must be named for it.
+are_hiqlite_tests_named() {
+  ! grep -rh -A 3 -x '#\[cfg(feature = "hiqlite")\]' tests/it |
+    awk '/^#\[cfg/ { is_behind = 1 } is_behind && /(fn|mod) / { print; is_behind = 0 }' | grep -vE 'hiqlite|conformance' || {
+    echo "These items of tests/it need the feature hiqlite. Put that word into their names, or no group runs them."
+    return 1
+  }
+}
+
+hiqlite_tests() {
+  are_hiqlite_tests_named && in_variant hiqlite in_nextest "${HIQLITE_BUILD[@]}" --tests --profile hiqlite
+}
+
+step_hiqlite-build() {
+  step hiqlite-build 'the programs with Hiqlite, and the tools, compiled by clippy' \
+    in_variant hiqlite tested_cargo build "${HIQLITE_BUILD[@]}" --bins --tests
+}
+step_hiqlite-clippy() {
+  ! needs hiqlite-clippy hiqlite-build || step hiqlite-clippy 'the warnings of that build' has_no_warnings hiqlite-build
+}
+step_hiqlite-tests() {
+  ! needs hiqlite-tests hiqlite-build || step hiqlite-tests 'the tests that only this build has' hiqlite_tests
+}
+step_hiqlite-smoke() {
+  ! needs hiqlite-smoke hiqlite-build || step hiqlite-smoke 'three nodes on the backend Hiqlite' \
+    env SMOKE_PROFILE=dev "ASPEN_BINARIES=$CARGO_TARGET_DIR/hiqlite/debug" scripts/aspen-hiqlite-smoke.sh
+}
+
+# The group `simulation`.
+
+# in_simulation SUBCOMMAND...: cargo in the simulation's workspace, with the cfg and the target directory of
+# scripts/simulate.sh.
+in_simulation() {
+  CARGO_TARGET_DIR="$CARGO_TARGET_DIR/sim" RUSTFLAGS="${RUSTFLAGS:-} --cfg madsim --cfg tokio_unstable" \
+    cargo "$1" --locked --manifest-path "$SIMULATION" "${@:2}"
+}
+
+step_simulation-clippy() {
+  step simulation-clippy 'lints of the simulation' in_simulation clippy --all-targets -- -D warnings
+}
+# These tests run no cluster, and optimizing the crate for them would take minutes.
+step_simulation-test() {
+  step simulation-test 'tests of the simulation itself' \
+    in_simulation test --lib --config profile.dev.package.aspen-sim.opt-level=0
+}
+step_simulate() {
+  step simulate 'clusters under 200 seeds' scripts/simulate.sh --seeds 200 --artifacts "$LOGS/simulations"
+}
+step_simulate-planted() { step simulate-planted 'that the simulation finds injected bugs' scripts/simulate.sh --planted; }
+
+# The group `static`.
+
+in_deny() { use_tool cargo-deny "$CARGO_DENY_VERSION" && cargo-deny --locked check "$@"; }
+
+# The package alone has the features that `cargo install` and the packages build with.
+check_default_build() { cargo check --locked --package aspen --bins && has_no_warnings default-build; }
+
+in_rustdoc() { RUSTDOCFLAGS="${RUSTDOCFLAGS:-} -D warnings" cargo doc --locked --no-deps --document-private-items; }
+
+# The client of etcd is built from its protocol's description, by protoc.
+lint_benchmarks() {
+  (install_missing protoc:protobuf-compiler) &&
+    cargo clippy --locked --manifest-path "$BENCHMARKS" --all-targets -- -D warnings
+}
+
+step_deny() { step deny 'licences, bans and sources of the dependencies' in_deny licenses bans sources; }
+step_default-build() { step default-build 'a type check with the features that users build with' check_default_build; }
+step_rustdoc() { step rustdoc 'documentation of the crates, private items included' in_rustdoc; }
+step_doctests() { step doctests 'examples in that documentation' tested_cargo test --locked --no-fail-fast --doc; }
+step_benchmarks-clippy() { step benchmarks-clippy 'lints of the comparison with etcd' lint_benchmarks; }
+step_api() { step api 'that Rust programs of each release still compile' scripts/check/api.sh; }
+
+# Steps that run only by name.
+
+# With three tests for each core, they keep all cores busy and slow each other down.
+stress() {
+  NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((3 * $(nproc)))}" \
+    in_nextest --locked --profile short --filterset 'binary(it)' --stress-count "$STRESS_ROUNDS_COUNT"
+}
+
+step_advisories() { step advisories 'security advisories of the dependencies' in_deny advisories; }
+step_stress() {
+  ! needs_build stress || step stress "the short process tests, $STRESS_ROUNDS_COUNT times while all cores are busy" stress
+}
