@@ -21,13 +21,13 @@ source scripts/lib/test-steps.sh
 ALL_GROUPS=(short processes suites hiqlite simulation static)
 # Each name is a function `step_NAME` of scripts/lib/test-steps.sh, or a suite of tests/e2e.
 declare -A STEPS_OF=(
-  [short]='format lint-scripts imports messages runner shared-build build clippy netdev short-tests'
+  [short]='format lint-scripts imports messages runner shared-build nextest build clippy short-tests'
   [processes]='next-version without-hiqlite long-tests'
   # The longest come first.
   [suites]='hosts kubernetes etcd-clients openapi console s3 smoke sites monitoring nat nix documents deploy'
   [hiqlite]='hiqlite-build hiqlite-clippy hiqlite-tests hiqlite-smoke'
   [simulation]='simulation-clippy simulation-test simulate simulate-planted'
-  [static]='deny default-build rustdoc doctests benchmarks-clippy api'
+  [static]='deny default-build rustdoc doctests netdev-clippy benchmarks-clippy api'
 )
 # These run only by name. What `advisories` finds is no fault of a change, and `stress` repeats tests of `short`.
 OTHER_STEPS='advisories stress'

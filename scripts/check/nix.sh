@@ -232,7 +232,7 @@ if can_evaluate; then
   check "the module has the options of each release" released_options
 else
   check "the module's source has the options of each release" released_options_in_source
-  skip "documents of the options are current" "nix with flakes, or nixpkgs, is not there"
+  echo "note  nixpkgs cannot be evaluated here, so only the flake's check \`documents\` compares the documents of the options"
 fi
 
 if ((${#failed[@]} > 0)); then

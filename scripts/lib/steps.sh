@@ -2,7 +2,8 @@
 # Sourced by scripts/test.sh: runs steps, keeps their logs and times, and decides whether the run has passed.
 #
 # A step fails if its command fails. A command reports what it had to leave out with a line `skipped: TEST: REASON` or
-# `skip  WHAT`. The summary counts those lines, and they fail a run as root, because root can install and do everything.
+# `skip  WHAT`. The summary counts those lines, and they fail a run as root, which can install what a test needs. A line
+# `note  WHAT` is only shown: it names something that another check covers, or that no run can check.
 
 # begin_run DIRECTORY: the logs and the times are kept there.
 begin_run() {
@@ -72,6 +73,7 @@ step() {
       printf "FAIL          %s: %s (%s)\n", step, $1, $2 }' | sort -u >>"$STATE/failed-tests"
     printf 'FAIL  %4d s  %s (exit %d; the log is %s)\n' $((SECONDS - began)) "$name" "$code" "$log"
   fi
+  LC_ALL=C sed -n "s/^note  */note          $name: /p" "$log"
   local what
   while IFS= read -r what; do
     skip "$name" "$what"

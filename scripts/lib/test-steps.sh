@@ -48,15 +48,17 @@ needs() {
 
 needs_build() { needs "$1" build; }
 
+needs_tests() { needs "$1" nextest && needs "$1" "${2:-build}"; }
+
 # has_no_warnings STEP: checks the log of a build. Cargo repeats the warnings of what it has built before.
-has_no_warnings() { ! sed -n '/^warning/,/^$/p' "$LOGS/$1.log" | grep -a .; }
+has_no_warnings() { [[ -s $LOGS/$1.log ]] && ! sed -n '/^warning/,/^$/p' "$LOGS/$1.log" | grep -a .; }
 
 # in_nextest ARGUMENT...: runs each selected test once.
 in_nextest() {
   local threads=$((2 * $(nproc)))
   ((threads <= TEST_THREADS_MAX_COUNT)) || threads=$TEST_THREADS_MAX_COUNT
   # A test that skips itself passes, and says so only in its output.
-  use_tool cargo-nextest "$NEXTEST_VERSION" && NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$threads}" \
+  NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$threads}" \
     tested_cargo nextest run --retries 0 --status-level pass --success-output immediate --failure-output final "$@"
 }
 
@@ -111,14 +113,11 @@ step_imports() { step imports 'cycles between modules' scripts/check/imports.py;
 step_messages() { step messages 'help, errors and log lines against their snapshot' scripts/check/messages.py; }
 step_runner() { step runner 'that failures and skipped tests fail this script' tests/steps.sh; }
 step_shared-build() { step shared-build 'that the tests share the dependencies of cargo run' shares_dependencies; }
+step_nextest() { step nextest 'the test runner, installed if it is missing' use_tool cargo-nextest "$NEXTEST_VERSION"; }
 step_build() { step build 'the programs and their tests, compiled by clippy' build_all_targets; }
 step_clippy() { ! needs_build clippy || step clippy 'the warnings of that build' has_no_warnings build; }
-step_netdev() {
-  step netdev 'lints of the crate outside the workspace' \
-    cargo clippy --locked --manifest-path "$NETDEV" --target-dir "$CARGO_TARGET_DIR/netdev" -- -D warnings
-}
 step_short-tests() {
-  ! needs_build short-tests || step short-tests 'units, router, releases, and a cluster for each capability' short_tests
+  ! needs_tests short-tests || step short-tests 'units, router, releases, and a cluster for each capability' short_tests
 }
 
 # The group `processes`.
@@ -145,7 +144,7 @@ step_without-hiqlite() {
   ! needs_build without-hiqlite || step without-hiqlite 'that a build without Hiqlite refuses it' refuses_hiqlite
 }
 step_long-tests() {
-  needs_build long-tests && needs long-tests next-version || return 0
+  needs_tests long-tests && needs long-tests next-version || return 0
   step long-tests 'all Rust tests that the short tests leave out' long_tests
 }
 
@@ -199,7 +198,8 @@ are_hiqlite_tests_named() {
 }
 
 hiqlite_tests() {
-  are_hiqlite_tests_named && in_variant hiqlite in_nextest "${HIQLITE_BUILD[@]}" --tests --profile hiqlite
+  are_hiqlite_tests_named && in_variant hiqlite in_nextest "${HIQLITE_BUILD[@]}" --tests --profile hiqlite &&
+    in_variant hiqlite tested_cargo test "${HIQLITE_BUILD[@]}" --doc
 }
 
 step_hiqlite-build() {
@@ -210,7 +210,7 @@ step_hiqlite-clippy() {
   ! needs hiqlite-clippy hiqlite-build || step hiqlite-clippy 'the warnings of that build' has_no_warnings hiqlite-build
 }
 step_hiqlite-tests() {
-  ! needs hiqlite-tests hiqlite-build || step hiqlite-tests 'the tests that only this build has' hiqlite_tests
+  ! needs_tests hiqlite-tests hiqlite-build || step hiqlite-tests 'the tests that only this build has' hiqlite_tests
 }
 step_hiqlite-smoke() {
   ! needs hiqlite-smoke hiqlite-build || step hiqlite-smoke 'three nodes on the backend Hiqlite' \
@@ -258,6 +258,10 @@ step_deny() { step deny 'licences, bans and sources of the dependencies' in_deny
 step_default-build() { step default-build 'a type check with the features that users build with' check_default_build; }
 step_rustdoc() { step rustdoc 'documentation of the crates, private items included' in_rustdoc; }
 step_doctests() { step doctests 'examples in that documentation' tested_cargo test --locked --no-fail-fast --doc; }
+step_netdev-clippy() {
+  step netdev-clippy 'lints of the crate outside the workspace' \
+    cargo clippy --locked --manifest-path "$NETDEV" --target-dir "$CARGO_TARGET_DIR/netdev" -- -D warnings
+}
 step_benchmarks-clippy() { step benchmarks-clippy 'lints of the comparison with etcd' lint_benchmarks; }
 step_api() { step api 'that Rust programs of each release still compile' scripts/check/api.sh; }
 
@@ -271,5 +275,5 @@ stress() {
 
 step_advisories() { step advisories 'security advisories of the dependencies' in_deny advisories; }
 step_stress() {
-  ! needs_build stress || step stress "the short process tests, $STRESS_ROUNDS_COUNT times while all cores are busy" stress
+  ! needs_tests stress || step stress "the short process tests, $STRESS_ROUNDS_COUNT times while all cores are busy" stress
 }

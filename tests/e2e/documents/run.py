@@ -261,7 +261,7 @@ def check(path, environment, has_own_network):
                     good, printed = document.run(command)
                 except NoMachines as reason:
                     no_machines = str(reason)
-                    left_out.append((command.line, f"it needs several machines, and {reason}"))
+                    print(f"skip  {path}, from line {command.line}: it needs several machines, and {reason}", flush=True)
                     continue
                 ran += 1
                 if not good:
@@ -272,7 +272,7 @@ def check(path, environment, has_own_network):
             document.close()
     print(f"ok    {path}: {ran} commands", flush=True)
     for line, reason in sorted(left_out):
-        print(f"skip  {path}, line {line} is not run: {reason}", flush=True)
+        print(f"note  {path}, line {line} is not run: {reason}", flush=True)
     return True
 
 

@@ -30,9 +30,12 @@ source scripts/lib/tested-build.sh
 find_binaries
 
 run=(python3 tests/e2e/documents/run.py --binaries "$ASPEN_BINARIES")
-unshare --net --map-root-user ip link set lo up 2>/dev/null || exec "${run[@]}" "${DOCUMENTS[@]}"
+# In a user namespace, root could not enter the directories of other users.
+unshare=(unshare --net)
+((EUID == 0)) || unshare+=(--map-root-user)
+"${unshare[@]}" ip link set lo up 2>/dev/null || exec "${run[@]}" "${DOCUMENTS[@]}"
 
 # Each document gets a network of its own: loopback and nothing else.
 # shellcheck disable=SC2016  # $@ is that of the shell in the namespace.
 printf '%s\0' "${DOCUMENTS[@]}" | xargs -0 -n 1 -P "$PARALLEL_COUNT" \
-  unshare --net --map-root-user bash -c 'ip link set lo up && exec "$@"' bash "${run[@]}" --own-network || exit 1
+  "${unshare[@]}" bash -c 'ip link set lo up && exec "$@"' bash "${run[@]}" --own-network || exit 1
