@@ -9,8 +9,9 @@
 # It needs Rust (rust-version of Cargo.toml) with rustfmt and clippy. As root on Debian it installs what else is missing,
 # and otherwise it names the packages. It prints each step with its time, the output of a step that fails, and PASS or
 # FAIL at the end. No test is retried. A skipped test is counted, and fails a run as root.
-# Logs and times are kept in the target directory: CARGO_TARGET_DIR, or ./target. docs/testing.md has more.
-# Exit code: 0 passed, 1 failed, 2 wrong arguments or a missing package.
+# Logs and times are kept in the target directory: CARGO_TARGET_DIR, or `target`, from the repository's root.
+# docs/testing.md has more.
+# Exit code: 0 passed, 1 failed, 2 wrong arguments or a missing package, 130 interrupted.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -62,16 +63,16 @@ run_suites() {
   {
     scripts/check/nix.sh --prepare || true
     for suite in ${STEPS_OF[suites]}; do
-      [[ ! -d tests/e2e/$suite ]] || "tests/e2e/$suite/run.sh" --prepare || true
+      [[ -n $is_interrupted || ! -d tests/e2e/$suite ]] || "tests/e2e/$suite/run.sh" --prepare || true
     done
   } >"$LOGS/installation.log" 2>&1 </dev/null
+  exit_if_interrupted
   for _ in $(seq "$SUITE_WORKERS_COUNT"); do in_background suite_worker; done
   await_background
 }
 
-names=("$@")
+names=("${@-short}")
 case $* in
-  '') names=(short) ;;
   --all) names=("${ALL_GROUPS[@]}") ;;
   --list) list && exit ;;
   -h | --help) sed -n '2,/^[^#]/s/^# \{0,1\}//p' scripts/test.sh && exit ;;

@@ -8,7 +8,9 @@ trap 'rm -rf "$scratch"' EXIT
 # expect EXIT_CODE LAST_LINE USER_ID STEPS: runs the steps as scripts/test.sh does.
 expect() {
   local code=0
-  bash -euo pipefail -c "source scripts/lib/steps.sh; begin_run '$scratch'; $4; end_run $3" >"$scratch/output" 2>&1 || code=$?
+  # A shell that is started with SIGINT ignored cannot trap it.
+  env --default-signal=INT bash -euo pipefail -c "source scripts/lib/steps.sh; begin_run '$scratch'; $4; end_run $3" \
+    >"$scratch/output" 2>&1 || code=$?
   [[ $code == "$1" && $(tail -n 1 "$scratch/output") =~ $2 ]] && return
   echo "expected exit code $1 and '$2' from: $4"
   sed 's/^/> /' "$scratch/output"
@@ -28,6 +30,15 @@ expect 0 '^PASS' 1000 'step a about true; step a about false'
 skips='step a about echo "    skipped: test: why"; step b about echo "skip  part: why"; in_background skip c why'
 expect 0 '^PASS .* 3 skipped$' 1000 "$skips"
 expect 1 '^FAIL .* 3 skipped: a run as root' 0 "$skips"
+
+# Like nextest, this step survives Ctrl-C.
+expect 130 '^FAIL .*interrupted.*: a$' 1000 'step a about false; step c about kill -INT $$; step d about true'
+has test-times.tsv '\tc\t\tINTERRUPTED\t'
+[[ ! -e $scratch/test-logs/d.log ]]
+
+# SIGTERM reaches only the script, which must pass it on.
+expect 143 '' 1000 "step e about sh -c 'echo \$\$ >$scratch/pid; kill -TERM \$PPID; exec sleep 600'"
+timeout 60 tail --pid "$(<"$scratch/pid")" --sleep-interval 0.1 --follow /dev/null
 
 cat >"$scratch/nextest" <<'END'
         PASS [   0.250s] (1/2) aspen::it good

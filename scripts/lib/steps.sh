@@ -15,11 +15,29 @@ begin_run() {
   touch "$STATE"/{failed,failed-tests,skipped}
   # The process groups that run in the background.
   background=()
-  trap end_background EXIT
+  # The step that runs in the foreground, and when it began.
+  running=()
+  is_interrupted=
+  # nextest turns Ctrl-C into an exit code, after which bash would continue with the next step.
+  trap 'is_interrupted=yes' INT
+  trap clean_up EXIT
 }
 
-end_background() {
-  local group until=$((SECONDS + 10))
+exit_if_interrupted() {
+  [[ -n $is_interrupted ]] || return 0
+  cat "$STATE/failed-tests"
+  printf 'FAIL  after %d s: interrupted. Steps that had failed: %s\n' "$SECONDS" "$(xargs <"$STATE/failed")"
+  exit 130
+}
+
+clean_up() {
+  local group children=() until=$((SECONDS + 10))
+  if ((${#running[@]} > 0)); then
+    # A signal that was sent only to this process has not reached the step.
+    read -ra children <"/proc/$$/task/$$/children" || true
+    kill -TERM "${children[@]}" 2>/dev/null || true
+    keep_times "${running[0]}" INTERRUPTED $((SECONDS - running[1])) ''
+  fi
   # As with Ctrl-C: Python removes its hosts on SIGINT, and the first process of a namespace ignores SIGTERM.
   for group in "${background[@]}"; do
     kill -TERM "$group" || true
@@ -47,9 +65,12 @@ in_background() {
 }
 
 await_background() {
-  local group
+  local group code=0
+  exit_if_interrupted
   for group in "${background[@]}"; do
-    wait "$group" || stop "the steps in the background ended with exit code $?"
+    wait "$group" || code=$?
+    exit_if_interrupted
+    ((code == 0)) || stop "the steps in the background ended with exit code $code"
   done
   background=()
 }
@@ -58,15 +79,20 @@ await_background() {
 # in the command, so a function must return its own failures.
 step() {
   local name=$1 log="$LOGS/$1.log" began=$SECONDS code=0 cpu TIMEFORMAT='%0U + %0S'
+  exit_if_interrupted
   mkdir "$STATE/$name.taken" 2>/dev/null || return 0
   printf 'run           %s: %s\n' "$name" "$2"
+  running=("$name" "$began")
   { time "${@:3}" >"$log" 2>&1 </dev/null; } 2>"$STATE/$name.cpu" || code=$?
+  exit_if_interrupted
+  running=()
   # The CPU time of a step in the foreground includes that of background steps which ended during it.
   cpu=$(($(tail -n 1 "$STATE/$name.cpu")))
-  keep_times "$name" "$code" $((SECONDS - began)) "$cpu"
   if ((code == 0)); then
+    keep_times "$name" PASS $((SECONDS - began)) "$cpu"
     printf 'ok    %4d s  %s (CPU %d s)\n' $((SECONDS - began)) "$name" "$cpu"
   else
+    keep_times "$name" FAIL $((SECONDS - began)) "$cpu"
     echo "$name" >>"$STATE/failed"
     print_failure "$log"
     test_results "$log" | awk -F '\t' -v step="$name" '$2 != "PASS" && $2 != "LEAK" {
@@ -98,11 +124,9 @@ test_results() {
     -e 's/^ *(PASS|LEAK|FAIL|FAIL \+ LEAK|TIMEOUT|SIG[A-Z]+) \[ *([0-9.]+)s\] (\[[^]]*\] )?(\([^)]*\) )?(.*)/\5\t\1\t\2/p' "$1"
 }
 
-# keep_times STEP EXIT_CODE SECONDS CPU_SECONDS: appends a row for the step, and one for each of its tests.
+# keep_times STEP RESULT SECONDS CPU_SECONDS: appends a row for the step, and one for each of its tests.
 keep_times() {
-  local result=PASS
-  (($2 == 0)) || result=FAIL
-  printf '%s\t%s\t\t%s\t%d\t%d\n' "$RUN" "$1" "$result" "$3" "$4" >>"$TIMES"
+  printf '%s\t%s\t\t%s\t%s\t%s\n' "$RUN" "$@" >>"$TIMES"
   test_results "$LOGS/$1.log" | LC_ALL=C sed "s/.*/$RUN\t$1\t&\t/" >>"$TIMES"
 }
 

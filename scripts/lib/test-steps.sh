@@ -51,7 +51,10 @@ needs_build() { needs "$1" build; }
 needs_tests() { needs "$1" nextest && needs "$1" "${2:-build}"; }
 
 # has_no_warnings STEP: checks the log of a build. Cargo repeats the warnings of what it has built before.
-has_no_warnings() { [[ -s $LOGS/$1.log ]] && ! sed -n '/^warning/,/^$/p' "$LOGS/$1.log" | grep -a .; }
+# A download that was repeated is no fault of the code.
+has_no_warnings() {
+  [[ -s $LOGS/$1.log ]] && ! sed -n -e '/^warning: spurious network error/d' -e '/^warning/,/^$/p' "$LOGS/$1.log" | grep -a .
+}
 
 # in_nextest ARGUMENT...: runs each selected test once.
 in_nextest() {
@@ -105,7 +108,7 @@ are_named_tests_known() {
   return "$code"
 }
 
-short_tests() { in_nextest --locked --profile short && are_named_tests_known; }
+short_tests() { are_named_tests_known && in_nextest --locked --profile short; }
 
 step_format() { step format 'rustfmt on all Rust files' check_format; }
 step_lint-scripts() { step lint-scripts 'shellcheck, ruff and mypy on shell and Python files' scripts/check/lint.sh; }
@@ -174,9 +177,10 @@ run_suite() {
     skip "$1" "${reason##*$'\n'}"
   elif [[ $1 != hosts ]]; then
     step "$1" "${ABOUT_SUITE[$1]}" "$run"
+  elif ! scenarios="$("$run" --list)" || [[ -z $scenarios ]]; then
+    fail_step "$1" "$run --list names no scenario"
   else
     # One after the other, because hosts may share their control groups on a machine without systemd.
-    scenarios="$("$run" --list)"
     for scenario in $scenarios; do step "$1-$scenario" "${ABOUT_SUITE[$1]}" "$run" "$scenario"; done
   fi
 }
