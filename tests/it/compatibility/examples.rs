@@ -105,8 +105,12 @@ fn fits(pattern: &Value, reply: &Value) -> bool {
             items.len() == reply.len() && items.iter().zip(reply).all(|(item, reply)| fits(item, reply))
         }
         (Value::Object(fields), Value::Object(reply)) => fields.iter().all(|(name, value)| {
-            let is_prose = PROSE.contains(&name.as_str());
-            reply.get(name).is_some_and(|reply| if is_prose { reply.is_string() } else { fits(value, reply) })
+            reply.get(name).is_some_and(|reply| match name.as_str() {
+                name if PROSE.contains(&name) => reply.is_string(),
+                // The releases document 0, but a node may be applying an entry of its own at that moment.
+                "lag_entries" => reply.is_u64(),
+                _ => fits(value, reply),
+            })
         }),
         _ => pattern == reply,
     }
@@ -154,6 +158,12 @@ fn only_further_fields_and_other_wording_are_compatible() {
     }
     assert!(!is_compatible(COUNTS_FROM_ZERO, documented, reply));
     assert!(is_compatible(COUNTS_FROM_ZERO, documented, &reply.replace(":1,", ":2,")));
+}
+
+#[test]
+fn the_lag_may_be_any_number() {
+    let fits_lag = |reply| is_compatible("d3cc058", r#"{"lag_entries":0}"#, reply);
+    assert!(fits_lag(r#"{"lag_entries":1}"#) && !fits_lag(r#"{"lag_entries":"1"}"#) && !fits_lag("{}"));
 }
 
 #[test]
