@@ -4,8 +4,8 @@
 //! request stops. So a request is logged only once every member has a program that knows all of it. The version is part
 //! of the replicated state. The leader raises it when all members support the next one, and it never falls.
 //!
-//! A new kind of request, or a new field, gets its version in [`Request::needs`]. The patterns there name every field,
-//! so that one without a version does not compile. A field that only members set belongs in the log's trailer (`store/mvcc/logged.rs`).
+//! [`Request::needs`] has the versions of the released requests, which get no new fields. A new kind of request, or a new
+//! field, belongs in the log's trailer, and gets its version in `LoggedRequest::needs` (`store/mvcc/logged.rs`).
 
 use std::fmt;
 
