@@ -62,7 +62,7 @@ in_nextest() {
   ((threads <= TEST_THREADS_MAX_COUNT)) || threads=$TEST_THREADS_MAX_COUNT
   # A test that skips itself passes, and says so only in its output.
   NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$threads}" \
-    tested_cargo nextest run --retries 0 --status-level pass --success-output immediate --failure-output final "$@"
+    tested_cargo nextest run --retries 0 --status-level pass --success-output immediate --failure-output immediate-final "$@"
 }
 
 # The group `short`.
