@@ -3,6 +3,7 @@
 //! The service sends the requests of reads, writes and leases through [`Forwarder`], and control calls through
 //! [`ControlPlane`]. It serves both as a [`ForwardHandler`].
 
+use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::json::FinalizedForm;
 use aspen_model::{
     ClusterError, ClusterStatus, DiskStatus, JoinCall, LeaderView, MembershipChange, MembershipChanged,
@@ -13,7 +14,6 @@ use aspen_store::types::{LogId, Proposal, Vote};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::application::{ApplyCall, Decision};
 use crate::leader_read::{LeaderRead, LeaderReadReply};
 
 /// A request that only the leader can serve, or the one that it sends to its followers.

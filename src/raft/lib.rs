@@ -5,7 +5,6 @@
 
 #[cfg(not(madsim))]
 pub mod actor;
-pub mod application;
 pub mod backend;
 pub mod consensus;
 pub mod doctor;

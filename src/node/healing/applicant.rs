@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::application::{Application, Cause, Decision};
 use aspen_model::{ClusterError, ClusterId, KvError, NodeInfo, PublicKey};
-use aspen_raft::application::{Application, Cause, Decision};
 use aspen_transport::NodeEndpoint;
 use aspen_transport::bootstrap::apply::{Answer, ApplyRequest, Ask, ask};
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};

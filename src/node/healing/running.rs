@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use aspen_membership::application::{Application, Cause, Decision};
 use aspen_raft::RaftHandle;
-use aspen_raft::application::{Application, Cause, Decision};
 use aspen_raft::service::Services;
 use aspen_raft::service::membership::applicant::{application, note};
 use aspen_store::metadata::Metadata;

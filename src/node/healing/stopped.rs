@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use aspen_access::AccessList;
+use aspen_membership::application::{Application, Cause, Decision, Held};
 use aspen_model::{ClusterVersion, Finding, JoinRefusal, Joiner, NodeId, Peer, PublicKey};
-use aspen_raft::application::{Application, Cause, Decision, Held};
 use aspen_raft::service::membership::applicant::obstacle;
 use aspen_raft::service::membership::bootstrap_status::BootstrapStatus;
 use aspen_store::corruption::Corruption;

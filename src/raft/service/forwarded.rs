@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::{ClusterError, JoinCall, KvError, LeaderHint, NodeId, TicketId, limits};
 use aspen_store::compression;
 use aspen_store::mvcc::encoding::decode_request;
@@ -20,7 +21,6 @@ use super::reply_memory::FEW_OPERATIONS_MAX_COUNT;
 use super::retry::Attempt;
 use super::served_reads::ServedReads;
 use super::{deadline_of, left, millis};
-use crate::application::{ApplyCall, Decision};
 use crate::consensus::observe::{self, Route};
 use crate::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use crate::leader_read::{LeaderRead, LeaderReadReply};

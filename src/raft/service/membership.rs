@@ -2,16 +2,9 @@
 
 pub mod applicant;
 pub mod bootstrap_status;
-mod lists;
-mod next_step;
 pub mod reconciler;
 pub mod removal;
 pub(crate) mod status;
-mod step;
-#[cfg(test)]
-mod tests;
-mod verdict;
-mod view;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

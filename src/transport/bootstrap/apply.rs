@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
+use aspen_membership::application::{Application, ApplyCall, Decision};
 use aspen_model::{ClusterError, ClusterId, JoinRefusal, NodeInfo, Peer, PublicKey, limits};
-use aspen_raft::application::{Application, ApplyCall, Decision};
 use aspen_raft::consensus::observe;
 use futures::future::BoxFuture;
 use iroh::endpoint::{Connection, VarInt};

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aspen_access::open_files::RELAY_CLIENTS_MAX_COUNT;
-use aspen_raft::application::returns_to_vote;
+use aspen_membership::application::returns_to_vote;
 use aspen_store::state::StateReader;
 use futures::future::BoxFuture;
 use hyper::HeaderMap;

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aspen_membership::application::{Application, Cause, Decision, Held};
+use aspen_membership::reconciler::verdict::DIVERGED_ACTION;
 use aspen_model::{ClusterVersion, Finding, Joiner, Severity};
 use aspen_store::metadata::Metadata;
 
-use super::verdict::DIVERGED_ACTION;
-use crate::application::{Application, Cause, Decision, Held};
 use crate::consensus::observe;
 use crate::service::replica::Replica;
 

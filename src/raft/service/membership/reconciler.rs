@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::reconciler::next_step::next_step;
+use aspen_membership::reconciler::step::Step;
+use aspen_membership::reconciler::view::{Contact, View};
 use aspen_model::{ClusterError, Declaration, Finding, NodeId, Severity, limits};
 use aspen_store::types::LogId;
 use futures::future::BoxFuture;
@@ -19,9 +22,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use self::applicants::Applicants;
-use super::next_step::next_step;
-use super::step::Step;
-use super::view::{Contact, Contacts, View};
+use self::observation::Contacts;
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::operations::Operation;
 use crate::forward::ForwardRequest;
@@ -29,6 +30,7 @@ use crate::service::reconfiguration::version;
 use crate::service::{Services, deadline};
 
 mod applicants;
+mod observation;
 
 /// Pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -134,7 +136,7 @@ impl Reconciler {
             pending.into_iter().for_each(|it| reconfiguration.applications.push(it));
             return Ok(());
         }
-        let mut view = View::of(admissions, &metrics, &contacts, declarations)?;
+        let mut view = observation::view(admissions, &metrics, &contacts, declarations)?;
         view.admitted_by_list.clone_from(&self.tenure.applicants.by_list);
         admissions.record_machines(view.update_machines()).await?;
         let (step, mut findings) = next_step(&view);

@@ -2,10 +2,10 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::ClusterError;
 use tokio::sync::{Notify, oneshot};
 
-use crate::application::{ApplyCall, Decision};
 use crate::service::retry::Attempt;
 
 /// An application, and the way to its caller.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::application::{ApplyCall, Decision};
 use aspen_model::{ClusterError, Declaration, JoinCall, NodeId, limits};
-use aspen_raft::application::{ApplyCall, Decision};
 use aspen_raft::forward::ForwardHandler;
 use aspen_raft::service::membership::reconciler::Poll;
 use futures::FutureExt;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aspen_membership::application::{ApplyCall, Decision};
+use aspen_membership::reconciler::step::Step;
+use aspen_membership::reconciler::verdict::{Dossier, Verdict, verdict};
+use aspen_membership::reconciler::view::{Seen, View};
 use aspen_model::{
     Admission, ClusterError, ClusterVersion, Finding, Joiner, KvError, NodeId, PublicKey, limits,
 };
 use tokio::time::Instant;
 
 use super::count_step;
-use crate::application::{ApplyCall, Decision};
-use crate::service::membership::step::Step;
-use crate::service::membership::verdict::{Dossier, Verdict, verdict};
-use crate::service::membership::view::{Seen, View};
 use crate::service::reconfiguration::applications::Pending;
 use crate::service::{Services, stopping, unreadable};
 

@@ -5,10 +5,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_membership::application::{Application, ApplyCall, Cause, Decision, Held};
 use aspen_model::{
     ClusterError, ClusterVersion, Declaration, JoinCall, Joiner, Listed, NodeId, PublicKey, SecretHash,
 };
-use aspen_raft::application::{Application, ApplyCall, Cause, Decision, Held};
 use aspen_raft::service::membership::applicant;
 use madsim::rand::random;
 use madsim::time::sleep;

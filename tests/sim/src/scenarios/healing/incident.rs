@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use aspen_membership::application::{Cause, Held};
 use aspen_model::PublicKey;
-use aspen_raft::application::{Cause, Held};
 use madsim::rand::random;
 use madsim::time::sleep;
 

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use aspen_membership::application::{Application, Cause};
 use aspen_model::{Declaration, Listed, NodeId, PublicKey};
-use aspen_raft::application::{Application, Cause};
 use aspen_store::types::StoredMembership;
 
 use crate::cluster::Cluster;

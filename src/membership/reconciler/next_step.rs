@@ -31,7 +31,7 @@ const DEFAULT_HOST_NAMES: [&str; 10] = [
 ];
 
 /// The step that is due, and what else the reconciler waits for.
-pub(super) fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
+pub fn next_step(view: &View) -> (Option<Step>, Vec<Finding>) {
     let mut plan = Plan { view, findings: Vec::new(), successors: BTreeSet::new() };
     let steps = [plan.completion(), plan.superseded(), plan.dropped(), plan.promotion()];
     plan.report_lists();

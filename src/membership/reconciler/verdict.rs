@@ -26,11 +26,11 @@ const _: () = assert!(
     "the manual says that the pause doubles four times"
 );
 
-pub(super) const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
+pub const DIVERGED_ACTION: &str = "to read them, copy its data directory and run `aspen-node recover` on the copy. Then empty the directory";
 
 /// What the leader's state and log say about an applicant.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Dossier {
+pub struct Dossier {
     /// The last ID of its key, if that was removed.
     pub former: Option<NodeId>,
     pub machine: Option<Machine>,
@@ -44,7 +44,7 @@ pub(super) struct Dossier {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     /// Assign it an ID.
     Admit {
         wants_vote: bool,
@@ -58,7 +58,7 @@ pub(super) enum Verdict {
     Answer(Decision),
 }
 
-pub(super) fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
+pub fn verdict(view: &View, call: &ApplyCall, dossier: &Dossier) -> Verdict {
     let Application { joiner, cause, held, refused_boot, forbids_healing } = call.application;
     let of_key = view.members.values().find(|member| member.key() == joiner.public_key);
     // An empty directory has its ID only from the settings.

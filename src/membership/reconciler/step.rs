@@ -13,7 +13,7 @@ pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
 
 /// One step of the reconciler.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     FinishJoint,
     /// The leader has lost its vote.
     TransferLeadership,
@@ -28,7 +28,7 @@ pub(super) enum Step {
 
 /// Why a member is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
+pub enum Why {
     /// Its departure is recorded.
     Requested,
     /// Its machine has applied for a new ID under the same key.

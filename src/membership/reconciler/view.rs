@@ -1,0 +1,89 @@
+//! All that the reconciler decides from: the committed membership, the records, and what members declare and report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{Admitted, ClusterVersion, Declaration, NodeId, NodeInfo, PublicKey};
+use aspen_store::mvcc::machine::Machine;
+
+/// How a member answers the leader, from the worst to the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contact {
+    Silent,
+    /// It takes no entries now, but its process may well run.
+    #[default]
+    Doubtful,
+    Answers,
+    /// It has been caught up for long enough to vote.
+    Steady,
+}
+
+/// A member as the leader sees it.
+#[derive(Clone, Debug, Default)]
+pub struct Seen {
+    pub id: NodeId,
+    pub info: NodeInfo,
+    pub contact: Contact,
+    pub admitted: Option<Admitted>,
+    /// The number of its last process that the leader has accepted.
+    pub boot: Option<u64>,
+    /// Absent if it has not reported in this round.
+    pub declaration: Option<Declaration>,
+    pub machine: Machine,
+}
+
+impl Seen {
+    pub fn key(&self) -> PublicKey {
+        self.info.public_key
+    }
+
+    pub fn answers(&self) -> bool {
+        self.contact >= Contact::Answers
+    }
+
+    pub fn wants_vote(&self) -> bool {
+        self.admitted.is_some_and(|admitted| admitted.wants_vote)
+    }
+
+    pub fn label(&self) -> String {
+        format!("node {}", self.id.named(Some(&self.machine.name)))
+    }
+}
+
+/// The cluster as its leader sees it in one round.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    pub leader: NodeId,
+    pub version: ClusterVersion,
+    pub is_joint: bool,
+    pub voters: BTreeSet<NodeId>,
+    pub members: BTreeMap<NodeId, Seen>,
+    /// Members that are to leave, each with the node that replaces it.
+    pub departures: BTreeMap<NodeId, Option<NodeId>>,
+    /// The nodes that this leader has admitted by the lists, which may have dropped them before they joined.
+    pub admitted_by_list: BTreeSet<NodeId>,
+    pub now_ms: u64,
+}
+
+impl View {
+    pub fn votes(&self, member: &Seen) -> bool {
+        self.voters.contains(&member.id)
+    }
+
+    /// Whether a member's recorded departure has begun. A leader that fails earlier leaves a record without effect.
+    pub fn is_departing(&self, member: &Seen) -> bool {
+        self.departures.get(&member.id).is_some_and(|successor| match successor {
+            Some(new) => self.members.contains_key(new),
+            None => !self.votes(member),
+        })
+    }
+
+    pub fn voting(&self) -> impl Iterator<Item = &Seen> {
+        self.members.values().filter(|member| self.votes(member))
+    }
+
+    /// How many more failures the voters survive after a change. Returns `None` if no majority of them answers.
+    pub fn tolerance(&self, promoted: &[NodeId], removed: &[NodeId]) -> Option<usize> {
+        let voters = || self.voters.iter().chain(promoted).filter(|id| !removed.contains(id));
+        voters().filter(|id| self.members[id].answers()).count().checked_sub(voters().count() / 2 + 1)
+    }
+}
