@@ -4,4 +4,6 @@
 //! they have observed, and carry out what it returns. It depends on `store` only for the types that are stored.
 
 pub mod application;
+pub mod history;
 pub mod reconciler;
+pub mod recovery;

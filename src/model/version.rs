@@ -53,12 +53,15 @@ impl ClusterVersion {
     /// Its revisions have times, and its values may be compressed.
     pub const FOURTH: Self = Self(4);
 
+    /// The version whose state tells two histories apart even if their entries have the same log IDs.
+    pub const FIFTH: Self = Self(5);
+
     /// The newest one that this program supports, and all before it.
-    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FOURTH };
+    pub const NEWEST: Self = if cfg!(feature = "next-version") { NEXT } else { Self::FIFTH };
 }
 
 /// What the feature `next-version` supports: it makes the program that tests of an upgrade upgrade to.
-const NEXT: ClusterVersion = ClusterVersion(5);
+const NEXT: ClusterVersion = ClusterVersion(6);
 
 impl Default for ClusterVersion {
     fn default() -> Self {

@@ -17,6 +17,7 @@ mod healing;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
 mod host;
+mod listed;
 pub mod logging;
 mod medium;
 pub mod metrics;
@@ -245,7 +246,6 @@ impl Node {
             agents: running.agents.clone(),
             comparison: Comparison { actors: running.actors.clone(), cluster: cluster.clone() },
             sessions: peer_port.sessions,
-            rollback: peer_port.rollback,
             metrics: figures,
             reload,
             presence: presence.clone(),

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aspen_membership::recovery::record::{Record, Recovery};
 use aspen_model::clock::now_ms;
 use aspen_model::{Peer, key_count};
 use aspen_store::disk::{Disk, METADATA_FILE, RealDisk};
@@ -21,7 +22,7 @@ use aspen_store::offline::recover::{self, RecoverError, RecoveryPlan};
 use aspen_store::offline::repair::{self, Action, Plan, RepairError, Repaired};
 use aspen_store::offline::verify::{self, Check, Outcome as FileOutcome, Report, VerifyError};
 use aspen_store::suggest::quoted;
-use aspen_transport::split::record::{RECORD_FILE, Record, Recovery};
+use aspen_transport::split::record_file::{self, RECORD_FILE};
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -216,12 +217,12 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
         let known = stored.peers().into_iter().find(|peer| peer.info.public_key == member.info.public_key);
         Peer { node_id: member.node_id, info: known.map_or_else(|| member.info.clone(), |peer| peer.info) }
     });
-    let mut record = Record::load(Path::new(HERE)).unwrap_or_default();
+    let mut record = record_file::load(Path::new(HERE)).unwrap_or_default();
     record.note_own(
         Recovery { at_ms: now_ms(), from, node_id: plan.node_id, key: stored.public_key() },
         lost.collect(),
     );
-    record.save(Path::new(HERE))
+    record_file::save(&record, Path::new(HERE))
 }
 
 /// Lets an old member serve again, although another member was recovered.
@@ -231,13 +232,13 @@ fn note_recovery(plan: &RecoveryPlan) -> std::io::Result<()> {
 pub fn resume(dir: &Path) -> Result<Outcome, CareError> {
     let _lock = enter(dir, false)?;
     let failed = |source| CareError::Record { dir: dir.to_owned(), source };
-    let mut record = Record::load(Path::new(HERE)).map_err(failed)?;
+    let mut record = record_file::load(Path::new(HERE)).map_err(failed)?;
     let Some(Recovery { from, node_id, .. }) = record.keep_cluster().pop() else {
         let text =
             format!("There is nothing to resume: no recovery has stopped a node in {}.", dir.display());
         return Ok(Outcome { text, is_well: true });
     };
-    record.save(Path::new(HERE)).map_err(failed)?;
+    record_file::save(&record, Path::new(HERE)).map_err(failed)?;
     let text = format!(
         "This node keeps cluster {from}, which lacks the writes made on node {node_id} since its recovery. Next:\n\
          \x20 1. Stop node {node_id} and any node that has joined it, or both clusters will accept writes.\n\
@@ -249,7 +250,7 @@ pub fn resume(dir: &Path) -> Result<Outcome, CareError> {
 
 /// How empty nodes join the cluster of the directory that this process has entered.
 fn joins_by() -> JoinsBy {
-    let has_list = match Record::load(Path::new(HERE)) {
+    let has_list = match record_file::load(Path::new(HERE)) {
         Ok(record) if record != Record::default() => record.has_list,
         // Earlier releases store only how the cluster was bootstrapped.
         _ => quietly(|| Metadata::read_only(Path::new(HERE)).ok().flatten())

@@ -9,7 +9,6 @@ use aspen_cluster::legacy::Forwarded;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
 use aspen_transport::handlers::Handlers;
 use aspen_transport::relay::RelayServer;
-use aspen_transport::rollback::RollbackWatch;
 use aspen_transport::server::Server;
 use aspen_transport::split::watch::{SplitParts, SplitWatch};
 use aspen_transport::ticket::node::NodeTicket;
@@ -34,7 +33,6 @@ use crate::tasks::Tasks;
 /// What background tasks need of the peer port.
 pub(crate) struct PeerPort {
     pub sessions: Connections,
-    pub rollback: RollbackWatch,
     pub static_start: Option<StaticStart>,
 }
 
@@ -61,6 +59,7 @@ pub(crate) fn serve_peers(
         timings: started.timings,
         dir: data_dir.path().to_owned(),
         is_on_disk: matches!(medium, Medium::DataDir),
+        listed: crate::listed::machines(dialer.clone(), metadata.clone(), members.subscribe()),
     });
     tasks.serve("the check for a second cluster", split.clone().run(tasks.stop.clone()).map(Ok));
     let (sessions, control) = Connections::new(actors.clone());
@@ -94,7 +93,6 @@ pub(crate) fn serve_peers(
     let server = Server::new(dialer.clone(), bootstrap.clone(), handlers)
         .with_names(name_server)
         .with_split_watch(split);
-    let rollback = server.rollback_watch();
     tasks.serve("transport", server.run(tasks.stop.clone()).map(|ended| Ok(ended?)));
     if let Some(listener) = relay {
         let relay = RelayServer { endpoint: endpoint.clone(), reader: Some(reader), listener };
@@ -113,7 +111,7 @@ pub(crate) fn serve_peers(
             replica: services.replica.clone(),
         }
     });
-    Ok(PeerPort { sessions, rollback, static_start })
+    Ok(PeerPort { sessions, static_start })
 }
 
 /// What the client port answers from.

@@ -8,6 +8,7 @@ pub mod disk_reports;
 pub(crate) mod elections;
 pub mod follower_commit;
 mod follower_replies;
+pub(crate) mod gate;
 mod heartbeat_gaps;
 pub mod inbound;
 pub mod install_snapshot;

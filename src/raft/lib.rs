@@ -11,6 +11,7 @@ pub mod doctor;
 pub mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+pub mod guard;
 pub mod leader_read;
 pub mod peers;
 pub mod service;

@@ -1,12 +1,14 @@
 //! What the services need to know about other nodes, and which of them are admitted.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use aspen_model::{NodeId, Peer, PublicKey};
 use aspen_store::metadata::rollback::Process;
 use async_trait::async_trait;
 
 use crate::forward::ForwardError;
+use crate::guard::Guard;
 
 /// What a node was before it was introduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +51,14 @@ pub trait Peers: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// What keeps this node to the history of its cluster.
+    fn guard(&self) -> Option<Arc<Guard>> {
+        None
+    }
+
     /// Why other members refuse this node, if they do: it has lost data, or its program is too old.
     fn refusal(&self) -> Option<String> {
-        None
+        self.guard()?.reason()
     }
 
     /// What else keeps this node from all others, and what an operator can do about it.
@@ -60,7 +67,7 @@ pub trait Peers: Send + Sync + 'static {
     }
 
     /// The last process of the owner of a key, by its own word, if it has been met.
-    fn process_of(&self, _key: &PublicKey) -> Option<Process> {
-        None
+    fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        self.guard()?.process_of(key)
     }
 }

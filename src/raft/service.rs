@@ -175,7 +175,6 @@ impl Services {
             starts: Default::default(),
             findings: Default::default(),
             replaced: AtomicBool::new(false),
-            may_campaign: AtomicBool::new(true),
         });
         tokio::spawn(timers::send_heartbeats(Arc::downgrade(&replica)));
         let transfer = LeaderTransfer { replica: replica.clone() };

@@ -117,7 +117,7 @@ impl<'t> Applier<'t> {
 
     /// Applies a request of the log, as its trailer says.
     pub(crate) fn apply_logged(&mut self, logged: &LoggedRequest) -> Result<Answer, StateError> {
-        let Trailer { proposed_at_ms, original_bytes } = logged.trailer;
+        let Trailer { proposed_at_ms, original_bytes, salt: _ } = logged.trailer;
         // The time holds for later requests too, even if this one is refused.
         if proposed_at_ms != 0 {
             times::advance(self.tables, self.head.revisions, proposed_at_ms)?;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aspen_model::request::Op;
-use aspen_model::{Revision, admission};
+use aspen_model::{ClusterVersion, Revision, admission};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder};
@@ -17,11 +17,12 @@ use super::apply::Applier;
 use super::legacy;
 use crate::apply::lease_clock::LeaseChange;
 use crate::awaited_writes::{AwaitedWrites, Responder};
-use crate::mvcc::encoding;
 use crate::mvcc::error::StateError;
 use crate::mvcc::head::{self, AuthMark, Head};
+use crate::mvcc::lineage::{self, Fingerprint, Lineage};
 use crate::mvcc::logged::LoggedRequest;
 use crate::mvcc::tables::{TableWriter, Tables};
+use crate::mvcc::{admissions, encoding};
 use crate::runtime;
 use crate::types::{Applied, Entry, LogId, StoredMembership, TypeConfig};
 
@@ -44,6 +45,7 @@ const REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
 pub(crate) struct BatchEntry {
     pub(crate) log_id: LogId,
     pub(crate) payload: BatchPayload,
+    fingerprint: Fingerprint,
     /// Whether somebody waits for the reply.
     is_awaited: bool,
 }
@@ -52,7 +54,8 @@ impl BatchEntry {
     /// One for whose reply somebody waits.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn awaited(log_id: LogId, payload: BatchPayload) -> Self {
-        Self { log_id, payload, is_awaited: true }
+        let fingerprint = Fingerprint::of(&Entry { log_id, payload: EntryPayload::Blank });
+        Self { log_id, payload, fingerprint, is_awaited: true }
     }
 
     /// Whether it may change who is let into the cluster, and what users may do there.
@@ -89,8 +92,9 @@ impl BatchPayload {
         u32::try_from(logged.trailer.original_bytes).unwrap_or(u32::MAX) as usize
     }
 
-    fn decode(entry: Entry) -> Result<Self, StateError> {
-        Ok(match entry.payload {
+    fn decode(entry: Entry) -> Result<(Self, Fingerprint), StateError> {
+        let fingerprint = Fingerprint::of(&entry);
+        let payload = match entry.payload {
             EntryPayload::Blank => Self::Blank,
             EntryPayload::Normal(proposal) => match legacy::Command::decode(&proposal)? {
                 Some(command) => Self::Legacy(command),
@@ -99,7 +103,8 @@ impl BatchPayload {
             EntryPayload::Membership(membership) => {
                 Self::Membership(StoredMembership::new(Some(entry.log_id), membership))
             }
-        })
+        };
+        Ok((payload, fingerprint))
     }
 }
 
@@ -128,17 +133,16 @@ impl Batch {
         let mut next = entries.next().await;
         while let Some(entry) = next {
             let (entry, responder) = entry?;
-            let log_id = entry.log_id;
             let bytes =
                 if let EntryPayload::Normal(proposal) = &entry.payload { proposal.0.len() } else { 0 };
-            let payload = if bytes <= runtime::DECODE_IN_TASK_MAX_BYTES {
+            let decoded = if bytes <= runtime::DECODE_IN_TASK_MAX_BYTES {
                 BatchPayload::decode(entry)?
             } else {
                 runtime::blocking(move || BatchPayload::decode(entry)).await??
             };
             batch.bytes += bytes;
-            batch.original_bytes += bytes.max(payload.original_bytes());
-            batch.push(log_id, payload, responder);
+            batch.original_bytes += bytes.max(decoded.0.original_bytes());
+            batch.push(decoded, responder);
             // What comes behind a new version may be unknown to this program, which then stops with the raise applied.
             if batch.is_full() || batch.entries.last().is_some_and(BatchEntry::raises_version) {
                 break;
@@ -165,13 +169,18 @@ impl Batch {
             || self.operations >= APPLY_BATCH_MAX_OPERATIONS
     }
 
-    fn push(&mut self, log_id: LogId, payload: BatchPayload, responder: Option<ApplyResponder<TypeConfig>>) {
+    fn push(
+        &mut self,
+        (payload, fingerprint): (BatchPayload, Fingerprint),
+        responder: Option<ApplyResponder<TypeConfig>>,
+    ) {
         if let BatchPayload::Request(logged) = &payload
             && let Some(Op::Txn(txn)) = &logged.request.op
         {
             self.operations += txn.operation_count();
         }
-        self.entries.push(BatchEntry { log_id, payload, is_awaited: responder.is_some() });
+        let (log_id, is_awaited) = (fingerprint.log_id, responder.is_some());
+        self.entries.push(BatchEntry { log_id, payload, fingerprint, is_awaited });
         self.responders.push_back(responder.map(Responder::Raft));
     }
 }
@@ -191,6 +200,7 @@ pub(crate) fn apply(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<
 
 fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<AppliedBatch, StateError> {
     let mut applied = head::load_applied(tables)?;
+    let mut lineage = Lineage::load(tables)?;
     let mut results = Vec::with_capacity(entries.len());
     let mut replies_bytes = 0;
     let mut applier = Applier::begin(tables)?;
@@ -207,6 +217,10 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
             BatchPayload::Legacy(command) => legacy::apply(&mut applier, command).map(Applied::Request),
             BatchPayload::Membership(stored) => applier.membership(stored).map(|()| Applied::Nothing),
         };
+        let result = result.and_then(|result| {
+            lineage = extend_lineage(applier.tables, lineage, entry)?;
+            Ok(result)
+        });
         match result {
             Err(StateError::NotInMemory) => {
                 applier.take_back(&before);
@@ -231,14 +245,36 @@ fn apply_entries(tables: &mut TableWriter, entries: &[BatchEntry]) -> Result<App
     if let Some(applied) = applied {
         head::store_applied(tables, applied);
     }
+    if let Some(lineage) = lineage {
+        lineage.store(tables);
+    }
     Ok(AppliedBatch { results, marks: Marks::new(&head, applied), leases })
+}
+
+/// The lineage after an entry that was just applied. It stores the entry if that is an anchor.
+fn extend_lineage(
+    tables: &mut TableWriter,
+    before: Option<Lineage>,
+    entry: &BatchEntry,
+) -> Result<Option<Lineage>, StateError> {
+    let after = match before {
+        Some(before) => before.then(entry.fingerprint),
+        None if entry.raises_version() && admissions::cluster_version(tables)? >= ClusterVersion::FIFTH => {
+            Lineage::begin(entry.fingerprint)
+        }
+        None => return Ok(None),
+    };
+    if after.anchor.log_id == entry.log_id {
+        lineage::add_anchor(tables, after.anchor)?;
+    }
+    Ok(Some(after))
 }
 
 /// Decodes and applies entries of the log, one batch at a time.
 pub(crate) fn replay(tables: &mut TableWriter, entries: Vec<Entry>) -> Result<(), StateError> {
     let mut batch = Batch::default();
     for entry in entries {
-        batch.push(entry.log_id, BatchPayload::decode(entry)?, None);
+        batch.push(BatchPayload::decode(entry)?, None);
         if batch.is_full() {
             apply_all(tables, &std::mem::take(&mut batch).entries)?;
         }

@@ -23,6 +23,7 @@ pub mod etcd_snapshot;
 pub mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+pub mod history;
 pub mod integrity;
 mod legacy;
 pub mod limits;

@@ -10,6 +10,7 @@
 
 mod assignment;
 mod error;
+pub mod proofs;
 pub mod rollback;
 pub mod roster;
 pub mod vouchers;
@@ -24,6 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::MetadataError;
+use self::proofs::Proofs;
 use self::rollback::Process;
 use self::roster::Roster;
 use self::vouchers::Voucher;
@@ -83,6 +85,8 @@ const BOOTS: &str = "boots";
 const PROCESSES: &str = "processes";
 /// A list of [`Voucher`]. Releases before 0.1.3 ignore it. Must stay stable.
 const VOUCHERS: &str = "vouchers";
+/// [`Proofs`]. Releases before 0.1.4 ignore it. Must stay stable.
+const PROOFS: &str = "proofs";
 /// The number of a start, and the `WindowTimer` that it has saved. Releases before 0.1.3 ignore it. Must stay stable.
 const WINDOW: &str = "window";
 
@@ -129,6 +133,7 @@ struct Changing {
     boots: Vec<u64>,
     processes: Vec<(PublicKey, Process)>,
     vouchers: Vec<Voucher>,
+    proofs: Proofs,
     window: Option<(u64, WindowTimer)>,
 }
 
@@ -294,6 +299,7 @@ impl Metadata {
             !self.boots().is_empty(),
             !self.processes().is_empty(),
             !self.vouchers().is_empty(),
+            self.proofs().owner.is_some(),
             self.lock().window.is_some(),
         ];
         ALWAYS_THERE + sometimes.into_iter().map(u64::from).sum::<u64>()
@@ -371,6 +377,7 @@ impl Metadata {
             table.remove(ROSTER)?;
             table.remove(PROCESSES)?;
             table.remove(VOUCHERS)?;
+            table.remove(PROOFS)?;
             Ok(())
         })?;
         let (cluster_id, recovery, starts, boots) =
@@ -595,6 +602,7 @@ fn load(path: PathBuf, database: Database) -> Result<Inner, MetadataError> {
         boots,
         processes,
         vouchers: stored.optional(VOUCHERS)?.unwrap_or_default(),
+        proofs: stored.optional(PROOFS)?.unwrap_or_default(),
         window: stored.optional(WINDOW)?,
     };
     let changing = Mutex::new(changing);

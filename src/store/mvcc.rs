@@ -8,6 +8,7 @@ pub mod encoding;
 pub mod error;
 pub(crate) mod head;
 pub(crate) mod leases;
+pub(crate) mod lineage;
 pub mod listing;
 pub mod logged;
 pub mod machine;

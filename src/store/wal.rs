@@ -50,6 +50,7 @@ pub(super) use format::{Record, write_for_fuzzing, write_of};
 pub use open::is_there;
 pub(super) use open::unfinished;
 pub use reader::DiskLogReader;
+pub(crate) use reader::Slot;
 pub(super) use scrub::{LogScrub, ScrubPosition};
 
 use self::files::Files;

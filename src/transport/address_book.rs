@@ -21,12 +21,9 @@ pub mod host_names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
-use aspen_store::metadata::rollback::{Process, Reached};
-use aspen_store::types::LogId;
 use iroh::address_lookup::MemoryLookup;
 use tokio::sync::{Notify, watch};
 
@@ -69,10 +66,6 @@ struct State {
     hearsay: BTreeMap<NodeId, NodeInfo>,
     /// The host names in the settings, each with the addresses that it last resolved to.
     host_names: BTreeMap<PublicKey, BTreeMap<HostName, Vec<SocketAddr>>>,
-    /// The last process of each node, by its own word, and how far that has got.
-    met: BTreeMap<PublicKey, Process>,
-    /// When each of those last changed.
-    advanced_at: BTreeMap<PublicKey, Instant>,
     /// All who were members at some time, so that whoever is one no more stays out for good. Who was it longest
     /// ago comes first.
     once_members: Vec<PublicKey>,
@@ -346,59 +339,6 @@ impl AddressBook {
         self.notify();
     }
 
-    /// The owner of a key said hello. Returns false if its data directory was rolled back: it lacks what it said
-    /// before, or the committed entry that it has acknowledged to this node. The hello was made after `began`.
-    pub(crate) fn met(
-        &self,
-        key: PublicKey,
-        process: Process,
-        acknowledged: Option<LogId>,
-        began: Instant,
-    ) -> bool {
-        let mut state = self.lock();
-        let is_newer = state.advanced_at.get(&key).is_some_and(|at| *at >= began);
-        let known = state.met.entry(key).or_default();
-        let before = *known;
-        // A later message of the same process, on another connection, may have overtaken the hello.
-        let is_overtaken = is_newer && (known.incarnation, known.boot) == (process.incarnation, process.boot);
-        let is_accepted = is_overtaken || known.accept_restart(process, acknowledged);
-        if *known != before {
-            state.advanced_at.insert(key, Instant::now());
-        }
-        is_accepted
-    }
-
-    /// A process of the owner of a key says how far it has got. Returns the furthest that it has said.
-    pub(crate) fn advanced(&self, key: &PublicKey, boot: u64, reached: Reached) -> Reached {
-        let mut state = self.lock();
-        // Another process of it may have said hello since.
-        let Some(process) = state.met.get_mut(key).filter(|process| process.boot == boot) else {
-            return reached;
-        };
-        let (before, furthest) = (process.reached, process.advance(reached));
-        if furthest != before {
-            state.advanced_at.insert(*key, Instant::now());
-        }
-        furthest
-    }
-
-    /// Recalls the processes of other nodes that were known at the last stop.
-    pub fn recall_processes(&self, processes: Vec<(PublicKey, Process)>) {
-        self.lock().met = processes.into_iter().collect();
-    }
-
-    /// The last process of each node that is let in, to be kept.
-    pub(crate) fn processes(&self) -> Vec<(PublicKey, Process)> {
-        let state = self.lock();
-        let known = state.met.iter().filter(|(key, _)| state.node_of(key).is_some());
-        known.take(PEERS_MAX_COUNT).map(|(key, process)| (*key, *process)).collect()
-    }
-
-    /// The last process of the owner of a key, if it has ever said hello.
-    pub(crate) fn process_of(&self, key: &PublicKey) -> Option<Process> {
-        self.lock().met.get(key).copied()
-    }
-
     /// The id of the node with this key, if it is let in.
     pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
         self.lock().node_of(key)
@@ -518,8 +458,6 @@ impl State {
             }
             !is_removed
         });
-        self.met.retain(|key, _| !removed.contains(key));
-        self.advanced_at.retain(|key, _| !removed.contains(key));
         self.forget_what_strangers_said();
     }
 

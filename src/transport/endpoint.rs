@@ -9,7 +9,6 @@ pub mod netwatch;
 pub(crate) mod observed;
 mod own_addresses;
 mod packet_filter;
-pub(crate) mod participation;
 pub mod quic;
 pub mod reach;
 pub mod relay_pass;
@@ -35,7 +34,6 @@ use tokio_util::task::AbortOnDropHandle;
 use self::allowlist::{AllowedKeys, HandshakeCheck, StrangerLog};
 use self::candidates::Connections;
 use self::observed::ObservedAddresses;
-use self::participation::Participation;
 use self::quic::{LinkTimeouts, quic};
 use self::reach::{Reach, Relay};
 use crate::address_book::AddressBook;
@@ -102,7 +100,6 @@ pub struct NodeEndpoint {
     pub(crate) metadata: Metadata,
     pub(crate) book: AddressBook,
     pub(crate) allowed_keys: AllowedKeys,
-    pub(crate) participation: Participation,
     pub(crate) access: AccessList,
     pub(crate) timeouts: LinkTimeouts,
     pub(crate) reach: Reach,
@@ -187,7 +184,6 @@ impl NodeEndpoint {
                 metadata,
                 book,
                 allowed_keys,
-                participation: Participation::default(),
                 access: settings.access,
                 timeouts: settings.timeouts,
                 reach,

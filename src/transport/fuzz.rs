@@ -332,10 +332,17 @@ pub fn hello_seeds() -> Seeds {
         info: some_info(),
         process: Process { incarnation: 9, starts: 3, boot: 7, supports: ClusterVersion(2), reached },
         boots: vec![7, 8, 9],
+        testimony: None,
     };
     let process = Process { incarnation: u64::MAX, ..Process::default() };
-    let welcome =
-        Welcome { node_id: NodeId(2), cluster_id: None, info: some_info(), process, boots: Vec::new() };
+    let welcome = Welcome {
+        node_id: NodeId(2),
+        cluster_id: None,
+        info: some_info(),
+        process,
+        boots: Vec::new(),
+        testimony: None,
+    };
     let refusal = Refusal::OtherIncarnation { node_id: NodeId(3) };
     vec![
         ("node", seed(0, &[message(&HelloProtocol::Hello(hello))])),

@@ -35,7 +35,7 @@ pub mod raft;
 pub mod relay;
 mod relay_listener;
 mod relay_mux;
-pub mod rollback;
+mod rollback;
 pub mod secret_file;
 pub mod server;
 pub mod split;
@@ -45,8 +45,9 @@ pub mod ticket;
 pub mod tunnel;
 pub mod wire;
 
+pub use aspen_raft::guard::OpenedStorage;
+
 pub use self::connection::dialer::Dialer;
-pub use self::connection::hello::OpenedStorage;
 pub use self::connection::links::PeerConnection;
 pub use self::connection::rate_limit::STRANGERS_MAX_COUNT;
 pub use self::endpoint::quic::LinkTimeouts;

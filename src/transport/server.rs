@@ -33,16 +33,15 @@ use crate::bootstrap::join::JoinServer;
 use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::connection::control::ControlConnection;
 use crate::connection::control::ControlProtocol;
-use crate::connection::dialer::Dialer;
+use crate::connection::dialer::{Dialer, STOPPED};
 use crate::connection::rate_limit::RateLimit;
 use crate::connection::rate_limit::{Entry, source_of};
 use crate::discovery::announce::Announcer;
 use crate::discovery::gossip::Gossip;
 use crate::discovery::vouchers;
-use crate::endpoint::participation::STOPPED;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
 use crate::handlers::Handlers;
-use crate::rollback::RollbackWatch;
+use crate::rollback::Witnesses;
 use crate::split::watch::SplitWatch;
 use crate::ticket::node::public_key;
 use crate::tunnel::{TunnelServer, Tunnels};
@@ -84,12 +83,11 @@ pub struct Server {
 impl Server {
     /// A node can answer once Raft and its services run.
     pub fn new(dialer: Dialer, bootstrap: StaticBootstrap, handlers: Handlers) -> Self {
-        dialer.hellos.listen_to(handlers.raft.clone());
         let endpoint = dialer.endpoint.clone();
         let unknown = endpoint.iroh.create_server_config_builder(accepted_alpns());
         let unknown =
             unknown.set_transport_config(quic_of_unknown(&endpoint.timeouts, &endpoint.reach.relay)).build();
-        let (gossip, rollback) = (Gossip::new(dialer.clone()), RollbackWatch::new(dialer.clone()));
+        let (gossip, witnesses) = (Gossip::new(dialer.clone()), Arc::new(Witnesses(dialer.clone())));
         Self {
             screening: Screening::new(endpoint.clone(), handlers.clone()),
             handlers,
@@ -100,7 +98,7 @@ impl Server {
             names: watch::channel(None).1,
             split: None,
             tunnels: TunnelServer { dialer: dialer.clone() },
-            rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, rollback },
+            rpc: RpcServer { dialer: dialer.clone(), gossip, bootstrap, witnesses },
             dialer,
         }
     }
@@ -115,11 +113,6 @@ impl Server {
     #[must_use]
     pub fn with_split_watch(self, split: Arc<SplitWatch>) -> Self {
         Self { split: Some(split), ..self }
-    }
-
-    /// The watch that this server reports a diverged leader to.
-    pub fn rollback_watch(&self) -> RollbackWatch {
-        self.rpc.rollback.clone()
     }
 
     /// Answers other nodes and clients until it is told to stop.
@@ -189,7 +182,7 @@ impl Server {
         if protocol_of(&connection) == ALPN_CLIENT {
             return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;
         }
-        if self.dialer.endpoint.participation.is_stopped() {
+        if self.dialer.guard().is_replaced() {
             return connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
         }
         let Some(connection) = self.welcome(connection, began).await else { return };

@@ -1,16 +1,14 @@
-//! Keeps `aspen-node recover` from leaving two clusters that both acknowledge writes.
+//! Exchanges statements with other nodes, so that a cluster never splits into two that both acknowledge writes.
 //!
-//! The recovered node and the old members exchange statements (`statement`), whichever side can dial (`watch`). Each old member
-//! then decides whether to stop (`decision`), and stores that (`record`).
+//! A `statement` has a node's testimony and what it knows of runs of `aspen-node recover`. The [`watch`] sends it without a hello,
+//! so it also passes between nodes that refuse each other. The crate `membership` decides what follows from it.
 //!
 //! # Invariants
-//! - Only a member's key can stop a node, or make it serve again.
-//! - A stopped node has no connections to members but these exchanges, and changes none of its data.
-//! - The recovered node dials these exchanges under a temporary key. If it is a copy, iroh would otherwise take its address
-//!   for the original's.
+//! - A node that a recovery has stopped has no connections to members but these exchanges.
+//! - The recovered node dials under a temporary key. If it is a copy, iroh would otherwise take its address for the
+//!   original's.
 
-mod decision;
-mod findings;
-pub mod record;
+mod asking;
+pub mod record_file;
 pub(crate) mod statement;
 pub mod watch;

@@ -22,7 +22,6 @@ pub(crate) fn book(
     }
     declare_initial_members(&book, metadata)?;
     book.recall_members(&metadata.once_members());
-    book.recall_processes(metadata.processes());
     let ignored = apply_peers(config, &book, Some(metadata))?.ignored;
     if metadata.cluster_id().is_none() && metadata.once_members().is_empty() {
         refuse_contradictions(&ignored)?;

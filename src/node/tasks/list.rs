@@ -23,14 +23,12 @@ use aspen_transport::discovery::dns::resolve_host_names;
 use aspen_transport::discovery::gossip::Gossip;
 use aspen_transport::discovery::nat::report_observed_addresses;
 use aspen_transport::discovery::vouchers;
-use aspen_transport::rollback::RollbackWatch;
 
 use super::scrub_schedule::scrub;
 use super::self_check::SelfCheck;
 use super::{Tasks, peers, presence};
 use crate::bootstrap::static_cluster::StaticStart;
 use crate::data_dir::Presence;
-use crate::healing::diverged;
 use crate::healing::running::Running;
 use crate::medium::{self, Medium};
 use crate::metrics::{Metrics, gauges};
@@ -49,7 +47,6 @@ pub(crate) struct Member<'a> {
     pub api: &'a ApiState,
     pub comparison: Comparison,
     pub sessions: Connections,
-    pub rollback: RollbackWatch,
     pub metrics: Metrics,
     pub reload: Reload,
     pub presence: Option<Presence>,
@@ -125,7 +122,7 @@ fn storage(
 }
 
 fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
-    let Member { resources, started, services, sessions, rollback, static_start, .. } = member;
+    let Member { resources, started, services, sessions, static_start, .. } = member;
 
     tasks.keep_fallible("membership", *started, |started| {
         peers::follow_membership(started.raft, started.dialer)
@@ -149,19 +146,6 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
         observe::log_leaders(raft, move |leader| replica.name_of(leader))
     });
     tasks.keep("sessions", sessions, |sessions| async move { sessions.run().await });
-    let (rollback, metadata, dir) =
-        (rollback.clone(), resources.metadata.clone(), resources.config.data_dir.clone());
-    tasks.vital("the rollback check", async move {
-        tokio::select! {
-            Err(set_back) = rollback.keep_progress_known() => Err(set_back.into()),
-            error = rollback.diverged() => {
-                if let Some(cluster_id) = metadata.cluster_id() {
-                    diverged::note(&dir, cluster_id).await;
-                }
-                Err(error.into())
-            }
-        }
-    });
     let running = Running {
         dialer: started.dialer.clone(),
         raft: started.raft.clone(),

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use super::commit_notify::CommitNotify;
 use super::elections::Elections;
 use super::follower_commit::Announced;
+use super::gate::Gate;
 use super::heartbeat_gaps::HeartbeatGaps;
 use super::quorum_clock::QuorumClock;
 use crate::RaftHandle;
@@ -31,6 +32,8 @@ pub struct Freshness {
     pub(crate) commit_news: Arc<CommitNotify>,
     /// Its part in the current election or transfer.
     pub(crate) elections: Arc<Elections>,
+    /// Whether it may campaign.
+    pub(crate) gate: Gate,
     /// How far its followers may have committed.
     pub announced: Announced,
     heard: Mutex<Heard>,

@@ -72,6 +72,8 @@ pub struct RaftSettings {
     pub log_kept_entries: u64,
     /// Lag within which a new learner counts as caught up.
     pub replication_lag_max_entries: u64,
+    /// Whether it begins no election until a [`Guard`](crate::guard::Guard) allows that.
+    pub is_guarded: bool,
 }
 
 impl RaftSettings {
@@ -84,6 +86,7 @@ impl RaftSettings {
             snapshot_every_entries,
             log_kept_entries: LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES,
             replication_lag_max_entries: REPLICATION_LAG_MAX_ENTRIES,
+            is_guarded: false,
         }
     }
 }
@@ -146,6 +149,7 @@ fn config(settings: &RaftSettings) -> Config {
         election_timeout_max: timings.election_timeout_max_ms,
         enable_leader_restore: Some(restores_leader()),
         enable_pre_vote: Some(true),
+        enable_elect: !settings.is_guarded,
         allow_log_reversion: Some(false),
         install_snapshot_timeout: limits::MEMBERSHIP_TIMEOUT_MS,
         max_payload_entries: APPEND_BATCH_MAX_ENTRIES,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK};
+use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::{DiskState, Finding, NodeReport, NodeState, Severity};
 
 use super::topology::{Fault, Node, Occupant, Outage, Topology, relays_between};
@@ -16,7 +18,7 @@ const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 const FSYNC_MAX_US: u64 = 100_000;
 
 /// The findings by which a node says why it takes no part in its cluster.
-const OUTSIDER_CODES: [&str; 2] = [WAITS_TO_JOIN, "cluster_replaced"];
+const OUTSIDER_CODES: [&str; 4] = [WAITS_TO_JOIN, CLUSTER_REPLACED, NODE_ROLLED_BACK, NODE_DIVERGED];
 
 const LAG_ACTION: &str =
     "wait until it has caught up. If it does not, check its CPU, its disk and its path to the leader";

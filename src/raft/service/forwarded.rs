@@ -81,7 +81,7 @@ impl ForwardedRequests {
         let logged = decode_request(proposal).map_err(|error| refusal(error.to_string()))?;
         let (request, trailer) = (&logged.request, logged.trailer);
         // No member could decode an entry that has the field twice.
-        if trailer.proposed_at_ms != 0 {
+        if trailer.proposed_at_ms != 0 || trailer.salt != 0 {
             return Err(refusal("it has a time, which only the leader may set".to_owned()));
         }
         let checked = match trailer.original_bytes {

@@ -97,13 +97,13 @@ impl Leader {
         mut proposal: Proposal,
         grant: Option<OwnedRwLockReadGuard<()>>,
     ) -> Option<ClientWriteResult<TypeConfig>> {
-        let carried_ms = self.timestamps.due_ms(&self.replica.reader);
-        if let Some(noop) = carried_ms.and_then(|time_ms| timestamps::stamp(&mut proposal, time_ms)) {
+        let carried = self.timestamps.due(&self.replica.reader);
+        if let Some(noop) = carried.and_then(|time| timestamps::stamp(&mut proposal, time)) {
             self.proposals.write_unanswered(noop).await?;
         }
         let written = self.proposals.write(proposal, grant).await;
-        if let (Some(time_ms), Some(Ok(_))) = (carried_ms, &written) {
-            self.timestamps.note_applied(time_ms);
+        if let (Some(time), Some(Ok(_))) = (carried, &written) {
+            self.timestamps.note_applied(time.proposed_at_ms);
         }
         written
     }

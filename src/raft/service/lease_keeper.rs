@@ -18,7 +18,6 @@ use aspen_model::request::Op;
 use aspen_model::{KvError, LeaseRevokeRequest, Noop, Request};
 use aspen_store::disk_space::ReservedRoom;
 use aspen_store::mvcc::encoding::encode_with;
-use aspen_store::mvcc::logged::Trailer;
 use aspen_store::types::{Applied, LogId, Proposal, Vote};
 use futures::future::BoxFuture;
 use futures::future::join_all;
@@ -184,8 +183,7 @@ impl LeaseKeeper {
     /// Encodes a request, and reserves disk space for it.
     async fn admit(&self, mut request: Request) -> Result<(Proposal, ReservedRoom), String> {
         self.replica.choose_rules(&mut request).map_err(|error| error.to_string())?;
-        let proposed_at_ms = self.leader.timestamps.due_ms(&self.replica.reader).unwrap_or(0);
-        let trailer = Trailer { proposed_at_ms, ..Trailer::default() };
+        let trailer = self.leader.timestamps.due(&self.replica.reader).unwrap_or_default();
         let proposal = encode_with(&request, trailer).map_err(|error| error.to_string())?;
         let room = self.leader.disk_admission.reserve_room(&proposal).await;
         Ok((proposal, room.map_err(|refused| format!("{refused:?}"))?))

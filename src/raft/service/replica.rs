@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::request::Op;
 use aspen_model::{Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, Request, limits};
 use aspen_store::disk_space::NoRoom;
@@ -29,8 +30,8 @@ use crate::peers::Peers;
 /// How long a request to the leader waits for this node's vote.
 const OWN_VOTE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
-pub const CLUSTER_REPLACED: &str = "cluster_replaced";
+/// The source of the findings about rollbacks and other histories.
+pub(crate) const HISTORY_FINDINGS: &str = "history";
 
 /// The local member. Every service is built on it.
 pub struct Replica {
@@ -49,8 +50,6 @@ pub struct Replica {
     pub(super) recovered: AtomicBool,
     /// Set while the other members reject this node.
     pub(super) removed: AtomicBool,
-    /// Cleared while this node's disk or its removal keeps it out of elections.
-    pub(super) may_campaign: AtomicBool,
     /// Set once a leader has answered that this node's ID was removed.
     pub(super) is_told_removed: AtomicBool,
     /// Set while it has the finding [`CLUSTER_REPLACED`].
@@ -93,6 +92,10 @@ impl Replica {
     }
 
     pub(crate) fn route(&self) -> Route {
+        // Raft may still take a sole voter for the leader.
+        if self.freshness.gate.is_excluded() {
+            return Route::NoLeader("this node takes no part in its cluster".to_owned());
+        }
         observe::look(&self.raft, |metrics| {
             // A deposed leader whose disk hangs cannot note the new term, and goes on calling itself leader.
             match self.freshness.leader_after(metrics.current_term) {
@@ -141,7 +144,8 @@ impl Replica {
     /// This node with its current vote, if it follows another node. With it, the node counts towards the majority that
     /// confirms the leader for the requests that began before this call.
     pub(crate) async fn vote_as_follower(&self) -> Result<Option<(NodeId, Vote)>, KvError> {
-        if !matches!(self.route(), Route::Remote(_)) {
+        // The vote of a node that has not asked the others yet may be one that it has since replaced, and forgotten.
+        if !matches!(self.route(), Route::Remote(_)) || self.freshness.gate.stage().waits() {
             return Ok(None);
         }
         // Raft gives no answer while it waits for a disk.
@@ -221,6 +225,10 @@ impl Replica {
             let reason =
                 "`aspen-node recover` has replaced its cluster, and `aspen status` on it says what to do";
             return Err(KvError::MemberRefused { node_id: self.node_id(), reason: reason.to_owned() });
+        }
+        if self.freshness.gate.is_excluded() {
+            let reason = self.peers.refusal().unwrap_or_default();
+            return Err(KvError::MemberRefused { node_id: self.node_id(), reason });
         }
         if self.is_removed() { Err(KvError::Removed { node_id: self.node_id() }) } else { Ok(()) }
     }

@@ -7,7 +7,6 @@
 //! # Invariants
 //! An election from here begins with a pre-vote, so it succeeds only if a majority has not heard the leader for a lease.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -59,7 +58,7 @@ pub(super) async fn send_heartbeats(replica: Weak<Replica>) {
 /// Campaigns as soon as the leader is unresponsive. Runs until it is dropped.
 pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Replica { raft, timings, freshness, may_campaign, .. } = &*replica;
+        let Replica { raft, timings, freshness, .. } = &*replica;
         let interval = Duration::from_millis(timings.heartbeat_interval_ms);
         loop {
             let timeout =
@@ -73,7 +72,7 @@ pub fn campaign(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                         state.server_state == ServerState::Follower && state.vote_ref().is_committed()
                     });
                     let follows = follows.await.unwrap_or(false);
-                    if follows && may_campaign.load(Ordering::Acquire) {
+                    if follows && freshness.gate.may_campaign() {
                         let with_pre_vote = true;
                         raft.trigger().elect(with_pre_vote).await.ok();
                     }

@@ -291,7 +291,8 @@ mod tests {
 
     #[test]
     fn trailer_is_stable_and_has_its_fields_in_any_order_but_only_once() {
-        let (request, trailer) = (Request::put("k", "v"), Trailer { proposed_at_ms: 7, original_bytes: 9 });
+        let (request, trailer) =
+            (Request::put("k", "v"), Trailer { proposed_at_ms: 7, original_bytes: 9, salt: 11 });
         let (plain, time, length) = (encode_request(&request).unwrap().0, [0x80, 2, 7], [0x88, 2, 9]);
         let with = |first: [u8; 3], second: [u8; 3]| Proposal([&plain[..], &first, &second].concat().into());
         assert_eq!(encode_with(&request, trailer).unwrap().0, with(time, length).0);

@@ -17,6 +17,10 @@ pub struct Trailer {
     /// writes begins with a tag that says whether it is compressed. Only the member that accepts the request sets it.
     #[prost(uint64, tag = "33")]
     pub original_bytes: u64,
+    /// A random number that the leader adds to each time from cluster version 5 on. It makes the first request of a leader
+    /// differ from that of a rolled-back leader with the same term (`lineage.rs`).
+    #[prost(fixed64, tag = "34")]
+    pub salt: u64,
 }
 
 /// A decoded entry of the log.
@@ -32,8 +36,9 @@ impl LoggedRequest {
     /// The version that the cluster must have before this may be in its log.
     pub fn needs(&self) -> ClusterVersion {
         match self.trailer {
-            Trailer { proposed_at_ms: 0, original_bytes: 0 } => self.request.needs(),
-            _ => self.request.needs().max(ClusterVersion::FOURTH),
+            Trailer { proposed_at_ms: 0, original_bytes: 0, salt: 0 } => self.request.needs(),
+            Trailer { salt: 0, .. } => self.request.needs().max(ClusterVersion::FOURTH),
+            _ => self.request.needs().max(ClusterVersion::FIFTH),
         }
     }
 }

@@ -26,9 +26,11 @@ use crate::cluster_clock::ClusterClock;
 use crate::disk_space::Space;
 use crate::etcd_snapshot::Export;
 use crate::format::blocks::BlockError;
+use crate::history;
 use crate::mvcc::auth::AuthView;
 use crate::mvcc::error::StateError;
-use crate::mvcc::head::{AuthMark, Revisions};
+use crate::mvcc::head::{self, AuthMark, Revisions};
+use crate::mvcc::lineage::{self, Lineage};
 use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
 use crate::mvcc::{admissions, audit, read};
@@ -293,6 +295,15 @@ impl StateReader {
     ) -> Result<Option<u64>, StateError> {
         let read = move |tables: &_, _: &dyn Fn() -> bool| audit::last_time_ms(tables, action, times_ms);
         self.state.look_in_task(Turn::Last, read).await
+    }
+
+    /// The last applied entry, with the lineage up to it.
+    pub(crate) async fn lineage(&self) -> Result<history::Applied, StateError> {
+        let read = self.state.look_in_task(Turn::First, |tables, _| {
+            let (lineage, anchors) = (Lineage::load(tables)?, lineage::anchors(tables)?);
+            Ok(history::Applied { last: head::load_applied(tables)?, lineage, anchors })
+        });
+        read.await
     }
 
     /// The leases, users, roles and clients, unless they have the checksum `known`. The caller limits the time.

@@ -101,11 +101,27 @@ pub enum Bug {
     RunningMemberDropped,
     /// A dropped voter leaves before the machine that replaces it has joined.
     RemovedBeforeSuccessor,
+    /// A node that a member has refused as rolled back still votes and campaigns.
+    BarredNodeVotes,
+    /// Each hello is judged by itself, and no proof is kept.
+    ProofLapses,
+    /// A starting node votes and campaigns without asking the others.
+    VotesWithoutAsking,
+    /// A sole voter ignores the members that its history lacks.
+    SoleVoterIgnoresMembers,
+    /// A machine applies to any leader with its cluster ID, which admits it by the order of log IDs.
+    HealsIntoFork,
+    /// The incarnation is compared before the cluster, and the refusal lasts.
+    ForeignRefusalCounts,
+    /// Entries with the same log ID count as the same.
+    LogIdIsIdentity,
+    /// A witness bars a node whose history has gone on beyond its own.
+    OutgrownNodeBarred,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 53] = [
         Self::FlushBeforeSync,
         Self::VoteNotSynced,
         Self::LeaderRestored,
@@ -151,6 +167,14 @@ impl Bug {
         Self::OneListRemoves,
         Self::RunningMemberDropped,
         Self::RemovedBeforeSuccessor,
+        Self::BarredNodeVotes,
+        Self::ProofLapses,
+        Self::VotesWithoutAsking,
+        Self::SoleVoterIgnoresMembers,
+        Self::HealsIntoFork,
+        Self::ForeignRefusalCounts,
+        Self::LogIdIsIdentity,
+        Self::OutgrownNodeBarred,
     ];
 
     /// The bug in a few words.
@@ -201,6 +225,14 @@ impl Bug {
             Self::OneListRemoves => "healing: one list removes a member",
             Self::RunningMemberDropped => "healing: member removed that does not agree",
             Self::RemovedBeforeSuccessor => "healing: voter removed before its successor joins",
+            Self::BarredNodeVotes => "rollback: refused member still votes",
+            Self::ProofLapses => "rollback: proof lapses",
+            Self::VotesWithoutAsking => "rollback: vote without asking",
+            Self::SoleVoterIgnoresMembers => "rollback: sole voter starts a second cluster",
+            Self::HealsIntoFork => "rollback: intact member heals into a fork",
+            Self::ForeignRefusalCounts => "rollback: other cluster makes members heal",
+            Self::LogIdIsIdentity => "rollback: log ID taken for an identity",
+            Self::OutgrownNodeBarred => "rollback: late witness bars a serving member",
         }
     }
 }

@@ -19,7 +19,18 @@ use super::{Shared, index};
 use crate::corruption::{Corruption, Place};
 use crate::metadata::rollback::Reached;
 use crate::runtime;
-use crate::types::{Entry, TypeConfig, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
+
+/// What the log has at an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slot {
+    /// An entry with this ID. The last purged entry counts too.
+    Entry(LogId),
+    /// The index is purged, and so is this later entry.
+    Before(LogId),
+    /// The log ends before it.
+    Beyond,
+}
 
 /// A reader of the log. Clones are cheap and see every append as soon as it returns.
 #[derive(Clone, Debug)]
@@ -44,8 +55,38 @@ impl DiskLogReader {
         Reached { log: state.view.last().max(state.view.saved_committed), vote: state.view.vote }
     }
 
+    /// The last entry that is known to be committed, whether that is on disk or not.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.shared.lock().view.committed
+    }
+
+    /// The last entry, or the last purged one if there is none.
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.lock().view.last()
+    }
+
+    pub(crate) fn purged_index(&self) -> Option<u64> {
+        self.shared.lock().view.purged().map(|purged| purged.index)
+    }
+
+    /// How often the log was truncated since it was opened.
+    pub(crate) fn truncations(&self) -> u64 {
+        self.shared.lock().view.truncations()
+    }
+
+    pub(crate) async fn slot(&self, index: u64) -> Result<Slot, LogError> {
+        if let Some(entry) = self.read(index..index.saturating_add(1), 0).await?.first() {
+            return Ok(Slot::Entry(entry.log_id));
+        }
+        Ok(match self.shared.lock().view.purged() {
+            Some(purged) if purged.index == index => Slot::Entry(purged),
+            Some(purged) if purged.index > index => Slot::Before(purged),
+            _ => Slot::Beyond,
+        })
+    }
+
     /// Entries of the log in `range`, as many as fit into `max_bytes`, but at least one.
-    pub(super) async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
+    pub(crate) async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         let (on_disk, tail) = {
             let state = self.shared.lock();
             state.check()?;

@@ -132,6 +132,10 @@ impl LogView {
         self.first..self.next
     }
 
+    pub(crate) fn truncations(&self) -> u64 {
+        self.epoch
+    }
+
     pub(crate) fn position(&self) -> Position {
         Position { epoch: self.epoch, next: self.next }
     }

@@ -119,7 +119,7 @@ async fn answer(
     request: Ask,
 ) -> Option<Answer> {
     // An empty machine must find only the recovered cluster.
-    if endpoint.participation.is_stopped() {
+    if handlers.tunnels.as_ref()?.service.replica.is_replaced() {
         return None;
     }
     let (services, reader) = (&handlers.tunnels.as_ref()?.service, &handlers.reader);

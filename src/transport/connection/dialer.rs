@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use aspen_model::ClusterVersion;
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_raft::consensus::rpc_metrics::Traffic;
+use aspen_raft::guard::{Caller, Guard, OpenedStorage};
 use aspen_store::mvcc::error::StateError;
 use futures::FutureExt;
 use iroh::endpoint::{Connection, ConnectionError, VarInt};
@@ -21,14 +22,13 @@ use tokio::sync::OwnedMutexGuard;
 use super::call::{CallError, Callee, call};
 use super::chosen_path::chosen_path_is_silent;
 use super::errors::LinkError;
-use super::hello::{Hellos, OpenedStorage};
+use super::hello::Hellos;
 use super::links::{ConnectionClass, Links, PeerConnection, REMOVED, close, lock};
 use super::peer_metrics;
 use crate::address_book::AddressBook;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::endpoint::observed::observe;
-use crate::endpoint::participation::STOPPED;
 use crate::ticket::node::public_key;
 use crate::wire::messages::REFUSED;
 use crate::wire::messages::{self, DIAL_AGAIN, Refusal};
@@ -46,6 +46,10 @@ const _: () = assert!(DIAL_SLOW_MS < WIRE_CONNECT_TIMEOUT_MS);
 
 /// Pause before who was told to dial again does so.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why a node that a recovery has stopped has no connections to members.
+pub(crate) const STOPPED: &str =
+    "the node has stopped serving, because `aspen-node recover` replaced its cluster";
 
 /// Opens and keeps this node's connections. Clones share them.
 #[derive(Clone)]
@@ -77,6 +81,18 @@ impl Dialer {
     /// The nodes that this one knows.
     pub fn book(&self) -> &AddressBook {
         &self.endpoint.book
+    }
+
+    /// What keeps this node to the history of its cluster.
+    ///
+    /// # Panics
+    /// Before [`start_raft`](crate::raft::start::start_raft) has returned.
+    pub fn guard(&self) -> &Arc<Guard> {
+        self.hellos.guard.get().expect("Raft has started")
+    }
+
+    pub(crate) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
+        self.hellos.caller(key, began)
     }
 
     /// Waits until `index` is applied, from the log or by a snapshot, then disconnects removed members.
@@ -158,7 +174,7 @@ impl Dialer {
     /// Whether a dial failed because the other node was removed, or because this one was: several members reject it.
     fn follows_a_removal(&self, target: NodeId, error: &LinkError) -> bool {
         self.endpoint.book.lookup(target).is_none()
-            || *error == LinkError::Renumbered
+            || matches!(error, LinkError::Renumbered | LinkError::Excluded(_))
             || matches!(error, LinkError::TurnedAway { .. }) && self.links.shut_out_by().len() > 1
     }
 
@@ -195,8 +211,12 @@ impl Dialer {
     }
 
     pub(crate) async fn dial(&self, target: NodeId, lane: ConnectionClass) -> Result<Connection, LinkError> {
-        if self.endpoint.participation.is_stopped() {
+        let guard = self.hellos.guard.wait().await;
+        if guard.is_replaced() {
             return Err(LinkError::Connect(STOPPED.to_owned()));
+        }
+        if let Some(reason) = guard.reason().filter(|_| guard.stage().is_excluded()) {
+            return Err(LinkError::Excluded(reason));
         }
         let connection = self.connect(target, lane).await?;
         let told = self.exchange_hellos(&connection, target).await?;
@@ -214,7 +234,7 @@ impl Dialer {
         target: NodeId,
     ) -> Result<NodeInfo, LinkError> {
         self.ensure_compatible(connection, target).await?;
-        let hello = self.hellos.hello(target);
+        let hello = self.hellos.hello(target).await;
         let own = hello.info.clone();
         let began = Instant::now();
         let limit = self.endpoint.timeouts.connect;
@@ -238,25 +258,50 @@ impl Dialer {
                 });
             }
         };
-        let checked =
-            answer.and_then(|welcome| self.hellos.receive_welcome(connection, target, welcome, began));
+        let checked = match answer {
+            Ok(welcome) => self.hellos.receive_welcome(connection, target, welcome, began).await,
+            Err(refusal) => Err(refusal),
+        };
         if checked == Err(Refusal::Restarted) {
             connection.close(VarInt::from_u32(DIAL_AGAIN), b"reconnecting");
             return Err(LinkError::Restarted);
         }
         if let Err(refusal) = checked {
             connection.close(VarInt::from_u32(REFUSED), b"hello refused");
-            if let Some(node_id) = refusal.unfit_node() {
-                return Err(LinkError::Unfit { node_id, reason: refusal.to_string() });
-            }
-            if matches!(refusal, Refusal::NotYou { .. }) {
-                // It may have been away while this machine got a new ID, which vouchers prove.
-                self.links.note_shut_out(target);
-            }
-            let is_astray = matches!(refusal, Refusal::OtherCluster { .. });
-            return Err(self.refused(target, refusal.to_string(), is_astray));
+            return Err(self.take_refusal(public_key(&connection.remote_id()), target, &refusal).await);
         }
         Ok(own)
+    }
+
+    /// Notes why a hello or its answer was refused.
+    async fn take_refusal(&self, key: PublicKey, target: NodeId, refusal: &Refusal) -> LinkError {
+        let (guard, own, reason) = (self.guard(), self.node_id(), refusal.to_string());
+        match *refusal {
+            // It names no cluster, so it says nothing about a directory that has a log.
+            Refusal::OtherIncarnation { node_id }
+                if node_id == own && self.hellos.storage.log.last().is_some() =>
+            {
+                LinkError::Unfit { node_id: target, reason }
+            }
+            Refusal::RolledBack { node_id } if node_id == own => {
+                guard.note_refusal(target).await;
+                LinkError::Unfit { node_id: target, reason }
+            }
+            Refusal::OtherIncarnation { node_id }
+            | Refusal::RolledBack { node_id }
+            | Refusal::TooOld { node_id, .. } => LinkError::Unfit { node_id, reason },
+            Refusal::Apart(_) => LinkError::Unfit { node_id: target, reason },
+            Refusal::OtherCluster { own: theirs, .. } => {
+                guard.note_foreign(key, target, theirs).await;
+                self.refused(target, reason, true)
+            }
+            Refusal::NotYou { .. } => {
+                // It may have been away while this machine got a new ID, which vouchers prove.
+                self.links.note_shut_out(target);
+                self.refused(target, reason, false)
+            }
+            _ => self.refused(target, reason, false),
+        }
     }
 
     /// Keeps the hello from a node of 9a7cb37. That release would misread it: it would note a wrong incarnation for this
@@ -346,11 +391,15 @@ impl Dialer {
     /// was changed: one of the two closes it.
     pub(crate) fn keep(&self, connection: &Connection) -> bool {
         self.links.note(connection);
-        if self.endpoint.participation.is_stopped() {
+        if self.guard().is_replaced() {
             connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
             return false;
         }
         let key = public_key(&connection.remote_id());
+        if !self.guard().still_accepts(&key) {
+            connection.close(VarInt::from_u32(DIAL_AGAIN), b"one of the two nodes takes no part");
+            return false;
+        }
         let is_admitted = self.endpoint.allowed_keys.admits(&key, connection.alpn());
         if let Some(peer) = self.endpoint.book.admitted(&key) {
             self.links.note_let_in(peer);
@@ -387,7 +436,7 @@ impl Dialer {
     /// The newest cluster version that a node's binary supports, by its last hello.
     pub fn version_supported_by(&self, peer: NodeId) -> Option<ClusterVersion> {
         let key = self.endpoint.book.lookup(peer)?.info.public_key;
-        Some(self.endpoint.book.process_of(&key)?.supports)
+        Some(self.hellos.guard.get()?.process_of(&key)?.supports)
     }
 
     /// Time after which a connection to an unresponsive node ends.

@@ -17,6 +17,9 @@ use crate::endpoint::allowlist::STRANGER;
 /// within a second who has joined meanwhile.
 const TURNED_AWAY_SAID_AFTER_MS: u64 = 5_000;
 
+/// Time for which a refusal of this node counts. Its sender is dialed again sooner, unless it is no longer a peer.
+const UNFIT_FOR: Duration = Duration::from_secs(10);
+
 /// What TLS calls it when whoever answers does not have the key that was called.
 const UNKNOWN_CA: u8 = 48;
 
@@ -46,6 +49,9 @@ pub(crate) enum LinkError {
     /// is too old.
     #[error("{reason}")]
     Unfit { node_id: NodeId, reason: String },
+    /// This node takes no part in its cluster, which its findings say.
+    #[error("this node takes no part: {0}")]
+    Excluded(String),
     /// It runs a release whose messages this build does not speak.
     #[error("{0}")]
     Legacy(String),
@@ -57,7 +63,7 @@ pub(crate) enum LinkError {
 
 fn began_anew(node_id: &NodeId) -> String {
     format!(
-        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`) and join it again with an empty directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "has lost its data directory. With a list or a valid ticket it joins again by itself. Without one it may have bootstrapped a cluster of its own: stop it and restore the directory, or remove it (`aspen member remove {node_id}`) move its directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )
 }
 
@@ -114,6 +120,7 @@ impl LinkError {
             | Self::Connect(_)
             | Self::ConnectTimeout(_)
             | Self::Restarted
+            | Self::Excluded(_)
             | Self::Renumbered => Way::NotFound,
             Self::OtherKey(_) => Way::OtherKey,
             Self::Refused(_) | Self::Unfit { .. } | Self::Legacy(_) => Way::Refused,
@@ -203,7 +210,11 @@ impl Failures {
     /// Why a node must not take part, if one of the dials that failed last met with that.
     pub(crate) fn unfit_because(&self, node_id: NodeId) -> Option<String> {
         self.lock().values().find_map(|failure| match &failure.last {
-            LinkError::Unfit { node_id: unfit, reason } if *unfit == node_id => Some(reason.clone()),
+            LinkError::Unfit { node_id: unfit, reason }
+                if *unfit == node_id && failure.last_at.elapsed() < UNFIT_FOR =>
+            {
+                Some(reason.clone())
+            }
             _ => None,
         })
     }

@@ -2,78 +2,71 @@
 //! to, and either may refuse.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Instant;
 
-use aspen_model::{ClusterId, ClusterVersion, NodeId, Peer, PublicKey};
-use aspen_raft::RaftHandle;
-use aspen_raft::consensus::observe;
-use aspen_store::metadata::rollback::Process;
-use aspen_store::metadata::rollback::Reached;
-use aspen_store::state::StateReader;
-use aspen_store::wal::DiskLogReader;
+use aspen_membership::history::findings::rolled_back;
+use aspen_membership::history::participation::Refusal as Reason;
+use aspen_membership::history::testimony::Introduction;
+use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
+use aspen_raft::consensus::start::Started;
+use aspen_raft::consensus::timings::RaftTimings;
+use aspen_raft::guard::{Caller, Guard, GuardParts, OpenedStorage};
 use iroh::TransportAddr;
 use iroh::endpoint::Connection;
 use irpc::rpc::RemoteService;
+use tokio::sync::SetOnce;
 
 use super::links::Links;
 use crate::endpoint::NodeEndpoint;
 use crate::legacy::read_opening;
+use crate::rollback::ASK_TIMEOUT;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, WIRE_MESSAGE_MAX_BYTES};
 use crate::wire::messages::{Hello, HelloMessage, HelloProtocol, Refusal, Welcome};
-
-/// The node's storage, as hellos describe it and check others against it.
-pub struct OpenedStorage {
-    /// The state, which has the data directories that members are known by.
-    pub reader: StateReader,
-    /// The durable position when this process started.
-    pub found: Reached,
-    /// The log, which has the position since.
-    pub log: DiskLogReader,
-}
 
 /// Writes this node's hellos, and checks those of others.
 pub(crate) struct Hellos {
     endpoint: Arc<NodeEndpoint>,
     links: Arc<Links>,
     pub(crate) storage: OpenedStorage,
-    /// Knows what members have acknowledged to this leader. Raft dials through these hellos, so it starts after them.
-    raft: OnceLock<RaftHandle>,
+    /// Decides whom this node accepts. Raft dials through these hellos, so the guard comes after both.
+    pub(super) guard: SetOnce<Arc<Guard>>,
 }
 
 impl Hellos {
     pub(super) fn new(endpoint: Arc<NodeEndpoint>, links: Arc<Links>, storage: OpenedStorage) -> Self {
-        Self { endpoint, links, storage, raft: OnceLock::new() }
+        Self { endpoint, links, storage, guard: SetOnce::new() }
     }
 
-    /// From now on, what members have acknowledged to this node while it leads counts as well.
-    pub(crate) fn listen_to(&self, raft: RaftHandle) {
-        self.raft.set(raft).ok();
-    }
-
-    /// How this process introduces itself.
-    pub(crate) fn process(&self) -> Process {
-        Process {
-            incarnation: self.endpoint.metadata.incarnation(),
-            starts: self.endpoint.metadata.starts(),
+    pub(crate) fn start_guard(&self, Started { raft, freshness, .. }: &Started, timings: RaftTimings) {
+        let links = self.links.clone();
+        let guard = Guard::new(GuardParts {
+            metadata: self.endpoint.metadata.clone(),
+            storage: self.storage.clone(),
             boot: self.endpoint.boot(),
             supports: ClusterVersion::NEWEST,
-            reached: self.storage.found.or_further(self.storage.log.end()),
-        }
+            raft: raft.clone(),
+            freshness: freshness.clone(),
+            timings,
+            ask_timeout: ASK_TIMEOUT,
+            disconnect: Box::new(move |key| links.close_all_of(key, b"one of the two nodes takes no part")),
+        });
+        assert!(self.guard.set(guard).is_ok(), "Raft starts once");
+    }
+
+    /// What the guard needs to know about a key whose owner has introduced itself since `began`.
+    pub(super) fn caller(&self, key: PublicKey, began: Instant) -> Caller {
+        let (admitted, is_connected) =
+            (self.endpoint.book.admitted(&key), !self.links.connections_of(key).is_empty());
+        Caller { key, admitted, is_connected, began, is_answer: false }
     }
 
     /// What this node says first on a connection to `target`.
-    pub(crate) fn hello(&self, target: NodeId) -> Hello {
-        let Peer { node_id, info } = self.endpoint.own_peer();
-        Hello {
-            node_id,
-            target,
-            cluster_id: self.endpoint.metadata.cluster_id(),
-            info,
-            process: self.process(),
-            boots: self.endpoint.metadata.boots(),
-        }
+    pub(crate) async fn hello(&self, target: NodeId) -> Hello {
+        let Introduction { node_id, cluster_id, process, boots, testimony } =
+            self.guard.wait().await.introduce(None).await;
+        Hello { node_id, target, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony }
     }
 
     /// Reads the hello of a node that has connected.
@@ -92,42 +85,71 @@ impl Hellos {
         began: Instant,
     ) -> Result<Welcome, Refusal> {
         let key = public_key(&connection.remote_id());
-        let known = self.endpoint.book.admitted(&key).ok_or(Refusal::Unknown)?;
         if !self.endpoint.allowed_keys.admits(&key, connection.alpn()) {
             return Err(Refusal::Unknown);
         }
+        let Hello { node_id, target, cluster_id, info, process, boots, testimony } = hello;
+        let (guard, other) =
+            (self.guard.wait().await, Introduction { node_id, cluster_id, process, boots, testimony });
+        let response = guard
+            .greet(self.caller(key, began), &other)
+            .await
+            .map_err(|reason| self.refusal(reason, &other))?;
         let own = self.endpoint.node_id();
-        if known != hello.node_id {
-            // The key may have joined again in an entry that this node lacks.
-            self.endpoint.book.have_members_asked();
-            return Err(Refusal::NotYou { known, claimed: hello.node_id });
+        if target != own {
+            return Err(Refusal::NotMe { own, asked: target });
         }
-        if hello.target != own {
-            return Err(Refusal::NotMe { own, asked: hello.target });
-        }
-        // The process of a recovered copy must not be noted, or its original would look rolled back.
-        if let Some((own, theirs)) = self.endpoint.metadata.cluster_id().zip(hello.cluster_id)
-            && own != theirs
-            && self.known_incarnation(known, &key).is_none_or(|it| it == hello.process.incarnation)
-        {
-            return Err(Refusal::OtherCluster { own, theirs });
-        }
-        self.check_process(known, &key, hello.process, &hello.boots, began)?;
-        self.agree_on_cluster(hello.cluster_id).await?;
+        self.agree_on_cluster(cluster_id).await?;
         let mut left = Vec::new();
-        if hello.info.public_key == key {
-            left = self.endpoint.book.heard_from(known, hello.info);
+        if info.public_key == key {
+            left = self.endpoint.book.heard_from(node_id, info);
         }
-        if self.close_former_process(key, hello.process.boot) || self.close_where_it_left(key, &left) {
+        if self.close_former_process(key, process.boot) || self.close_where_it_left(key, &left) {
             return Err(Refusal::Restarted);
         }
-        Ok(Welcome {
-            node_id: own,
-            cluster_id: self.endpoint.metadata.cluster_id(),
-            info: self.endpoint.own_peer().info,
-            process: self.process(),
-            boots: self.endpoint.metadata.boots(),
-        })
+        let Introduction { node_id, cluster_id, process, boots, testimony } =
+            guard.introduce(Some(response)).await;
+        Ok(Welcome { node_id, cluster_id, info: self.endpoint.own_peer().info, process, boots, testimony })
+    }
+
+    /// The guard's reason in the words of the wire, for the node that has introduced itself so.
+    fn refusal(&self, reason: Reason, other: &Introduction) -> Refusal {
+        let (own, node_id, supports) = (self.endpoint.node_id(), other.node_id, other.process.supports);
+        let apart = |text: String| match supports >= ClusterVersion::FIFTH {
+            true => Refusal::Apart(text),
+            false => Refusal::NotNoted(text),
+        };
+        match reason {
+            Reason::OtherCluster { own, theirs } => Refusal::OtherCluster { own, theirs },
+            Reason::OtherId(None) => Refusal::Unknown,
+            Reason::OtherId(Some(known)) => {
+                // The key may have joined again in an entry that this node lacks.
+                self.endpoint.book.have_members_asked();
+                Refusal::NotYou { known, claimed: node_id }
+            }
+            Reason::TooOld => Refusal::TooOld {
+                node_id,
+                version: self.storage.reader.cluster_version().unwrap_or_default(),
+                supports,
+            },
+            Reason::OtherIncarnation => Refusal::OtherIncarnation { node_id },
+            // An earlier release applies for a new ID only after this refusal.
+            Reason::RolledBack(node_id) if supports < ClusterVersion::FIFTH => {
+                Refusal::RolledBack { node_id }
+            }
+            Reason::RolledBack(node_id) => apart(format!(
+                "{}, so it no longer votes under this ID. `aspen status` on it says what to do",
+                rolled_back(node_id)
+            )),
+            Reason::Diverged(node_id) => apart(format!(
+                "node {node_id} holds committed writes that its cluster lacks. `aspen status` on it says what to do"
+            )),
+            Reason::Differs => apart(format!("nodes {own} and {node_id} have committed different writes")),
+            Reason::Copy => {
+                apart(format!("another process of node {node_id} still runs, so one of the two is a copy"))
+            }
+            Reason::Again => Refusal::Restarted,
+        }
     }
 
     /// Closes what another process with this key has left open; true if there was something.
@@ -160,7 +182,7 @@ impl Hellos {
     }
 
     /// Checks the answer to a hello that this node `began` to send then.
-    pub(crate) fn receive_welcome(
+    pub(crate) async fn receive_welcome(
         &self,
         connection: &Connection,
         target: NodeId,
@@ -168,72 +190,24 @@ impl Hellos {
         began: Instant,
     ) -> Result<(), Refusal> {
         let key = public_key(&connection.remote_id());
-        if welcome.node_id != target {
-            return Err(Refusal::NotMe { own: welcome.node_id, asked: target });
+        let Welcome { node_id, cluster_id, info, process, boots, testimony } = welcome;
+        if node_id != target {
+            return Err(Refusal::NotMe { own: node_id, asked: target });
         }
-        // A node adopts a cluster when that cluster calls it, not when it calls somebody.
-        if let (Some(own), Some(theirs)) = (self.endpoint.metadata.cluster_id(), welcome.cluster_id)
-            && own != theirs
-        {
-            return Err(Refusal::OtherCluster { own: theirs, theirs: own });
+        // A node that is about to be added is not admitted yet. A node adopts a cluster when that calls it, and not here.
+        let caller = Caller { admitted: Some(target), is_answer: true, ..self.caller(key, began) };
+        let other = Introduction { node_id, cluster_id, process, boots, testimony };
+        match self.guard.wait().await.greet(caller, &other).await {
+            Err(Reason::OtherCluster { own, theirs }) => {
+                return Err(Refusal::OtherCluster { own: theirs, theirs: own });
+            }
+            Err(reason) => return Err(self.refusal(reason, &other)),
+            Ok(_) => {}
         }
-        self.check_process(target, &key, welcome.process, &welcome.boots, began)?;
-        if welcome.info.public_key == key {
-            self.endpoint.book.heard_from(target, welcome.info);
+        if info.public_key == key {
+            self.endpoint.book.heard_from(target, info);
         }
         Ok(())
-    }
-
-    /// A node that lost its disk, or was given an old copy of it, has forgotten votes and what it acknowledged: under
-    /// its old id it would count for what it no longer has. And one with an older program cannot apply all requests.
-    fn check_process(
-        &self,
-        node_id: NodeId,
-        key: &PublicKey,
-        process: Process,
-        boots: &[u64],
-        began: Instant,
-    ) -> Result<(), Refusal> {
-        let (version, supports) = (self.cluster_version(), process.supports);
-        if supports < version {
-            return Err(Refusal::TooOld { node_id, version, supports });
-        }
-        match self.known_incarnation(node_id, key) {
-            Some(known) if known != process.incarnation => Err(Refusal::OtherIncarnation { node_id }),
-            _ if self.is_up_to_date(node_id, *key, process, boots, began) => Ok(()),
-            _ => Err(Refusal::RolledBack { node_id }),
-        }
-    }
-
-    /// Whether the data directory that a node runs on is not known to have been further.
-    fn is_up_to_date(
-        &self,
-        node_id: NodeId,
-        key: PublicKey,
-        process: Process,
-        boots: &[u64],
-        began: Instant,
-    ) -> bool {
-        if self.endpoint.book.process_of(&key).is_some_and(|known| known.is_forgotten_by(&process, boots)) {
-            return false;
-        }
-        let look = |raft| observe::look(raft, |metrics| observe::acknowledged_by(metrics, node_id));
-        self.endpoint.book.met(key, process, self.raft.get().and_then(look), began)
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.storage.reader.cluster_version().unwrap_or_default()
-    }
-
-    /// The data directory that a member is known by.
-    fn known_incarnation(&self, node_id: NodeId, key: &PublicKey) -> Option<u64> {
-        let admitted = self.storage.reader.admitted().unwrap_or_default();
-        // Until the state tells of anybody, the founding does.
-        if admitted.is_empty() {
-            return self.endpoint.metadata.founding()?.incarnation_of(node_id, key);
-        }
-        let known = admitted.into_iter().find(|(id, known)| (*id, &known.public_key) == (node_id, key));
-        known.map(|(_, known)| known.incarnation)
     }
 
     /// A node without a cluster joins that of the peer which calls it, durably before it answers.

@@ -79,7 +79,7 @@ async fn keep_reporting(dialer: Dialer, node_id: NodeId) {
             continue;
         }
         dialer.book().reached_at(key, addr);
-        let boot = dialer.book().process_of(&key).map(|process| process.boot);
+        let boot = dialer.guard().process_of(&key).map(|process| process.boot);
         let is_announced = dialer.book().heard_of(node_id).is_some_and(|info| info.addresses.contains(&addr));
         let is_due = sent.as_ref().is_none_or(|sent| {
             let is_old = sent.at.elapsed() > Duration::from_millis(REPEAT_INTERVAL_MS);

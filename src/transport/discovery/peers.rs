@@ -1,12 +1,13 @@
 //! Gives the services of the crate `raft` what the transport knows about other nodes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{NodeId, Peer, PublicKey};
+use aspen_model::{NodeId, Peer};
 use aspen_raft::forward::ForwardError;
+use aspen_raft::guard::Guard;
 use aspen_raft::peers::{Acquaintance, Peers};
-use aspen_store::metadata::rollback::Process;
 use async_trait::async_trait;
 
 use super::announce::Announcer;
@@ -109,18 +110,18 @@ impl Peers for KnownPeers {
         heard.chain([self.dialer.endpoint.own_peer()]).collect()
     }
 
+    fn guard(&self) -> Option<Arc<Guard>> {
+        Some(self.dialer.guard().clone())
+    }
+
     fn refusal(&self) -> Option<String> {
-        self.dialer.links.unfit_because(self.dialer.endpoint.node_id())
+        self.dialer
+            .guard()
+            .reason()
+            .or_else(|| self.dialer.links.unfit_because(self.dialer.endpoint.node_id()))
     }
 
     fn trouble(&self) -> Option<String> {
         Announcer::new(self.dialer.clone()).what_keeps_it_from_all_others()
-    }
-
-    fn process_of(&self, key: &PublicKey) -> Option<Process> {
-        if *key == self.dialer.endpoint.metadata.public_key() {
-            return Some(self.dialer.hellos.process());
-        }
-        self.dialer.endpoint.book.process_of(key)
     }
 }

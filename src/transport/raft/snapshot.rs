@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aspen_model::NodeId;
 use aspen_raft::consensus::install_snapshot;
+use aspen_raft::guard::LeaderCheck;
 use aspen_store::snapshot::{IncomingSnapshot, Resumed, SnapshotData, SnapshotId};
 use aspen_store::types::{TypeConfig, Vote};
 use bytes::Bytes;
@@ -170,14 +171,14 @@ async fn in_install_time<T, E: ToString>(
 }
 
 /// Receives a snapshot, has Raft install it, and answers the leader.
-pub(crate) async fn serve(handlers: Handlers, request: SnapshotRpcMessage) {
+pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
     let warn = |reason: &String| tracing::warn!("a snapshot from the leader was not installed: {reason}");
     let answered = match request {
         SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) => {
-            tx.send(receive_all(&handlers, inner, &mut rx).await.inspect_err(warn)).await
+            tx.send(receive_all(&handlers, &mut check, inner, &mut rx).await.inspect_err(warn)).await
         }
         SnapshotRpcMessage::Offer(WithChannels { inner, tx, mut rx, .. }) => {
-            let installed = receive_rest(&handlers, inner, &tx, &mut rx).await.inspect_err(warn);
+            let installed = receive_rest(&handlers, &mut check, inner, &tx, &mut rx).await.inspect_err(warn);
             tx.send(OfferAnswer::Ended(installed)).await
         }
     };
@@ -188,9 +189,11 @@ pub(crate) async fn serve(handlers: Handlers, request: SnapshotRpcMessage) {
 
 async fn receive_all(
     handlers: &Handlers,
+    check: &mut LeaderCheck,
     header: InstallSnapshot,
     pieces: &mut mpsc::Receiver<Bytes>,
 ) -> Installed {
+    check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
     ensure_room(handlers, header.len, 0)?;
     let incoming = handlers.inbox.begin().await.map_err(|error| error.to_string())?;
     let snapshot = take_in(header.len, arriving(pieces), incoming).await?;
@@ -199,10 +202,12 @@ async fn receive_all(
 
 async fn receive_rest(
     handlers: &Handlers,
+    check: &mut LeaderCheck,
     OfferSnapshot { header, checksum }: OfferSnapshot,
     answers: &mpsc::Sender<OfferAnswer>,
     pieces: &mut mpsc::Receiver<Bytes>,
 ) -> Installed {
+    check.snapshot(header.vote, &header.meta).await.map_err(|withheld| withheld.to_string())?;
     let bytes = header.len;
     let resumed = handlers.inbox.resume(SnapshotId::new(&header.meta, bytes, checksum));
     let incoming = match in_install_time(bytes, resumed).await? {

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use super::network::Network;
 use crate::connection::dialer::Dialer;
 
-/// Runs [`start::start`] over a dialer's connections.
+/// Runs [`start::start`] over a dialer's connections, and gives the dialer its guard.
 ///
 /// # Errors
 /// [`RaftStartError`] if the settings or what is stored are not valid.
@@ -20,5 +20,10 @@ pub fn start_raft(
     log: DiskLog,
     state: StateMachine,
 ) -> BoxFuture<'_, Result<Started, RaftStartError>> {
-    Box::pin(start::start(settings, Network::new(dialer), log, state))
+    Box::pin(async move {
+        let guarded = RaftSettings { is_guarded: true, ..*settings };
+        let started = start::start(&guarded, Network::new(dialer.clone()), log, state).await?;
+        dialer.hellos.start_guard(&started, settings.timings);
+        Ok(started)
+    })
 }

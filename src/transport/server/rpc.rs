@@ -1,9 +1,11 @@
 //! Answers the requests of admitted nodes, with one task for each stream.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aspen_model::limits;
 use aspen_raft::consensus::{inbound, observe};
+use aspen_raft::guard::LeaderCheck;
 use aspen_store::types::TypeConfig;
 use futures::StreamExt;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
@@ -21,7 +23,7 @@ use crate::discovery::gossip::Gossip;
 use crate::discovery::{nat, vouchers};
 use crate::handlers::Handlers;
 use crate::raft::forward;
-use crate::rollback::RollbackWatch;
+use crate::rollback::Witnesses;
 use crate::ticket::node::public_key;
 use crate::wire::frame::{StreamError, read_first, read_request};
 use crate::wire::messages::{
@@ -38,7 +40,7 @@ pub(super) struct RpcServer {
     pub(super) dialer: Dialer,
     pub(super) gossip: Gossip,
     pub(super) bootstrap: StaticBootstrap,
-    pub(super) rollback: RollbackWatch,
+    pub(super) witnesses: Arc<Witnesses>,
 }
 
 impl RpcServer {
@@ -59,7 +61,7 @@ impl RpcServer {
                     let is_snapshot = protocol_of(&connection) == ALPN_SNAPSHOT;
                     streams.spawn(async move {
                         let served = if is_snapshot {
-                            serve_snapshot_stream(send, recv, handlers).await
+                            serve_snapshot_stream(server.check_leader(&connection), send, recv, handlers).await
                         } else {
                             server.serve_raft_stream(&connection, send, recv, handlers).await
                         };
@@ -72,6 +74,10 @@ impl RpcServer {
         }
     }
 
+    fn check_leader(&self, connection: &Connection) -> LeaderCheck {
+        self.dialer.guard().check_leader(self.witnesses.clone(), public_key(&connection.remote_id()))
+    }
+
     async fn serve_raft_stream(
         &self,
         connection: &Connection,
@@ -79,28 +85,32 @@ impl RpcServer {
         mut recv: RecvStream,
         handlers: Handlers,
     ) -> Result<(), StreamError> {
-        let raft = &handlers.raft;
+        let (raft, guard, key) = (&handlers.raft, self.dialer.guard(), public_key(&connection.remote_id()));
         let request: RaftRpcProtocol = read_first(&mut recv).await?;
         if let RaftRpcProtocol::ForwardMany(_) = request {
             return forward::serve(send, recv, &*handlers.forward).await;
         }
         let sent = match request.with_remote_channels(recv, send) {
             RaftRpcMessage::Append(request) => {
-                return append(&self.rollback, connection.clone(), request, handlers).await;
+                return append(self.check_leader(connection), connection.clone(), request, handlers).await;
             }
             RaftRpcMessage::ForwardMany(_) => unreachable!("its messages are read one by one"),
             RaftRpcMessage::Vote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
-                    self.dialer.endpoint.participation.may_vote().await?;
-                    raft.vote(inner.0).await.map_err(|error| error.to_string())
+                    guard.may_vote(&inner.0).await.map_err(|withheld| withheld.to_string())?;
+                    let response = raft.vote(inner.0).await.map_err(|error| error.to_string())?;
+                    if response.vote_granted {
+                        guard.prepare_for(self.witnesses.clone(), key, response.vote);
+                    }
+                    Ok(response)
                 };
                 tx.send(vote.await).await
             }
             RaftRpcMessage::PreVote(WithChannels { inner, tx, .. }) => {
                 let vote = async {
                     self.bootstrap.ensure_may_vote(raft)?;
-                    self.dialer.endpoint.participation.may_vote().await?;
+                    guard.may_vote(&inner.0).await.map_err(|withheld| withheld.to_string())?;
                     inbound::pre_vote(raft, &handlers.freshness, inner.0)
                         .await
                         .map_err(|error| error.to_string())
@@ -108,7 +118,11 @@ impl RpcServer {
                 tx.send(vote.await).await
             }
             RaftRpcMessage::TransferLeader(WithChannels { inner, tx, .. }) => {
-                tx.send(raft.handle_transfer_leader(inner.0).await.map_err(|error| error.to_string())).await
+                let transfer = async {
+                    guard.takes_part().await.map_err(|withheld| withheld.to_string())?;
+                    raft.handle_transfer_leader(inner.0).await.map_err(|error| error.to_string())
+                };
+                tx.send(transfer.await).await
             }
             RaftRpcMessage::Forward(WithChannels { inner, tx, .. }) => {
                 tx.send(handlers.forward.handle(inner.0).await).await
@@ -134,7 +148,10 @@ impl RpcServer {
                 tx.send(()).await
             }
             RaftRpcMessage::TellReached(WithChannels { inner, tx, .. }) => {
-                tx.send(self.rollback.hear_reached(connection, inner)).await
+                tx.send(guard.hear_reached(key, inner.boot, inner.reached).await).await
+            }
+            RaftRpcMessage::Compare(WithChannels { inner, tx, .. }) => {
+                tx.send(guard.compare(inner.0).await).await
             }
             RaftRpcMessage::TellObserved(WithChannels { inner, tx, .. }) => {
                 nat::receive_report(&self.dialer, connection, inner.0);
@@ -158,14 +175,14 @@ type Requests = mpsc::Receiver<AppendEntriesRequest<TypeConfig>>;
 
 /// Feeds a stream of append-entries to Raft, and its results back, in order.
 async fn append(
-    rollback: &RollbackWatch,
+    check: LeaderCheck,
     connection: Connection,
     request: WithChannels<AppendStream, RaftRpcProtocol>,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let WithChannels { tx, rx, .. } = request;
     let disk = handlers.disk.clone();
-    let requests = futures::stream::unfold(rx, move |mut rx: Requests| {
+    let requests = futures::stream::unfold((rx, check), move |(mut rx, mut check): (Requests, _)| {
         let (disk, connection) = (disk.clone(), connection.clone());
         async move {
             // The leader ends a stream that has nothing to do. What is left then is half a message.
@@ -181,15 +198,14 @@ async fn append(
             let request = received
                 .inspect_err(|error| tracing::debug!("a stream of appends failed: {error}"))
                 .ok()??;
+            check.append(&request).await.inspect_err(|withheld| tracing::debug!("{withheld}")).ok()?;
             // Heartbeats pass, so that the leader is not lost; it sends the entries again later.
             if !request.entries.is_empty() && !disk.room_for_entries(payload_bytes(&request)).await {
                 return None;
             }
-            Some((request, rx))
+            Some((request, (rx, check)))
         }
     });
-    let fits = rollback.history_check(&handlers.raft);
-    let requests = requests.take_while(move |request| std::future::ready(fits(request)));
     let mut results = inbound::appends(handlers.raft, handlers.freshness, handlers.disk, requests);
     while let Some(result) = results.next().await {
         let result = result.map_err(|fatal| StreamError::Send(fatal.to_string()))?;
@@ -208,12 +224,13 @@ fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
 }
 
 async fn serve_snapshot_stream(
+    check: LeaderCheck,
     send: SendStream,
     recv: RecvStream,
     handlers: Handlers,
 ) -> Result<(), StreamError> {
     let request = read_request::<SnapshotRpcProtocol>(send, recv).await?;
     // In its own task, so that a snapshot which has arrived is installed even if its connection is lost.
-    log_panic(tokio::spawn(crate::raft::snapshot::serve(handlers, request)).await);
+    log_panic(tokio::spawn(crate::raft::snapshot::serve(handlers, check, request)).await);
     Ok(())
 }

@@ -1,125 +1,87 @@
-//! The one message that each side sends on `aspen/recovery/1`, and what a node believes of it.
+//! The one message that each side sends on `aspen/recovery/1`. Fields are only added at its end.
 
-use aspen_model::{ClusterId, NodeId, PublicKey};
+use aspen_membership::history::testimony::Introduction;
+use aspen_membership::recovery::notices::{NOTICES_MAX_BYTES, Notices};
+use aspen_model::PublicKey;
 use iroh::{SecretKey, Signature};
 use serde::{Deserialize, Serialize};
 
-use super::decision::Decision;
-use super::record::{Heard, RECOVERIES_MAX_COUNT, Record, Recovery};
 use crate::ticket::node::{endpoint_id, public_key};
+use crate::wire::messages::or_empty;
 
-/// The length of a statement. A notice takes less than 128 bytes.
-pub(crate) const STATEMENT_MAX_BYTES: u64 = 128 * (2 * RECOVERIES_MAX_COUNT as u64 + 2);
+/// The length of a statement. Release 0.1.3 reads only [`NOTICES_MAX_BYTES`], which is enough unless it has 16 notices.
+pub(crate) const STATEMENT_MAX_BYTES: u64 = NOTICES_MAX_BYTES + 2 * 1024;
+
+/// Starts whose numbers a statement has. A hello has all that are known.
+const BOOTS_MAX_COUNT: usize = 64;
 
 /// Sets these signatures apart from all others by the same key. Must stay stable.
 const CONTEXT: &str = "aspen recovery 1";
 
-/// The recoveries that a node has made or heard of.
+/// What a node states.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Statement {
-    cluster_id: ClusterId,
-    notices: Vec<Notice>,
-    /// The node's key and signature, if it dials under a temporary key.
+    pub(super) notices: Notices,
+    /// The node's key and its signature of the notices, if it dials under a temporary key.
     signed: Option<(PublicKey, Vec<u8>)>,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Notice {
-    recovery: Recovery,
-    age_ms: u64,
-    decision: Decision,
+    /// Absent under a temporary key, and before release 0.1.4.
+    #[serde(deserialize_with = "or_empty")]
+    introduction: Option<Introduction>,
 }
 
 impl Statement {
-    pub(super) fn of(record: &Record, cluster_id: ClusterId, now_ms: u64) -> Self {
-        let own = record.own.keys().map(|it| (*it, it.at_ms, Decision::Wait));
-        let heard = record.heard.iter().map(|(it, heard)| (*it, heard.at_ms, heard.decision));
-        let notice =
-            |(recovery, at_ms, decision)| Notice { recovery, age_ms: now_ms.saturating_sub(at_ms), decision };
-        Self { cluster_id, notices: own.chain(heard).map(notice).collect(), signed: None }
+    pub(super) fn new(notices: Notices, mut introduction: Introduction) -> Self {
+        introduction.boots.truncate(BOOTS_MAX_COUNT);
+        Self { notices, signed: None, introduction: Some(introduction) }
     }
 
-    /// Signs it for connections of the key `caller`, so that no other caller can repeat it.
-    pub(super) fn signed(self, key: &SecretKey, caller: PublicKey) -> Self {
-        let signature = key.sign(&self.signed_bytes(caller)).to_bytes().to_vec();
-        Self { signed: Some((public_key(&key.public()), signature)), ..self }
+    /// A statement for connections of the key `caller`, which no other caller can repeat.
+    pub(super) fn signed(notices: Notices, key: &SecretKey, caller: PublicKey) -> Self {
+        let signature = key.sign(&signed_bytes(&notices, caller)).to_bytes().to_vec();
+        Self { notices, signed: Some((public_key(&key.public()), signature)), introduction: None }
     }
 
     /// The key that stands for it, if it came from the key `remote`.
     pub(crate) fn author(&self, remote: PublicKey) -> Option<PublicKey> {
         let Some((key, signature)) = &self.signed else { return Some(remote) };
         let signature = Signature::from_bytes(signature[..].try_into().ok()?);
-        endpoint_id(key)?.verify(&self.signed_bytes(remote), &signature).ok().map(|()| *key)
+        endpoint_id(key)?.verify(&signed_bytes(&self.notices, remote), &signature).ok().map(|()| *key)
     }
 
-    fn signed_bytes(&self, caller: PublicKey) -> Vec<u8> {
-        postcard::to_stdvec(&(CONTEXT, caller, self.cluster_id, &self.notices))
-            .expect("all lengths in a statement are known")
+    /// Its introduction, which no signature covers.
+    pub(super) fn introduction(&self) -> Option<&Introduction> {
+        self.introduction.as_ref().filter(|_| self.signed.is_none())
     }
+}
 
-    /// Notes what the member `author` says about the cluster `own`. Returns its recovery, if it has left that cluster.
-    pub(super) fn note_in(
-        &self,
-        record: &mut Record,
-        own: ClusterId,
-        author: PublicKey,
-        now_ms: u64,
-    ) -> Option<Recovery> {
-        let has_left = self.cluster_id != own;
-        let counts = |it: &&Notice| it.recovery.from == own && (!has_left || it.recovery.key == author);
-        let mut last = None;
-        for Notice { recovery, age_ms, decision } in self.notices.iter().filter(counts) {
-            let new = Heard { at_ms: now_ms.saturating_sub(*age_ms), decision: Decision::Wait };
-            let heard = record.heard.entry(*recovery).or_insert(new);
-            if *decision == Decision::Keep && !has_left {
-                heard.decision = Decision::Keep;
-            }
-            if record.heard.len() > RECOVERIES_MAX_COUNT {
-                record.heard.pop_first();
-            }
-            last = Some(*recovery);
-        }
-        last.filter(|_| has_left)
-    }
-
-    /// The ID of `author` and whether it has stopped, if it runs on the data of a cluster that this node has left. It may
-    /// have been recovered too.
-    pub(super) fn old_member(&self, record: &Record, author: PublicKey) -> Option<(NodeId, bool)> {
-        let is_of = |from| self.cluster_id == from || self.notices.iter().any(|it| it.recovery.from == from);
-        let mut lost = record.own.iter().filter(|(own, _)| is_of(own.from)).flat_map(|(_, lost)| lost);
-        let peer = lost.find(|peer| peer.info.public_key == author)?;
-        Some((peer.node_id, self.notices.iter().any(|it| it.decision == Decision::Stop)))
-    }
+fn signed_bytes(notices: &Notices, caller: PublicKey) -> Vec<u8> {
+    postcard::to_stdvec(&(CONTEXT, caller, notices)).expect("all lengths in a statement are known")
 }
 
 #[cfg(test)]
 mod tests {
+    use aspen_membership::recovery::record::Record;
+    use aspen_model::ClusterId;
+
     use super::*;
+
+    fn notices() -> Notices {
+        Notices::of(&Record::default(), ClusterId::random(), 0)
+    }
 
     #[test]
     fn a_signature_counts_only_for_its_caller_and_its_statement() {
         let (key, caller) = (SecretKey::from_bytes(&[1; 32]), PublicKey([2; 32]));
-        let unsigned = Statement::of(&Record::default(), ClusterId::random(), 0);
-        assert_eq!(unsigned.author(caller), Some(caller));
-        let signed = unsigned.signed(&key, caller);
+        let signed = Statement::signed(notices(), &key, caller);
         assert_eq!(signed.author(caller), Some(public_key(&key.public())));
         assert_eq!(signed.author(PublicKey([3; 32])), None);
-        assert_eq!(Statement { cluster_id: ClusterId::random(), ..signed }.author(caller), None);
+        assert_eq!(Statement { notices: notices(), ..signed }.author(caller), None);
     }
 
     #[test]
-    fn a_node_that_has_left_speaks_only_of_its_own_recovery_and_clocks_may_differ() {
-        let (old, key, other) = (ClusterId::random(), PublicKey([1; 32]), PublicKey([2; 32]));
-        let recovery = Recovery { at_ms: 9_000, from: old, node_id: NodeId(1), key };
-        let [mut recovered, mut first, mut second] = [(); 3].map(|()| Record::default());
-        recovered.note_own(recovery, Vec::new());
-        let statement = Statement::of(&recovered, ClusterId::random(), 9_010);
-        statement.note_in(&mut first, old, other, 50);
-        statement.note_in(&mut first, ClusterId::random(), key, 50);
-        assert_eq!(first, Record::default());
-        assert_eq!(statement.note_in(&mut first, old, key, 50), Some(recovery));
-        assert_eq!(first.keep_cluster(), [recovery]);
-        assert_eq!(Statement::of(&first, old, 60).note_in(&mut second, old, other, 700), None);
-        assert_eq!(second.heard[&recovery], Heard { at_ms: 680, decision: Decision::Keep });
+    fn the_statement_of_release_d3cc058_has_no_introduction() {
+        let released = postcard::to_stdvec(&(ClusterId::random(), Vec::<u8>::new(), None::<()>)).unwrap();
+        let (statement, caller) = (postcard::from_bytes::<Statement>(&released).unwrap(), PublicKey([2; 32]));
+        assert_eq!((statement.author(caller), statement.introduction()), (Some(caller), None));
     }
 }

@@ -82,6 +82,7 @@ impl Follower {
             info,
             process: process(),
             boots: Vec::new(),
+            testimony: None,
         }))
         .await
         .unwrap();

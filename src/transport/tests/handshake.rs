@@ -5,7 +5,7 @@ use std::time::Instant;
 use aspen_model::{ClusterId, ClusterVersion, NodeId};
 use aspen_raft::forward::{ForwardRequest, Forwarder};
 use aspen_raft::peers::{Acquaintance, Peers};
-use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::metadata::rollback::Process;
 use aspen_store::types::Vote;
 
 use super::support::{
@@ -16,7 +16,6 @@ use crate::connection::errors::LinkError;
 use crate::connection::links::ConnectionClass;
 use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::discovery::peers::KnownPeers;
-use crate::rollback::SetBack;
 use crate::wire::messages::{
     ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, ALPNS, Forwarded, Hello,
     HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
@@ -151,39 +150,24 @@ async fn a_hello_that_is_wrong_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn node_whose_directory_was_rolled_back_is_refused_also_by_a_node_that_was_started_since() {
+async fn a_rolled_back_directory_is_refused_in_the_words_of_its_release_and_the_proof_is_stored() {
     let node = TestNode::start(1).await;
+    node.belongs_to(ClusterId::random());
     let caller = Caller::known_to(&node).await;
-    let hello_of = |node: &TestNode, starts, boot| {
-        let hello = caller.hello_to(node);
-        Hello { process: Process { starts, boot, ..hello.process }, ..hello }
+    let says = async |boot, supports| {
+        let hello = caller.hello_to(&node);
+        let hello = Hello { process: Process { starts: 3, boot, supports, ..hello.process }, ..hello };
+        say(&caller.connect(&node).await, hello).await.unwrap()
     };
-    say(&caller.connect(&node).await, hello_of(&node, 3, 1)).await.unwrap().unwrap();
-    let known = node.transport.book().processes();
-
-    let restarted = TestNode::start(1).await;
-    restarted.knows(&caller.peer());
-    restarted.transport.book().recall_processes(known);
-    for node in [&node, &restarted] {
-        let refused = say(&caller.connect(node).await, hello_of(node, 3, 2)).await.unwrap().unwrap_err();
-        assert_eq!(refused, Refusal::RolledBack { node_id: NodeId(2) });
-        say(&caller.connect(node).await, hello_of(node, 3, 1)).await.unwrap().unwrap();
-    }
-}
-
-#[tokio::test]
-async fn node_that_was_set_back_with_its_memory_learns_it_from_another_one() {
-    let (first, second) = two_nodes().await;
-    first.transport.book().set_members(members([&second.peer()]));
-    first.transport.connection(second.id(), ConnectionClass::Control).await.unwrap();
-    let (key, boot) = (first.peer().info.public_key, first.transport.endpoint.boot());
-    let further = Reached { log: None, vote: Some(Vote::new(7, NodeId(1))) };
-    assert_eq!(second.transport.book().advanced(&key, boot, further), further);
-
-    let watch = crate::rollback::RollbackWatch::new(first.transport.clone());
-    let ended = tokio::time::timeout(PATIENCE, watch.keep_progress_known()).await;
-    let error = ended.expect("the other node answers").unwrap_err();
-    assert!(matches!(error, SetBack { node_id: NodeId(1), by: NodeId(2) }), "{error}");
+    says(1, ClusterVersion::FOURTH).await.unwrap();
+    assert_eq!(
+        says(2, ClusterVersion::FOURTH).await.unwrap_err(),
+        Refusal::RolledBack { node_id: NodeId(2) }
+    );
+    assert_eq!(Vec::from_iter(node.metadata.proofs().known.iter().map(|proof| proof.boot)), [2]);
+    let refusal = says(2, ClusterVersion::FIFTH).await.unwrap_err();
+    assert!(matches!(&refusal, Refusal::Apart(text) if text.contains("node 2 was rolled back")), "{refusal}");
+    says(1, ClusterVersion::FOURTH).await.unwrap();
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::observe::Metrics;
 use aspen_raft::consensus::staleness::Freshness;
-use aspen_raft::consensus::start::{RaftSettings, Started, start};
+use aspen_raft::consensus::start::{RaftSettings, Started};
 use aspen_raft::consensus::timings::RaftTimings;
 use aspen_raft::forward::{ForwardHandler, ForwardReply, ForwardRequest};
 use aspen_store::disk::SimulatedDisk;
@@ -44,7 +44,7 @@ use crate::connection::control::ControlConnection;
 use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
 use crate::raft::forward::Forwarding;
-use crate::raft::network::Network;
+use crate::raft::start::start_raft;
 use crate::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
 use crate::wire::members::Members;
@@ -196,9 +196,7 @@ impl TestNode {
         let storage = OpenedStorage { reader: reader.clone(), found: Reached::default(), log: log.reader() };
         let transport = Dialer::new(endpoint, storage);
         let Started { raft, freshness, .. } =
-            start(&raft_settings(identity.node_id), Network::new(transport.clone()), log, state)
-                .await
-                .unwrap();
+            start_raft(&raft_settings(identity.node_id), transport.clone(), log, state).await.unwrap();
         let service = Arc::new(Service::default());
         let (queue, control) = mpsc::channel(8);
         let handlers = Handlers {
@@ -383,7 +381,15 @@ impl Caller {
 
     pub(super) fn hello_to(&self, node: &TestNode) -> Hello {
         let Peer { node_id, info } = self.peer();
-        Hello { node_id, target: node.id(), cluster_id: None, info, process: process(), boots: Vec::new() }
+        Hello {
+            node_id,
+            target: node.id(),
+            cluster_id: None,
+            info,
+            process: process(),
+            boots: Vec::new(),
+            testimony: None,
+        }
     }
 
     /// A connection that is past its hello.

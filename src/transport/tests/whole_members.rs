@@ -10,7 +10,7 @@ use aspen_raft::RaftHandle;
 use aspen_raft::backend::KeyValueStore;
 use aspen_raft::consensus::observe;
 use aspen_raft::consensus::operations::Operations;
-use aspen_raft::consensus::start::{Started, start};
+use aspen_raft::consensus::start::Started;
 use aspen_raft::service::disk::monitor;
 use aspen_raft::service::membership::RaftCluster;
 use aspen_raft::service::{ServiceParts, Services};
@@ -32,7 +32,7 @@ use crate::bootstrap::static_cluster::StaticBootstrap;
 use crate::endpoint::reach::Reach;
 use crate::handlers::Handlers;
 use crate::raft::forward::Forwarding;
-use crate::raft::network::Network;
+use crate::raft::start::start_raft;
 use crate::server::Server;
 use crate::ticket::node::public_key;
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
@@ -79,7 +79,7 @@ impl Member {
         let transport = Dialer::new(endpoint, storage);
         let settings = raft_settings(node_id);
         let Started { raft, freshness, voters } =
-            start(&settings, Network::new(transport.clone()), log, state).await.unwrap();
+            start_raft(&settings, transport.clone(), log, state).await.unwrap();
         let service = Services::start(ServiceParts {
             raft: raft.clone(),
             operations: Operations::on(raft.clone()),

@@ -3,6 +3,8 @@
 
 use std::net::SocketAddr;
 
+use aspen_membership::history::comparison::{Question, Reply};
+use aspen_membership::history::testimony::Testimony;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
@@ -122,6 +124,9 @@ pub(crate) struct Hello {
     /// The numbers of its last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
+    /// What it holds.
+    #[serde(deserialize_with = "or_empty")]
+    pub testimony: Option<Testimony>,
 }
 
 /// The answer of a node that lets the caller in.
@@ -138,6 +143,9 @@ pub(crate) struct Welcome {
     /// The numbers of its last starts, the newest first.
     #[serde(deserialize_with = "or_empty")]
     pub boots: Vec<u64>,
+    /// What it holds, and what it makes of the caller.
+    #[serde(deserialize_with = "or_empty")]
+    pub testimony: Option<Testimony>,
 }
 
 /// Reads a field at the end of a message, which earlier programs do not send.
@@ -166,30 +174,20 @@ pub(crate) enum Refusal {
     #[error("this node belongs to no cluster yet, the caller looks for cluster {0}")]
     NoCluster(ClusterId),
     #[error(
-        "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "node {node_id} has a different data directory than the cluster recorded: its votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), move its data directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     OtherIncarnation { node_id: NodeId },
     #[error(
-        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), then join it again with an empty data directory (`aspen ticket new`, then `aspen-node --join TICKET`)"
+        "the data directory of node {node_id} was rolled back: to a snapshot of its machine, to an old copy, or to a copy of one that another process runs on. Its later votes and acknowledged writes are lost, so it must not return under this ID. Unless it gets a new one by itself, remove it (`aspen member remove {node_id}`), move its data directory aside, and join it again (`aspen ticket new`, then `aspen-node --join TICKET`)"
     )]
     RolledBack { node_id: NodeId },
     #[error(
         "the cluster has version {version}, and the binary of node {node_id} supports versions up to {supports}: it could not apply all log entries. Install the build that the other members run on node {node_id}, and it continues where it stopped"
     )]
     TooOld { node_id: NodeId, version: ClusterVersion, supports: ClusterVersion },
-}
-
-impl Refusal {
-    /// The node that must not take part as it is, if that is the reason: its data directory lacks what it has promised,
-    /// or its program is too old.
-    pub fn unfit_node(&self) -> Option<NodeId> {
-        match self {
-            Self::OtherIncarnation { node_id }
-            | Self::RolledBack { node_id }
-            | Self::TooOld { node_id, .. } => Some(*node_id),
-            _ => None,
-        }
-    }
+    /// The histories of the two nodes keep them apart. Only a node that supports cluster version 5 is sent this.
+    #[error("{0}")]
+    Apart(String),
 }
 
 /// Raft's messages, and what followers forward.
@@ -238,6 +236,9 @@ pub(crate) enum RaftRpcProtocol {
     /// The callee's voucher for its membership, and those that it keeps.
     #[rpc(tx = oneshot::Sender<Vec<Voucher>>)]
     Vouchers(AskVouchers),
+    /// Whether the callee's log has the caller's entries. It needs cluster version 5.
+    #[rpc(tx = oneshot::Sender<Option<Reply>>)]
+    Compare(Compare),
 }
 
 /// Opens a stream of append-entries.
@@ -270,6 +271,10 @@ pub(crate) type ForwardAnswer = Result<ForwardReply, ClusterError>;
 /// A question who belongs to the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskMembers;
+
+/// The entries of a follower, for its leader to compare.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Compare(pub Question);
 
 /// A request for vouchers.
 #[derive(Debug, Serialize, Deserialize)]

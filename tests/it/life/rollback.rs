@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aspen_transport::rollback::REACHED_TELL_INTERVAL_MS;
+use aspen_raft::guard::REACHED_TELL_INTERVAL_MS;
 use serde_json::json;
 
 use super::{cluster, temporary_directory, voters, wait_for_log, wait_until_missed};

@@ -8,7 +8,6 @@
 //! - One line in the log when the disk's state changes, however long it stays.
 //! - A node that is well sends nothing and asks nothing of others.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, NodeId};
@@ -94,8 +93,7 @@ impl Watch {
             self.reported = None;
         }
         let may_campaign = self.may_campaign(services, &status, now) && !services.replica.is_removed();
-        services.replica.raft.runtime_config().elect(may_campaign);
-        services.replica.may_campaign.store(may_campaign, Ordering::Release);
+        services.replica.freshness.gate.set_fit(&services.replica.raft, may_campaign);
         if !status.state.may_lead() {
             match services.replica.route() {
                 Route::Remote(leader) => self.report(services, leader, status, now),

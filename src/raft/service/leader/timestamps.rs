@@ -22,12 +22,15 @@ const COPIED_MAX_BYTES: usize = 64 * 1024;
 pub(crate) struct Timestamps(AtomicU64);
 
 impl Timestamps {
-    /// The time that a proposal must carry now, if any.
-    pub(crate) fn due_ms(&self, reader: &StateReader) -> Option<u64> {
-        let now_ms = whole_second_ms(reader.clock().now_ms());
-        let is_due = now_ms != self.0.load(Ordering::Acquire)
-            && reader.cluster_version().is_ok_and(|version| version >= ClusterVersion::FOURTH);
-        is_due.then_some(now_ms)
+    /// The time that a proposal must carry now, if any. From cluster version 5 on, a random number comes with it.
+    pub(crate) fn due(&self, reader: &StateReader) -> Option<Trailer> {
+        let proposed_at_ms = whole_second_ms(reader.clock().now_ms());
+        if proposed_at_ms == self.0.load(Ordering::Acquire) {
+            return None;
+        }
+        let version = reader.cluster_version().ok().filter(|version| *version >= ClusterVersion::FOURTH)?;
+        let salt = if version >= ClusterVersion::FIFTH { rand::random() } else { 0 };
+        Some(Trailer { proposed_at_ms, salt, ..Trailer::default() })
     }
 
     pub(super) fn note_applied(&self, time_ms: u64) {
@@ -36,8 +39,8 @@ impl Timestamps {
 }
 
 /// Adds a time to a proposal that has none. For a long one, it returns an entry that must precede it instead.
-pub(super) fn stamp(proposal: &mut Proposal, proposed_at_ms: u64) -> Option<Proposal> {
-    let time = Trailer { proposed_at_ms, ..Trailer::default() }.encode_to_vec();
+pub(super) fn stamp(proposal: &mut Proposal, time: Trailer) -> Option<Proposal> {
+    let time = time.encode_to_vec();
     // Protobuf merges concatenated messages.
     let stamped = |encoded: &[u8]| Proposal([encoded, &time].concat().into());
     if proposal.0.len() > COPIED_MAX_BYTES {

@@ -30,6 +30,7 @@ const REMOVAL_ASK_AGAIN_AFTER_MS: u64 = 2_000;
 pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticks = crate::ticks::every(Duration::from_millis(REMOVAL_CHECK_INTERVAL_MS));
+        let mut is_first = true;
         loop {
             ticks.tick().await;
             call_where_silent(&replica).await;
@@ -38,14 +39,21 @@ pub fn watch(replica: Arc<Replica>) -> BoxFuture<'static, ()> {
                 Some(by) if !before => ask_again(&replica, by).await,
                 by => by,
             };
-            replica.removed.store(by.is_some(), Ordering::Release);
+            let guard = replica.peers.guard();
+            // The relay of a node that was removed refuses it, so after a restart no member can tell it again.
+            let is_removed = by.is_some() || guard.as_ref().is_some_and(|guard| guard.was_removed());
+            replica.removed.store(is_removed, Ordering::Release);
+            if let Some(guard) = guard.filter(|_| is_removed != before || is_first) {
+                guard.note_removed(is_removed).await;
+            }
+            is_first = false;
             match by {
                 Some(by) if !before => tracing::error!(
                     "this node ({}) was removed from its cluster: {} reject it. It no longer campaigns or serves requests. `aspen status` on it says how the machine can return",
                     replica.node_id(),
                     join(&by)
                 ),
-                None if before => tracing::info!("the other members accept this node again"),
+                None if before && !is_removed => tracing::info!("the other members accept this node again"),
                 _ => {}
             }
         }

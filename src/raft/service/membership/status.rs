@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aspen_membership::history::findings::{NODE_DIVERGED, NODE_ROLLED_BACK, TOO_MANY_ROLLED_BACK};
+use aspen_membership::history::testimony::Stage;
+use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::{
     ClusterStatus, DiskState, DiskStatus, Finding, KvError, Member, NodeId, NodeInfo, NodeState, Role,
 };
@@ -15,7 +18,7 @@ use super::applicant::WAITS_TO_JOIN;
 use super::bootstrap_status::BootstrapStatus;
 use crate::consensus::observe::{self, Metrics, Route};
 use crate::service::leader_view::LeaderViews;
-use crate::service::replica::{CLUSTER_REPLACED, Replica};
+use crate::service::replica::Replica;
 use crate::service::upgrade::Upgrade;
 
 pub(super) fn status(
@@ -43,8 +46,12 @@ pub(super) fn status(
             }
         };
     }
-    let waits =
-        [CLUSTER_REPLACED, WAITS_TO_JOIN].into_iter().find_map(|source| replica.findings.first_of(source));
+    let (findings, stage) = (replica.findings.all(), replica.freshness.gate.stage());
+    if stage.is_excluded() && matches!(state, NodeState::Serving | NodeState::Recovering) {
+        state = NodeState::NoLeader;
+    }
+    let codes = [CLUSTER_REPLACED, NODE_DIVERGED, TOO_MANY_ROLLED_BACK, WAITS_TO_JOIN, NODE_ROLLED_BACK];
+    let waits = codes.into_iter().find_map(|code| findings.iter().find(|finding| finding.code == code));
     let waits = waits.filter(|_| state != NodeState::Stopping);
     if let Some(Finding { message, action, .. }) = &waits {
         detail = format!("{message}; {action}");
@@ -89,6 +96,9 @@ pub(super) fn status(
     }
     if state == NodeState::Serving && awaits_vote(replica) {
         detail.push_str("; it is not ready until it has been promoted to voter");
+    }
+    if stage != Stage::Member && state != NodeState::Stopping {
+        detail = format!("{detail} (state: {})", stage.name());
     }
     // It takes no entries, so it would answer with what is older than the read.
     if disk.state == DiskState::Exhausted

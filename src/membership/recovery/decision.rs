@@ -13,7 +13,7 @@ const CLOCK_AHEAD_MAX_MS: u64 = 30_000;
 
 /// What a member does about a recovery. It only ever moves to a later variant. It is stored and sent, and must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Decision {
+pub(super) enum Decision {
     /// Its cluster may just be electing a leader.
     Wait,
     /// Another member may know that the cluster was not lost.

@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use aspen_model::{Finding, NodeId, Severity};
-use aspen_raft::service::replica::CLUSTER_REPLACED;
 use aspen_store::suggest::{offline_command, quoted_absolute};
+
+/// The source and the code of the finding of a node that has stopped, because a recovery has replaced its cluster.
+pub const CLUSTER_REPLACED: &str = "cluster_replaced";
 
 /// On an old member that has stopped. `has_list` says whether its settings let an empty node join.
 pub(super) fn stopped(own: &str, recovered: &str, dir: &Path, has_list: bool) -> Finding {

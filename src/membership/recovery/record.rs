@@ -1,22 +1,14 @@
-//! The file in which a node stores the recoveries that it has made or heard of, and when its cluster had a quorum.
+//! What a node stores about the recoveries that it has made or heard of, and when its cluster had a quorum.
 //!
-//! It is one checksummed record, which is replaced atomically. Its types must stay stable.
+//! These types are on disk, and must stay stable.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use aspen_model::{ClusterId, NodeId, Peer, PublicKey};
-use aspen_store::disk;
-use aspen_store::format::record::{seal, unseal};
 use serde::{Deserialize, Serialize};
 
 use super::decision::Decision;
-
-/// Its name in the data directory. Must stay stable.
-pub const RECORD_FILE: &str = "quorum-history";
 
 /// Recoveries that are remembered, of this node and of others each. Few clusters ever see a second one.
 pub(super) const RECOVERIES_MAX_COUNT: usize = 16;
@@ -45,7 +37,7 @@ pub(super) struct Heard {
     pub decision: Decision,
 }
 
-/// The contents of the file.
+/// All that a node stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Whether the node's settings last listed the members. The offline commands, which read no settings, fit their advice to it.
@@ -59,31 +51,6 @@ pub struct Record {
 }
 
 impl Record {
-    /// Reads the record of a data directory. It is empty if there is no file.
-    ///
-    /// # Errors
-    /// If the file is unreadable or corrupt.
-    pub fn load(dir: &Path) -> io::Result<Self> {
-        match fs::read(dir.join(RECORD_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            read => unseal(RECORD_FILE, &read?).map_err(io::Error::other),
-        }
-    }
-
-    /// Replaces the file durably.
-    ///
-    /// # Errors
-    /// Those of the disk.
-    pub fn save(&self, dir: &Path) -> io::Result<()> {
-        let path = dir.join(RECORD_FILE);
-        let unfinished = path.with_extension("new");
-        let mut file = File::create(&unfinished)?;
-        file.write_all(&seal(self))?;
-        file.sync_all()?;
-        fs::rename(&unfinished, &path)?;
-        File::open(disk::parent(&path))?.sync_all()
-    }
-
     /// Notes a recovery of this node before it begins. It counts once the node has left the old cluster.
     pub fn note_own(&mut self, recovery: Recovery, lost: Vec<Peer>) {
         self.own.retain(|earlier, _| earlier.from != recovery.from);
@@ -101,7 +68,8 @@ impl Record {
         stopping
     }
 
-    pub(super) fn lost(&self) -> impl Iterator<Item = &Peer> {
+    /// The members that this node's recoveries have removed, and whose keys have not joined again.
+    pub fn lost(&self) -> impl Iterator<Item = &Peer> {
         self.own.values().flatten()
     }
 

@@ -1,0 +1,130 @@
+//! Whether a leader's entries continue this node's log. A follower asks before it takes any, or a snapshot.
+//!
+//! Raft takes entries with the same ID for the same. A leader that was rolled back breaks that, so from cluster version 5 on
+//! the follower has the leader compare the running hashes. The two messages must stay stable.
+
+use aspen_store::history::{Position, Relation};
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::types::{LogId, Vote};
+use serde::{Deserialize, Serialize};
+
+/// The entries of a follower that its leader must compare with its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// The last one that it knows to be committed.
+    pub committed: Position,
+    /// The last one of each leader after that.
+    pub tail: Vec<Position>,
+}
+
+/// The leader's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    /// Its vote, which has not changed while it compared.
+    pub vote: Vote,
+    /// Whether it leads. A candidate answers too, so that its first entries need not wait.
+    pub leads: bool,
+    /// Its own last committed entry.
+    pub committed: Option<Position>,
+    /// Whether it has the follower's committed entry, and then each of the tail.
+    pub relations: Vec<Relation>,
+    /// Its last entry before each one of the tail that it lacks. The follower has those, and compares them itself.
+    pub shorter: Vec<Position>,
+}
+
+/// What a comparison shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Raft may go on.
+    Same,
+    /// Nothing is certain, because the leader has changed meanwhile.
+    Inconclusive,
+    /// The leader has forgotten entries that it wrote itself, and has committed nothing in their place yet.
+    LeaderRolledBack,
+    /// The cluster has gone on without entries that may have been acknowledged.
+    Diverged,
+}
+
+/// What a follower has found by comparing the reply's positions with its own history.
+#[derive(Clone, Copy, Debug)]
+pub struct Checked {
+    /// One of [`Reply::shorter`] that is a twin of an own entry.
+    pub twin: Option<LogId>,
+    /// Whether it has [`Reply::committed`].
+    pub has_leaders_commits: bool,
+}
+
+/// Decides on the reply of the node that leads or campaigns under `vote`.
+pub fn decide(vote: &Vote, question: &Question, reply: &Reply, checked: Checked) -> Outcome {
+    let leader = vote.leader_id();
+    if reply.vote.leader_id() != leader || reply.relations.len() != question.tail.len() + 1 {
+        return Outcome::Inconclusive;
+    }
+    let committed = (reply.relations[0] != Relation::Contains).then_some(question.committed.log_id);
+    // Raft truncates the entries of an earlier leader, but a leader never lacks its own.
+    let tail = question.tail.iter().zip(&reply.relations[1..]).find(|(position, relation)| match relation {
+        Relation::Contains => false,
+        Relation::Lacks => position.log_id.leader_id == *leader,
+        Relation::Twin => true,
+    });
+    match committed.or(tail.map(|(position, _)| position.log_id)).or(checked.twin) {
+        None => Outcome::Same,
+        Some(_) if !reply.leads => Outcome::Inconclusive,
+        Some(lost) if lost.leader_id == *leader && checked.has_leaders_commits => Outcome::LeaderRolledBack,
+        Some(_) => Outcome::Diverged,
+    }
+}
+
+/// Whether the log IDs in a leader's message show that it lacks the committed entry of `own`. That needs no hash, and so works
+/// at every cluster version.
+pub fn is_contradicted(own: &Reached, vote: &Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
+    // A deposed leader may well have other entries.
+    let Some(committed) = own.log.filter(|_| Some(*vote) >= own.vote) else { return false };
+    // Within one log, IDs have the same order as their indexes.
+    ids.any(|id| id.cmp(&committed) != id.index.cmp(&committed.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use aspen_model::NodeId;
+
+    use super::Outcome::{Diverged, Inconclusive, LeaderRolledBack, Same};
+    use super::Relation::{Contains, Lacks, Twin};
+    use super::*;
+    use crate::history::participation::tests::entry;
+
+    /// The follower has committed entry 10 of term 2, and has entry 12 of term 3.
+    fn outcome(term: u64, relations: [Relation; 2], has_leaders_commits: bool) -> Outcome {
+        let vote = Vote::new_committed(term, NodeId(1));
+        let question = Question { committed: entry(2, 10).into(), tail: vec![entry(3, 12).into()] };
+        let reply =
+            Reply { vote, leads: true, committed: None, relations: relations.into(), shorter: Vec::new() };
+        let checked = Checked { twin: None, has_leaders_commits };
+        let deposed = decide(&vote, &question, &Reply { leads: false, ..reply.clone() }, checked);
+        assert!(matches!(deposed, Same | Inconclusive), "only a leader's word stops a node");
+        decide(&vote, &question, &reply, checked)
+    }
+
+    #[test]
+    fn only_an_uncommitted_entry_of_an_earlier_leader_may_be_missing() {
+        assert_eq!(outcome(4, [Contains, Lacks], false), Same);
+        assert_eq!(outcome(4, [Contains, Twin], true), Diverged);
+        assert_eq!(outcome(4, [Lacks, Lacks], true), Diverged);
+        assert_eq!(outcome(3, [Contains, Lacks], true), LeaderRolledBack);
+        assert_eq!(outcome(3, [Contains, Twin], false), Diverged, "the cluster has committed the twin");
+    }
+
+    #[test]
+    fn only_a_current_leader_without_the_committed_entry_contradicts_it() {
+        let own = Reached { log: Some(entry(2, 10)), vote: Some(Vote::new(4, NodeId(1))) };
+        let contradicts = |leads_in, term, index| {
+            is_contradicted(&own, &Vote::new_committed(leads_in, NodeId(1)), [entry(term, index)].into_iter())
+        };
+        for (term, index) in [(1, 5), (2, 9), (2, 10), (2, 11), (4, 11)] {
+            assert!(!contradicts(4, term, index), "{term} {index}");
+        }
+        for (term, index) in [(3, 5), (3, 10), (1, 10), (1, 11)] {
+            assert!(contradicts(4, term, index) && !contradicts(3, term, index), "{term} {index}");
+        }
+    }
+}

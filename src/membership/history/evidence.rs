@@ -1,0 +1,142 @@
+//! What a witness remembers of another node, and whether a process of that node is behind it.
+//!
+//! # Invariants
+//! - Nothing is remembered that a power cut could take back: the end of a log that is not committed never counts.
+//! - A process that still asks replaces no evidence. It may be a copy whose original runs.
+//! - A message that a later one may have overtaken proves nothing.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Instant;
+
+use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::types::LogId;
+
+use super::testimony::Introduction;
+
+/// What is known of the processes of one key.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Evidence {
+    /// The last process that has taken part, with the furthest that it has said.
+    pub known: Option<Process>,
+    /// A later process that was accepted while it asked.
+    asking: Option<Process>,
+    /// When either last changed.
+    changed_at: Option<Instant>,
+}
+
+/// How a process compares with the evidence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Weight {
+    UpToDate,
+    /// Its directory lacks a start, a vote or a committed entry of this known process.
+    Behind(Process),
+    /// Another process of the node has spoken since this one did.
+    Overtaken,
+}
+
+impl Evidence {
+    pub fn recalled(known: Process) -> Self {
+        Self { known: Some(known), ..Self::default() }
+    }
+
+    /// The last process that was accepted.
+    pub fn latest(&self) -> Option<Process> {
+        self.asking.or(self.known)
+    }
+
+    pub fn has_accepted(&self, process: &Process) -> bool {
+        [self.known, self.asking].iter().flatten().any(|it| is_same(it, process))
+    }
+
+    /// Weighs an introduction that was made after `began`. The node has `acknowledged` a committed entry to this leader.
+    pub fn weigh(&self, other: &Introduction, acknowledged: Option<LogId>, began: Instant) -> Weight {
+        let (next, is_newer) = (&other.process, self.changed_at.is_some_and(|at| at >= began));
+        if is_newer {
+            return if self.has_accepted(next) { Weight::UpToDate } else { Weight::Overtaken };
+        }
+        let Some(known) = self.known.filter(|known| known.incarnation == next.incarnation) else {
+            return Weight::UpToDate;
+        };
+        let is_behind = if next.boot == known.boot {
+            // A machine that is set back with its memory goes on with the same process, and may have appended since.
+            let committed = other.testimony.as_ref().map(|it| it.committed.map(|position| position.log_id));
+            let committed = committed.map(|log| Reached { log, ..next.reached });
+            [Some(next.reached), committed].iter().flatten().any(|now| now.lacks(&known.reached))
+        } else {
+            // Once a process is accepted, it may acknowledge more than its introduction says.
+            let acknowledged = Reached { log: acknowledged.filter(|_| !self.has_accepted(next)), vote: None };
+            next.starts <= known.starts
+                || is_forgotten(&known, next, &other.boots)
+                || next.reached.lacks(&known.reached)
+                || next.reached.lacks(&acknowledged)
+        };
+        if is_behind { Weight::Behind(known) } else { Weight::UpToDate }
+    }
+
+    /// Notes a process that is accepted.
+    pub fn accept(&mut self, other: &Introduction, began: Instant, now: Instant) {
+        let (next, before) = (other.process, (self.known, self.asking));
+        if self.known.is_some_and(|known| is_same(&known, &next)) {
+            // It runs, so a process that began to ask before this message is a copy.
+            self.asking = self.asking.filter(|_| self.changed_at.is_some_and(|at| at >= began));
+        } else if other.testimony.as_ref().is_some_and(|it| it.stage.waits()) {
+            self.asking = Some(self.asking.filter(|asking| is_same(asking, &next)).unwrap_or(next));
+        } else {
+            self.replace(next);
+        }
+        if before != (self.known, self.asking) {
+            self.changed_at = Some(now);
+        }
+    }
+
+    /// Forgets what a directory had reached in a history that it has left behind.
+    pub fn forgive(&mut self) {
+        self.known = None;
+    }
+
+    /// Notes how far a process has got, and returns the furthest that the node has said.
+    pub fn advance(&mut self, boot: u64, reached: Reached, now: Instant) -> Reached {
+        let before = self.known;
+        if let Some(asking) = self.asking.filter(|asking| asking.boot == boot) {
+            let is_overtaken = |known: &Process| {
+                known.incarnation == asking.incarnation && asking.reached.lacks(&known.reached)
+            };
+            match self.known.filter(is_overtaken) {
+                // Its original has gone on meanwhile.
+                Some(original) => return original.reached,
+                None => self.replace(asking),
+            }
+        }
+        // Another process of the node may have been accepted since.
+        let Some(known) = self.known.as_mut().filter(|known| known.boot == boot) else { return reached };
+        if !reached.lacks(&known.reached) {
+            known.reached = reached;
+        }
+        let furthest = known.reached;
+        if before != self.known {
+            self.changed_at = Some(now);
+        }
+        furthest
+    }
+
+    fn replace(&mut self, next: Process) {
+        // The end of the log at a start need not be committed.
+        let log =
+            self.known.filter(|known| known.incarnation == next.incarnation).and_then(|it| it.reached.log);
+        (self.known, self.asking) =
+            (Some(Process { reached: Reached { log, ..next.reached }, ..next }), None);
+    }
+}
+
+fn is_same(one: &Process, other: &Process) -> bool {
+    (one.incarnation, one.boot) == (other.incarnation, other.boot)
+}
+
+/// Whether a process runs on a copy from before `known` started. Restarts let such a copy catch up in the number of starts,
+/// but its `boots` lack the number that `known` drew.
+fn is_forgotten(known: &Process, next: &Process, boots: &[u64]) -> bool {
+    let starts_ago = next.starts.checked_sub(known.starts).and_then(|ago| usize::try_from(ago).ok());
+    starts_ago.and_then(|ago| boots.get(ago)).is_some_and(|boot| *boot != known.boot)
+}

@@ -1,0 +1,148 @@
+//! What a node reports about rollbacks and about other histories. No advice erases a data directory.
+
+use std::path::Path;
+
+use aspen_model::{Finding, NodeId, Severity};
+use aspen_store::metadata::proofs::Exclusion;
+use aspen_store::suggest::{offline_command, quoted_absolute};
+
+use super::participation::{Objection, Own, Participation};
+use super::testimony::{Prospect, Stage};
+
+/// The code of the finding of a node whose data directory was rolled back.
+pub const NODE_ROLLED_BACK: &str = "node_rolled_back";
+
+/// The code of the finding of a node that holds writes which its cluster lacks.
+pub const NODE_DIVERGED: &str = "node_diverged";
+
+/// The code of the finding that names the directory to recover.
+pub const TOO_MANY_ROLLED_BACK: &str = "too_many_rolled_back";
+
+/// What the advice depends on.
+#[derive(Clone, Copy)]
+pub struct Setting<'a> {
+    /// This node's data directory.
+    pub dir: &'a Path,
+    /// Whether its settings let an empty node join.
+    pub has_list: bool,
+}
+
+impl Setting<'_> {
+    /// How this machine joins again, and keeps its files.
+    fn rejoin(&self) -> String {
+        let how = match self.has_list {
+            true => "with the same settings",
+            false => "without node_id and with `--join TICKET`, from `aspen ticket new` on a member",
+        };
+        let dir = quoted_absolute(self.dir);
+        format!("stop this node, run `mv {dir} {dir}.old`, and start it {how}")
+    }
+}
+
+/// Why a node's data directory is refused, in a few words.
+pub fn rolled_back(node_id: NodeId) -> String {
+    format!("the data directory of node {node_id} was rolled back")
+}
+
+impl Participation {
+    /// Why this node serves no request, if it is excluded or a member objects to it.
+    pub fn reason(&self, own: NodeId) -> Option<String> {
+        Some(match (self.proofs().exclusion, self.objection) {
+            (Some(Exclusion::RolledBack { witness }), _) => {
+                format!("{}: node {witness} has seen more of it than it now holds", rolled_back(own))
+            }
+            (Some(Exclusion::Diverged { .. }), _) => {
+                "it holds committed writes that its cluster lacks, and `aspen status` on it says what to do"
+                    .to_owned()
+            }
+            (None, Some((Objection::Copy(by), _))) => {
+                format!(
+                    "node {by} still hears another process of node {own}, so this one runs on a copy. Stop one of the two"
+                )
+            }
+            (None, Some((Objection::Refused(by), _))) => {
+                format!(
+                    "{}, as node {by} reports. Unless it gets a new ID by itself, that node's log says what to do",
+                    rolled_back(own)
+                )
+            }
+            (None, None) => return None,
+        })
+    }
+
+    /// What an operator must know now.
+    pub fn findings(&self, own: &Own, setting: Setting<'_>) -> Vec<Finding> {
+        let foreign = self.foreign.values().map(|(other, cluster_id, _)| {
+            let message = format!(
+                "node {} has met the machine of node {other} in cluster {cluster_id}, so the two hold different data",
+                own.node_id()
+            );
+            let action = "if a machine runs without its volume, stop its node and mount that. Otherwise keep one of the clusters: stop the nodes of the other, move their data directories aside, and start them again";
+            Finding::new(Severity::Critical, "other_cluster", message, action)
+        });
+        let exclusion = self.proofs().exclusion.map(|exclusion| excluded(own, exclusion, setting));
+        let differing = self.differing().filter(|_| self.stage() != Stage::Diverged).map(|(other, _)| {
+            let [low, high] = [own.node_id().min(other), own.node_id().max(other)];
+            let message = format!(
+                "nodes {low} and {high} have the same cluster ID, but have committed different writes, so they do not connect"
+            );
+            let action = "a data directory was rolled back unnoticed. Start all members: those that a majority has left behind then stop, and `aspen status` on them says what to do. If both sides serve, keep clients away from one, and stop it";
+            Finding::new(Severity::Critical, "members_differ", message, action)
+        });
+        self.too_many_rolled_back(own).into_iter().chain(exclusion).chain(differing).chain(foreign).collect()
+    }
+
+    /// Names the directory to recover if proofs leave no majority, which alone could assign new IDs.
+    fn too_many_rolled_back(&self, own: &Own) -> Option<Finding> {
+        let answering = self.witnessed.values().map(|it| &it.introduction);
+        let mut barred: Vec<NodeId> =
+            answering.filter(|it| self.is_barred(it)).map(|it| it.node_id).collect();
+        barred.extend((self.stage() == Stage::Barred).then_some(own.node_id()));
+        barred.retain(|node_id| own.is_voter(*node_id));
+        barred.sort_unstable();
+        // A node with an old membership may be a voter of nothing else.
+        let is_served = self.testimonies().any(|(_, it)| it.prospect == Prospect::Serves);
+        if own.is_quorum(|voter| !barred.contains(&voter)) || is_served || own.has_leader {
+            return None;
+        }
+        let logs = self.testimonies().map(|(other, it)| (it.end, other.introduction.node_id));
+        let (_, newest) = logs.chain([(own.end, own.node_id())]).max()?;
+        let barred = barred.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "the data directories of these nodes were rolled back, and the other voters are no majority: {barred}. Of the nodes that answer, node {newest} has the newest data"
+        );
+        let action = format!(
+            "if the current directories still exist, put them back. Otherwise start any member that is down, stop all, run `aspen-node recover` on node {newest}, and start it. Then move the data directories of the others aside, and start them"
+        );
+        Some(Finding::new(Severity::Critical, TOO_MANY_ROLLED_BACK, message, action))
+    }
+}
+
+fn excluded(own: &Own, exclusion: Exclusion, setting: Setting<'_>) -> Finding {
+    let (node_id, held, rejoin) = (own.node_id(), own.revision, setting.rejoin());
+    match exclusion {
+        Exclusion::RolledBack { witness } => {
+            let message = format!(
+                "{}: it ends at revision {held}, and node {witness} has seen more of it. It no longer votes or serves",
+                rolled_back(node_id)
+            );
+            let action = format!(
+                "if its current directory still exists, stop this node and put that back. Otherwise it gets a new ID by itself, unless `healing` is off. In that case run `aspen member remove {node_id}` and `aspen ticket new` on a member, move this directory aside, and start the node with `--join TICKET`"
+            );
+            Finding::new(Severity::Critical, NODE_ROLLED_BACK, message, action)
+        }
+        Exclusion::Diverged { other, revision } => {
+            let theirs = revision
+                .map(|revision| format!(", which had reached revision {revision}"))
+                .unwrap_or_default();
+            let message = format!(
+                "node {node_id} has stopped serving and keeps its data, because it holds committed writes that its cluster lacks. Its data ends at revision {held}, and node {other} has another history{theirs}"
+            );
+            let recover = offline_command("recover", setting.dir);
+            let action = format!(
+                "this directory may hold the only copy of those writes. To keep the cluster's history, {rejoin}. To read the lost writes, run `aspen-node recover` on a copy of the old directory, and start a node on that. To keep this node's history instead, stop all members, run `{recover}`, and join the others again"
+            );
+            Finding::new(Severity::Critical, NODE_DIVERGED, message, action)
+        }
+    }
+}

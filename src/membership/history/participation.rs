@@ -1,0 +1,432 @@
+//! The state machine that says whether this node takes part in its cluster, and with whom.
+//!
+//! ```text
+//! asking -> deferring <-> member          any state -> barred | diverged
+//!    `--> disputed --^
+//! ```
+//!
+//! Its state is what it has heard, and its [`Stage`] follows from that. `meeting` has the steps for an introduction, and
+//! `elections` those for votes.
+//!
+//! # Invariants
+//! - [`Action::Store`] comes before the answer or the question that tells another node of a proof.
+//! - An exclusion never ends, and never changes.
+
+mod elections;
+mod meeting;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use aspen_model::{ClusterId, NodeId, PublicKey, Revision};
+use aspen_store::history::Position;
+use aspen_store::metadata::proofs::{Exclusion, Proof, Proofs};
+use aspen_store::metadata::rollback::{Process, Reached};
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
+use aspen_store::types::{LogId, StoredMembership};
+
+pub use self::meeting::{Meeting, Refusal, Verdict};
+use super::comparison::Outcome;
+use super::evidence::Evidence;
+use super::testimony::{Introduction, Prospect, Response, Stage, Testimony};
+
+/// Proofs that are kept. A barred node stores its own, so the others need only the recent ones.
+const PROOFS_MAX_COUNT: usize = 16;
+
+/// The times that the decisions depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// For how long a node waits for the answers of the others.
+    pub ask: Duration,
+    /// The leader's heartbeat interval.
+    pub heartbeat: Duration,
+    /// For how long a follower elects nobody after it has heard its leader.
+    pub lease: Duration,
+}
+
+impl Timing {
+    /// For how long an answer counts. A round of questions takes up to `ask`, and one may fail.
+    fn fresh(&self) -> Duration {
+        self.ask * 5 / 2
+    }
+}
+
+/// What this node holds and hears at the moment of an event.
+#[derive(Clone, Debug)]
+pub struct Own {
+    /// That moment.
+    pub now: Instant,
+    /// This process, without a testimony.
+    pub introduction: Introduction,
+    /// The last entry of its log, or of its state if that is later.
+    pub end: Option<LogId>,
+    /// The last entry that it knows to be committed.
+    pub committed: Option<LogId>,
+    /// The revision of its state.
+    pub revision: Revision,
+    /// The last membership in its log.
+    pub membership: Arc<StoredMembership>,
+    /// The entry of the last committed membership.
+    pub committed_membership: Option<LogId>,
+    /// Whether Raft takes it for the leader.
+    pub leads: bool,
+    /// Whether it leads a majority, or has lately heard a leader.
+    pub has_leader: bool,
+    /// Whether it has applied all that a leader had committed at some time since its start.
+    pub has_caught_up: bool,
+    /// Whether its disk lets it campaign.
+    pub is_fit: bool,
+    /// When Raft last heard each follower of this leader, or the leader of this follower.
+    pub heard_at: BTreeMap<NodeId, Instant>,
+}
+
+impl Own {
+    pub(super) fn node_id(&self) -> NodeId {
+        self.introduction.node_id
+    }
+
+    /// Whether the voters for which `counts` holds are a majority, of both sets while the membership is joint.
+    pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let is_majority =
+            |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| counts(**id)).count() * 2 > voters.len();
+        self.membership.get_joint_config().iter().all(is_majority)
+    }
+
+    pub(super) fn is_voter(&self, node_id: NodeId) -> bool {
+        self.membership.voter_ids().any(|voter| voter == node_id)
+    }
+}
+
+/// What happens to a node.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// Time has passed.
+    Tick,
+    /// All that it knows of have answered, or their time is over.
+    Asked,
+    /// A node has introduced itself.
+    Met(&'a Meeting<'a>),
+    /// A node has answered that this one belongs to another cluster.
+    Foreign(PublicKey, NodeId, ClusterId),
+    /// A member of a release before 0.1.4 has refused this node as rolled back. It has compared no histories, so that is no proof.
+    Refused(NodeId),
+    /// A process says how far it has got on disk.
+    Told {
+        /// Its key.
+        key: PublicKey,
+        /// Its random number.
+        boot: u64,
+        /// Its last committed entry and its vote.
+        reached: Reached,
+    },
+    /// A member has answered with the furthest that it has heard of this node.
+    Reminded(NodeId, Reached),
+    /// This node has compared its log with that of a leader.
+    Compared(PublicKey, NodeId, Outcome),
+    /// The members have begun or ceased to reject this node as a removed one.
+    Removed(bool),
+}
+
+/// What the driver must do, in this order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Put [`Participation::proofs`] on disk.
+    Store,
+    /// Close all connections of a key.
+    Disconnect(PublicKey),
+    /// Ask the others now, which also tells them the proofs.
+    Ask,
+    /// Log a proof against another node.
+    Report(Proof),
+    /// Answer [`Event::Met`].
+    Answer(Verdict, Response),
+    /// Answer [`Event::Told`].
+    Remind(Reached),
+}
+
+/// What another node has last said, and when.
+#[derive(Clone, Debug)]
+pub(super) struct Witnessed {
+    pub introduction: Introduction,
+    pub at: Instant,
+    /// Since when it has said that it reaches no majority.
+    no_quorum_since: Option<Instant>,
+    /// When it was last found to have committed other entries than this node.
+    differed_at: Option<Instant>,
+}
+
+/// A member's reason against this process, which is no proof and lapses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Objection {
+    /// It still hears an earlier process of this node.
+    Copy(NodeId),
+    /// It has refused this node as rolled back.
+    Refused(NodeId),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Participation {
+    timing: Timing,
+    started_at: Instant,
+    stage: Stage,
+    has_asked: bool,
+    /// The voters to hear before this node may follow the leader that has named them.
+    awaited: Option<BTreeSet<NodeId>>,
+    has_caught_up: bool,
+    deferring_since: Option<Instant>,
+    pub(super) objection: Option<(Objection, Instant)>,
+    proofs: Proofs,
+    /// The members that may not know the newest proof.
+    untold: BTreeSet<PublicKey>,
+    evidence: BTreeMap<PublicKey, Evidence>,
+    pub(super) witnessed: BTreeMap<PublicKey, Witnessed>,
+    /// The known keys that have lately spoken for another cluster.
+    pub(super) foreign: BTreeMap<PublicKey, (NodeId, ClusterId, Instant)>,
+}
+
+impl Participation {
+    /// Begins with what the data directory has stored. A node without a log has nothing to ask about.
+    pub fn new(own: &Own, timing: Timing, stored: Proofs, processes: Vec<(PublicKey, Process)>) -> Self {
+        let is_own =
+            stored.owner == own.introduction.cluster_id.map(|cluster_id| (cluster_id, own.node_id()));
+        let has_asked = own.end.is_none();
+        #[cfg(madsim)]
+        let has_asked = has_asked || planted::has(Bug::VotesWithoutAsking);
+        let mut participation = Self {
+            timing,
+            started_at: own.now,
+            stage: Stage::Asking,
+            has_asked,
+            awaited: None,
+            has_caught_up: false,
+            deferring_since: None,
+            objection: None,
+            proofs: if is_own { stored } else { Proofs::default() },
+            untold: BTreeSet::new(),
+            evidence: processes.into_iter().map(|(key, known)| (key, Evidence::recalled(known))).collect(),
+            witnessed: BTreeMap::new(),
+            foreign: BTreeMap::new(),
+        };
+        participation.settle(own);
+        participation
+    }
+
+    /// Takes an event, and returns what to do.
+    pub fn step(&mut self, own: &Own, event: Event<'_>) -> Vec<Action> {
+        let before = self.proofs.clone();
+        self.forget_what_is_stale(own.now);
+        let mut last = Vec::new();
+        match event {
+            Event::Tick => {}
+            Event::Asked => self.has_asked = true,
+            Event::Met(meeting) => last = self.meet(own, meeting),
+            Event::Foreign(key, node_id, cluster_id) => {
+                self.foreign.insert(key, (node_id, cluster_id, own.now));
+            }
+            Event::Refused(by) => self.objection = Some((Objection::Refused(by), own.now)),
+            Event::Told { key, boot, reached } => {
+                let furthest = self.evidence.get_mut(&key).map(|it| it.advance(boot, reached, own.now));
+                last.push(Action::Remind(furthest.unwrap_or(reached)));
+            }
+            // A power cut may take back how far the log says that it is committed, so its end counts.
+            Event::Reminded(by, furthest) if own.introduction.process.reached.lacks(&furthest) => {
+                self.bar_itself(own, by)
+            }
+            Event::Reminded(..) => {}
+            Event::Compared(key, leader, outcome) => self.act_on_comparison(own, key, leader, outcome),
+            Event::Removed(is_removed) => self.proofs.is_removed = is_removed,
+        }
+        self.settle(own);
+        assert!(before.exclusion.is_none_or(|it| self.proofs.exclusion == Some(it)), "an exclusion lasts");
+        let mut actions = self.follow_up(own, &before);
+        actions.extend(last);
+        actions
+    }
+
+    /// The current state.
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// What must be on disk.
+    pub fn proofs(&self) -> &Proofs {
+        &self.proofs
+    }
+
+    /// The last process that each key has taken part with, to be stored from time to time.
+    pub fn processes(&self) -> impl Iterator<Item = (PublicKey, Process)> {
+        self.evidence.iter().filter_map(|(key, evidence)| Some((*key, evidence.known?)))
+    }
+
+    /// The last accepted process of a key.
+    pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        self.evidence.get(key)?.latest()
+    }
+
+    /// Whether neither this node nor the last accepted process of a key is barred.
+    pub fn still_accepts(&self, key: &PublicKey) -> bool {
+        let Some(process) = self.process_of(key) else { return !self.stage.is_excluded() };
+        let introduction =
+            self.witnessed.get(key).map(|it| &it.introduction).filter(|it| it.process.boot == process.boot);
+        !self.stage.is_excluded()
+            && !self
+                .proofs
+                .known
+                .iter()
+                .any(|proof| (proof.starts, proof.boot) == (process.starts, process.boot))
+            && !introduction.is_some_and(|it| self.is_barred(it))
+    }
+
+    /// Whether the node asks all that it knows of in each round, and not only the members that are not connected.
+    pub fn asks_all(&self) -> bool {
+        !self.has_caught_up || self.stage != Stage::Member
+    }
+
+    /// Whether a member must be asked although it is connected, because it may not know the newest proof.
+    pub fn is_untold(&self, key: &PublicKey) -> bool {
+        self.untold.contains(key)
+    }
+
+    /// What this node says about itself, if it has a log. `committed` is the position of [`Own::committed`].
+    pub fn testimony(
+        &self,
+        own: &Own,
+        committed: Option<Position>,
+        response: Option<Response>,
+    ) -> Option<Testimony> {
+        own.end.map(|_| Testimony {
+            stage: self.stage,
+            prospect: self.prospect(own),
+            end: own.end,
+            committed,
+            membership: own.committed_membership,
+            revision: own.revision,
+            proofs: self.proofs.known.clone(),
+            response,
+        })
+    }
+
+    /// The nodes of this cluster that have lately answered with a testimony.
+    pub(super) fn testimonies(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
+        self.witnessed.values().filter_map(|it| Some((it, it.introduction.testimony.as_ref()?)))
+    }
+
+    /// Those of them that have committed other entries than this node.
+    pub(super) fn differing(&self) -> impl Iterator<Item = (NodeId, &Testimony)> {
+        let differing = self.testimonies().filter(|(it, _)| it.differed_at.is_some());
+        differing.map(|(it, testimony)| (it.introduction.node_id, testimony))
+    }
+
+    pub(super) fn is_barred(&self, other: &Introduction) -> bool {
+        self.proofs.known.iter().any(|proof| other.is_bound_by(proof))
+    }
+
+    fn forget_what_is_stale(&mut self, now: Instant) {
+        let fresh = self.timing.fresh();
+        let is_fresh = |at: &Instant| now.saturating_duration_since(*at) < fresh;
+        self.witnessed.retain(|_, witnessed| is_fresh(&witnessed.at));
+        self.witnessed.values_mut().for_each(|it| it.differed_at = it.differed_at.filter(is_fresh));
+        self.foreign.retain(|_, (.., at)| is_fresh(at));
+        self.objection = self.objection.filter(|(_, at)| is_fresh(at));
+    }
+
+    /// Finds the stage.
+    fn settle(&mut self, own: &Own) {
+        if let Some(proof) = self.proofs.known.iter().find(|proof| own.introduction.is_bound_by(proof)) {
+            self.proofs.exclusion.get_or_insert(Exclusion::RolledBack { witness: proof.witness });
+        }
+        self.stop_if_outvoted(own);
+        let has_answered = |id: &NodeId| self.witnessed.values().any(|it| it.introduction.node_id == *id);
+        // The unresponsive voters get one heartbeat, because they may have just returned.
+        self.has_asked |= own.now >= self.started_at + self.timing.heartbeat
+            && self.awaited.as_ref().is_some_and(|awaited| awaited.iter().all(has_answered));
+        self.has_caught_up |= own.has_caught_up && self.has_asked;
+        self.stage = match self.proofs.exclusion {
+            Some(Exclusion::RolledBack { .. }) => Stage::Barred,
+            Some(Exclusion::Diverged { .. }) => Stage::Diverged,
+            None if self.has_caught_up => Stage::Member,
+            None if self.objection.is_some() && self.has_asked => Stage::Disputed,
+            None if !self.has_asked => Stage::Asking,
+            None if self.longer_log(own) > own.end => Stage::Deferring,
+            None => Stage::Member,
+        };
+        #[cfg(madsim)]
+        if planted::has(Bug::BarredNodeVotes) && self.stage != Stage::Diverged {
+            self.stage = Stage::Member;
+        }
+        if self.stage == Stage::Deferring {
+            self.deferring_since.get_or_insert(own.now);
+        }
+    }
+
+    /// Stops this node if another history is served, and the voters that hold it leave this one no majority.
+    fn stop_if_outvoted(&mut self, own: &Own) {
+        let serving = self.differing().find(|(_, testimony)| testimony.prospect == Prospect::Serves);
+        let Some((other, revision)) = serving.map(|(other, testimony)| (other, testimony.revision)) else {
+            return;
+        };
+        if !own.is_quorum(|voter| self.differing().all(|(other, _)| other != voter)) {
+            self.proofs.exclusion.get_or_insert(Exclusion::Diverged { other, revision: Some(revision) });
+        }
+    }
+
+    fn act_on_comparison(&mut self, own: &Own, key: PublicKey, leader: NodeId, outcome: Outcome) {
+        match (outcome, self.process_of(&key)) {
+            (Outcome::LeaderRolledBack, Some(Process { starts, boot, .. })) => {
+                self.add_proof(Proof {
+                    node_id: leader,
+                    starts,
+                    boot,
+                    known_boot: boot,
+                    witness: own.node_id(),
+                });
+            }
+            (Outcome::Diverged, _) => {
+                let stated = self.witnessed.get(&key).and_then(|it| it.introduction.testimony.as_ref());
+                let revision = stated.map(|testimony| testimony.revision);
+                self.proofs.exclusion.get_or_insert(Exclusion::Diverged { other: leader, revision });
+            }
+            _ => {}
+        }
+    }
+
+    fn bar_itself(&mut self, own: &Own, witness: NodeId) {
+        let Process { starts, boot, .. } = own.introduction.process;
+        self.add_proof(Proof { node_id: own.node_id(), starts, boot, known_boot: boot, witness });
+    }
+
+    fn add_proof(&mut self, proof: Proof) {
+        #[cfg(madsim)]
+        if planted::has(Bug::ProofLapses) {
+            return;
+        }
+        let known = &mut self.proofs.known;
+        known.insert(proof);
+        if known.len() > PROOFS_MAX_COUNT {
+            known.pop_first();
+        }
+    }
+
+    /// The actions that follow from a change of the proofs.
+    fn follow_up(&mut self, own: &Own, before: &Proofs) -> Vec<Action> {
+        if self.proofs == *before {
+            return Vec::new();
+        }
+        self.proofs.owner = own.introduction.cluster_id.map(|cluster_id| (cluster_id, own.node_id()));
+        let mut actions = vec![Action::Store];
+        let new: Vec<Proof> = self.proofs.known.difference(&before.known).copied().collect();
+        let refused = self.evidence.keys().filter(|key| !self.still_accepts(key));
+        actions.extend(refused.map(|key| Action::Disconnect(*key)));
+        if !new.is_empty() {
+            self.untold = own.membership.nodes().map(|(_, info)| info.public_key).collect();
+            actions.push(Action::Ask);
+        }
+        actions.extend(new.into_iter().filter(|proof| proof.node_id != own.node_id()).map(Action::Report));
+        actions
+    }
+}

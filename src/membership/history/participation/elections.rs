@@ -1,0 +1,94 @@
+//! Whom a node supports until it has caught up with a leader.
+//!
+//! It may have been rolled back by so little that no member can prove it. A voter that still holds the lost entries then has
+//! the longest log, and must win.
+
+use std::time::Instant;
+
+use aspen_model::NodeId;
+use aspen_store::types::LogId;
+
+use super::{Own, Participation, Witnessed};
+use crate::history::testimony::{Lead, Prospect, Stage, Testimony};
+
+/// A node defers for at most this many times [`super::Timing::ask`]. A voter that has not won by then cannot.
+const DEFERRING_MAX_ASKS_COUNT: u32 = 15;
+
+impl Participation {
+    /// Whether this node may vote for a candidate with this last entry.
+    pub fn supports(&self, own: &Own, candidates_end: Option<LogId>) -> bool {
+        match self.stage {
+            Stage::Member => true,
+            Stage::Deferring => candidates_end >= self.longer_log(own),
+            _ => false,
+        }
+    }
+
+    /// The longest log of a voter that answers and can win.
+    pub(super) fn longer_log(&self, own: &Own) -> Option<LogId> {
+        #[cfg(madsim)]
+        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::VotesWithoutAsking) {
+            return None;
+        }
+        if self
+            .deferring_since
+            .is_some_and(|since| own.now - since >= self.timing.ask * DEFERRING_MAX_ASKS_COUNT)
+        {
+            return None;
+        }
+        let can_win = |(other, testimony): &(&Witnessed, &Testimony)| match testimony.prospect {
+            Prospect::None => false,
+            // The other voters may have started in the same moment, and reach it in their first round.
+            Prospect::NoQuorum => {
+                other.no_quorum_since.is_some_and(|since| own.now < since + self.timing.ask)
+            }
+            Prospect::CanWin | Prospect::Serves => true,
+        };
+        self.partners().filter(can_win).filter_map(|(_, testimony)| testimony.end).max()
+    }
+
+    pub(super) fn prospect(&self, own: &Own) -> Prospect {
+        let would_vote = |voter: NodeId| {
+            let mut partners = self.partners().filter(|(_, testimony)| testimony.end <= own.end);
+            voter == own.node_id() || partners.any(|(other, _)| other.introduction.node_id == voter)
+        };
+        if self.stage.is_excluded() || self.stage == Stage::Disputed {
+            Prospect::None
+        } else if own.has_leader && self.stage != Stage::Asking {
+            Prospect::Serves
+        } else if !own.is_voter(own.node_id()) || !own.is_fit {
+            Prospect::None
+        } else if own.is_quorum(would_vote) {
+            Prospect::CanWin
+        } else {
+            Prospect::NoQuorum
+        }
+    }
+
+    /// Whom a starting node must hear before it follows this one, if this one leads.
+    pub(super) fn lead(&self, own: &Own, starting: NodeId) -> Option<Lead> {
+        if !own.leads || self.stage != Stage::Member {
+            return None;
+        }
+        let heard_at = |voter: NodeId| own.heard_at.get(&voter).copied();
+        let is_recent = |at: Instant| own.now < at + self.timing.lease;
+        let follows =
+            |voter| voter == own.node_id() || voter != starting && heard_at(voter).is_some_and(is_recent);
+        if own.is_quorum(follows) {
+            return Some(Lead::HasQuorum);
+        }
+        let last = heard_at(starting)?;
+        let was_responsive =
+            |voter: &NodeId| heard_at(*voter).is_some_and(|at| at + self.timing.heartbeat * 2 > last);
+        let others = own.membership.voter_ids().filter(|voter| ![starting, own.node_id()].contains(voter));
+        Some(Lead::Awaits(others.filter(was_responsive).collect()))
+    }
+
+    /// The nodes that answer, and take part in this node's history.
+    fn partners(&self) -> impl Iterator<Item = (&Witnessed, &Testimony)> {
+        self.testimonies().filter(|(other, testimony)| {
+            let is_out = testimony.stage.is_excluded() || testimony.stage == Stage::Disputed;
+            !is_out && other.differed_at.is_none() && !self.is_barred(&other.introduction)
+        })
+    }
+}

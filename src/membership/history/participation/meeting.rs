@@ -1,0 +1,282 @@
+//! What follows when another node introduces itself: first for this node, and then for the other.
+
+use std::time::{Duration, Instant};
+
+use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
+use aspen_store::history::Relation;
+use aspen_store::metadata::proofs::Proof;
+use aspen_store::metadata::rollback::Process;
+#[cfg(madsim)]
+use aspen_store::testing::planted::{self, Bug};
+use aspen_store::types::LogId;
+
+use super::{Action, Objection, Own, Participation, Witnessed};
+use crate::history::evidence::Weight;
+use crate::history::testimony::{Introduction, Lead, Prospect, Response, Stage, Testimony};
+
+/// An introduction, with what this node knows about its key.
+#[derive(Clone, Debug)]
+pub struct Meeting<'a> {
+    /// The key, which is a member's or a declared one.
+    pub key: PublicKey,
+    /// What its owner has said.
+    pub other: &'a Introduction,
+    /// It said so after this moment.
+    pub began: Instant,
+    /// Whether that answers a testimony of this node, which it has therefore received.
+    pub is_answer: bool,
+    /// The ID under which the key is admitted.
+    pub admitted: Option<NodeId>,
+    /// The data directory that the cluster has recorded for that ID and key.
+    pub incarnation: Option<u64>,
+    /// Whether this node's history has never had this ID.
+    pub is_unknown: bool,
+    /// The cluster's version.
+    pub version: ClusterVersion,
+    /// The last committed entry that the node has acknowledged to this leader.
+    pub acknowledged: Option<LogId>,
+    /// Whether this history has the other's committed entry. It is absent if that could not be found out in time.
+    pub relation: Option<Relation>,
+    /// Whether an earlier connection of the key is still open.
+    pub is_connected: bool,
+    /// Whether [`Verdict::Wait`] was the answer before.
+    pub has_waited: bool,
+}
+
+impl Meeting<'_> {
+    fn testimony(&self) -> Option<&Testimony> {
+        self.other.testimony.as_ref()
+    }
+
+    /// Whether the other has committed an entry that this history lacks.
+    fn is_ahead_or_apart(&self) -> bool {
+        self.relation.is_some_and(|relation| relation != Relation::Contains)
+    }
+
+    /// Whether the two have committed different entries. Of the two, the one that is further can tell.
+    fn differs(&self, own: &Own) -> bool {
+        let index = self.testimony().and_then(|it| it.committed).map(|position| position.log_id.index);
+        let is_reported = self.testimony().and_then(|it| it.response.as_ref()).is_some_and(|it| it.differs);
+        is_reported || self.is_ahead_or_apart() && index <= own.committed.map(|committed| committed.index)
+    }
+}
+
+/// Whether Raft's messages may pass between this node and the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// They may.
+    Accept,
+    /// The same meeting must be repeated after this time.
+    Wait(Duration),
+    /// They may not.
+    Refuse(Refusal),
+}
+
+/// Why two nodes do not connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The other belongs to another cluster.
+    OtherCluster {
+        /// This node's.
+        own: ClusterId,
+        /// The other's.
+        theirs: ClusterId,
+    },
+    /// Its key has another ID here, or none.
+    OtherId(Option<NodeId>),
+    /// Its build does not support the cluster's version.
+    TooOld,
+    /// It has another data directory than the cluster has recorded.
+    OtherIncarnation,
+    /// The data directory of this one of the two was rolled back.
+    RolledBack(NodeId),
+    /// This one of the two holds writes that its cluster lacks.
+    Diverged(NodeId),
+    /// The two have committed different entries.
+    Differs,
+    /// An earlier process of the other still answers.
+    Copy,
+    /// Nothing is certain yet, and a new attempt decides.
+    Again,
+}
+
+impl Participation {
+    pub(super) fn meet(&mut self, own: &Own, meeting: &Meeting<'_>) -> Vec<Action> {
+        let Meeting { key, other, .. } = *meeting;
+        let clusters = own.introduction.cluster_id.zip(other.cluster_id);
+        #[cfg(madsim)]
+        let clusters = clusters.filter(|_| {
+            !planted::has(Bug::ForeignRefusalCounts)
+                || meeting.incarnation.is_none_or(|it| it == other.process.incarnation)
+        });
+        if let Some((own_id, theirs)) = clusters.filter(|(own, theirs)| own != theirs) {
+            let verdict = Verdict::Refuse(Refusal::OtherCluster { own: own_id, theirs });
+            return vec![Action::Answer(verdict, Response::default())];
+        }
+        self.foreign.remove(&key);
+        let differs = self.note(own, meeting);
+        if let Some(testimony) = meeting.testimony().filter(|_| clusters.is_some()) {
+            self.listen(own, meeting, testimony, differs);
+        }
+        let verdict = self.judge(own, meeting, differs);
+        self.settle(own);
+        let verdict = match self.stage {
+            Stage::Barred => Verdict::Refuse(Refusal::RolledBack(own.node_id())),
+            Stage::Diverged => Verdict::Refuse(Refusal::Diverged(own.node_id())),
+            _ => verdict,
+        };
+        let response = Response {
+            differs: meeting.differs(own),
+            hears_predecessor: verdict == Verdict::Refuse(Refusal::Copy),
+            lead: self.lead(own, other.node_id).filter(|_| verdict == Verdict::Accept),
+        };
+        let is_accepted = self.evidence.get(&key).is_some_and(|it| it.has_accepted(&other.process));
+        let disconnect =
+            (verdict == Verdict::Refuse(Refusal::Differs) && is_accepted).then_some(Action::Disconnect(key));
+        disconnect.into_iter().chain([Action::Answer(verdict, response)]).collect()
+    }
+
+    /// Remembers the introduction, and returns whether the two are known to differ.
+    fn note(&mut self, own: &Own, meeting: &Meeting<'_>) -> bool {
+        let Meeting { key, other, .. } = *meeting;
+        let before =
+            self.witnessed.remove(&key).filter(|it| it.introduction.process.boot == other.process.boot);
+        let has_no_quorum = meeting.testimony().is_some_and(|it| it.prospect == Prospect::NoQuorum);
+        let no_quorum_since =
+            has_no_quorum.then(|| before.as_ref().and_then(|it| it.no_quorum_since).unwrap_or(own.now));
+        let differed_at = meeting.differs(own).then_some(own.now).or(before.and_then(|it| it.differed_at));
+        self.witnessed.insert(
+            key,
+            Witnessed { introduction: other.clone(), at: own.now, no_quorum_since, differed_at },
+        );
+        let knows_proofs = |it: &Testimony| meeting.is_answer || it.proofs.is_superset(&self.proofs.known);
+        if meeting.testimony().is_none_or(knows_proofs) {
+            self.untold.remove(&key);
+        }
+        differed_at.is_some()
+    }
+
+    /// Takes what a testimony says about this node and about others.
+    fn listen(&mut self, own: &Own, meeting: &Meeting<'_>, testimony: &Testimony, differs: bool) {
+        let other = meeting.other.node_id;
+        if testimony.stage == Stage::Diverged {
+            return;
+        }
+        if !testimony.stage.is_excluded() && is_sole_voters_future(own, meeting, testimony) {
+            self.bar_itself(own, other);
+        }
+        // The witness cannot save its entries any more if this log has gone on without them.
+        let is_overruled = differs
+            || meeting.relation.is_none() && testimony.committed.is_some()
+            || meeting.relation == Some(Relation::Twin)
+            || meeting.is_ahead_or_apart() && own.end > testimony.end;
+        #[cfg(madsim)]
+        let is_overruled = is_overruled && !planted::has(Bug::OutgrownNodeBarred);
+        if is_overruled {
+            return;
+        }
+        for proof in &testimony.proofs {
+            #[cfg(madsim)]
+            if planted::has(Bug::BarredNodeVotes) && proof.node_id != own.node_id() {
+                continue;
+            }
+            self.add_proof(*proof);
+        }
+        let Some(response) = &testimony.response else { return };
+        if response.hears_predecessor && !self.has_caught_up {
+            self.objection = Some((Objection::Copy(other), own.now));
+        }
+        let vote = own.introduction.process.reached.vote;
+        match &response.lead {
+            Some(Lead::HasQuorum) => self.has_asked = true,
+            Some(Lead::Awaits(voters)) if vote == meeting.other.process.reached.vote => {
+                self.awaited = Some(voters.clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// Decides on the other's process, and notes it if it is accepted.
+    fn judge(&mut self, own: &Own, meeting: &Meeting<'_>, differs: bool) -> Verdict {
+        let Meeting { key, other, began, .. } = *meeting;
+        let (node_id, process) = (other.node_id, other.process);
+        let stage = meeting.testimony().map(|it| it.stage);
+        let is_barred = self.is_barred(other) || stage == Some(Stage::Barred);
+        #[cfg(madsim)]
+        let differs = differs && !planted::has(Bug::OutgrownNodeBarred);
+        let refusal = match () {
+            () if meeting.admitted != Some(node_id) => Some(Refusal::OtherId(meeting.admitted)),
+            () if process.supports < meeting.version => Some(Refusal::TooOld),
+            () if meeting.incarnation.is_some_and(|known| known != process.incarnation) => {
+                Some(Refusal::OtherIncarnation)
+            }
+            () if stage == Some(Stage::Diverged) => Some(Refusal::Diverged(node_id)),
+            () if differs => Some(Refusal::Differs),
+            () if is_barred => Some(Refusal::RolledBack(node_id)),
+            () => None,
+        };
+        if let Some(refusal) = refusal {
+            return Verdict::Refuse(refusal);
+        }
+        let mut evidence = self.evidence.get(&key).copied().unwrap_or_default();
+        let is_new = stage.is_some_and(Stage::waits);
+        let quiet_at = own.heard_at.get(&node_id).map(|at| *at + self.timing.heartbeat * 2);
+        let still_heard = quiet_at
+            .filter(|at| *at > own.now && meeting.is_connected && is_new && !evidence.has_accepted(&process));
+        match (evidence.weigh(other, meeting.acknowledged, began), still_heard) {
+            (Weight::Behind(known), _) if has_outgrown(own, meeting, &known) => evidence.forgive(),
+            (Weight::Behind(_), _)
+                if meeting.relation.is_none()
+                    && meeting.testimony().is_some_and(|it| it.committed.is_some()) =>
+            {
+                return Verdict::Refuse(Refusal::Again);
+            }
+            (Weight::Behind(known), _) => {
+                let Process { starts, boot, .. } = process;
+                self.add_proof(Proof {
+                    node_id,
+                    starts,
+                    boot,
+                    known_boot: known.boot,
+                    witness: own.node_id(),
+                });
+                return Verdict::Refuse(Refusal::RolledBack(node_id));
+            }
+            (_, Some(_)) if meeting.has_waited => return Verdict::Refuse(Refusal::Copy),
+            (_, Some(quiet_at)) => return Verdict::Wait(quiet_at - own.now),
+            (Weight::Overtaken, None) => return Verdict::Refuse(Refusal::Again),
+            (Weight::UpToDate, None) => {}
+        }
+        evidence.accept(other, began, own.now);
+        self.evidence.insert(key, evidence);
+        Verdict::Accept
+    }
+}
+
+/// Whether a node that is behind its own past has since gone on beyond all that this witness holds. It then has those
+/// entries too, or a majority has gone on without them. A proof would save nothing, and could stop that majority.
+fn has_outgrown(own: &Own, meeting: &Meeting<'_>, known: &Process) -> bool {
+    #[cfg(madsim)]
+    if planted::has(Bug::OutgrownNodeBarred) {
+        return false;
+    }
+    let Process { boot, reached, .. } = meeting.other.process;
+    let is_further = reached.log > own.end.max(known.reached.log) && reached.vote >= known.reached.vote;
+    meeting.relation == Some(Relation::Twin) || boot != known.boot && is_further
+}
+
+/// Whether another node holds committed entries that came after the end of this sole voter's log. Nothing is committed
+/// without a sole voter, so it has forgotten them.
+fn is_sole_voters_future(own: &Own, meeting: &Meeting<'_>, testimony: &Testimony) -> bool {
+    #[cfg(madsim)]
+    if planted::has(Bug::SoleVoterIgnoresMembers) {
+        return false;
+    }
+    let is_sole_voter = own.membership.voter_ids().eq([own.node_id()]);
+    let is_later =
+        |theirs: LogId| own.membership.log_id().is_none_or(|own| theirs > own || theirs.index > own.index);
+    // A node with an earlier membership and a shorter log may itself be left over from a history that was given up.
+    let comes_later =
+        meeting.is_unknown || testimony.membership.is_some_and(is_later) || testimony.end > own.end;
+    is_sole_voter && meeting.is_ahead_or_apart() && comes_later
+}

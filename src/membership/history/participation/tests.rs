@@ -1,0 +1,324 @@
+//! The decisions of node 1, one of three voters. Node N has the key N, and its first process drew the number N.
+
+use std::path::Path;
+
+use aspen_model::{ClusterVersion, NodeInfo};
+use aspen_store::history::Relation;
+use aspen_store::types::{TypeConfig, Vote};
+use openraft::Membership;
+
+use super::*;
+use crate::history::findings::Setting;
+use crate::history::testimony::Lead;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TIMING: Timing = Timing {
+    ask: Duration::from_secs(2),
+    heartbeat: Duration::from_millis(200),
+    lease: Duration::from_millis(800),
+};
+
+pub(crate) fn entry(term: u64, index: u64) -> LogId {
+    openraft::testing::log_id::<TypeConfig>(term, NodeId(1), index)
+}
+
+fn key(node: u64) -> PublicKey {
+    PublicKey([u8::try_from(node).unwrap(); 32])
+}
+
+fn cluster(number: u8) -> ClusterId {
+    format!("00000000-0000-4000-8000-0000000000{number:02x}").parse().unwrap()
+}
+
+/// A member that has committed its whole log, up to this index of term 2.
+pub(crate) fn introduction(node: u64, index: u64) -> Introduction {
+    let end = Some(entry(2, index));
+    let reached = Reached { log: end, vote: Some(Vote::new_committed(2, NodeId(1))) };
+    let process =
+        Process { incarnation: node, starts: 1, boot: node, supports: ClusterVersion::NEWEST, reached };
+    let testimony = Testimony {
+        stage: Stage::Member,
+        prospect: Prospect::CanWin,
+        end,
+        committed: end.map(Position::from),
+        membership: Some(entry(1, 1)),
+        revision: Revision(index),
+        proofs: BTreeSet::new(),
+        response: None,
+    };
+    Introduction {
+        node_id: NodeId(node),
+        cluster_id: Some(cluster(1)),
+        process,
+        boots: vec![node],
+        testimony: Some(testimony),
+    }
+}
+
+impl Introduction {
+    fn restarted(mut self, boot: u64) -> Self {
+        (self.process.starts, self.process.boot) = (self.process.starts + 1, boot);
+        self.boots.insert(0, boot);
+        self
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut Testimony)) -> Self {
+        change(self.testimony.as_mut().unwrap());
+        self
+    }
+}
+
+struct Node {
+    own: Own,
+    machine: Participation,
+}
+
+impl Node {
+    /// It has just started with entries up to 10, and has heard as much from the first process of node 2.
+    fn among(voters: &[u64]) -> Self {
+        let nodes: BTreeMap<_, _> = voters
+            .iter()
+            .map(|id| (NodeId(*id), NodeInfo { public_key: key(*id), ..NodeInfo::default() }))
+            .collect();
+        let membership = Membership::new(vec![nodes.keys().copied().collect()], nodes).unwrap();
+        let own = Own {
+            now: Instant::now(),
+            introduction: Introduction { testimony: None, ..introduction(1, 10) },
+            end: Some(entry(2, 10)),
+            committed: Some(entry(2, 10)),
+            revision: Revision(10),
+            membership: Arc::new(StoredMembership::new(Some(entry(1, 1)), membership)),
+            committed_membership: Some(entry(1, 1)),
+            leads: false,
+            has_leader: false,
+            has_caught_up: false,
+            is_fit: true,
+            heard_at: BTreeMap::new(),
+        };
+        let processes = vec![(key(2), introduction(2, 10).process)];
+        Self { machine: Participation::new(&own, TIMING, Proofs::default(), processes), own }
+    }
+
+    fn new() -> Self {
+        Self::among(&[1, 2, 3])
+    }
+
+    fn restart(&mut self) {
+        self.own.introduction = self.own.introduction.clone().restarted(77);
+        self.machine = Participation::new(&self.own, TIMING, self.machine.proofs().clone(), Vec::new());
+    }
+
+    fn after(&mut self, time: Duration, event: Event<'_>) -> Stage {
+        self.own.now += time;
+        self.machine.step(&self.own, event);
+        self.machine.stage()
+    }
+
+    fn actions(&mut self, other: &Introduction, change: impl FnOnce(&mut Meeting<'_>)) -> Vec<Action> {
+        self.own.now += Duration::from_millis(1);
+        let committed = other.testimony.as_ref().and_then(|it| it.committed).map(|it| it.log_id);
+        let mut meeting = Meeting {
+            key: key(other.node_id.0),
+            other,
+            began: self.own.now,
+            is_answer: true,
+            admitted: Some(other.node_id),
+            incarnation: Some(other.node_id.0),
+            is_unknown: false,
+            version: ClusterVersion::NEWEST,
+            acknowledged: None,
+            relation: Some(if committed <= self.own.end { Relation::Contains } else { Relation::Lacks }),
+            is_connected: false,
+            has_waited: false,
+        };
+        change(&mut meeting);
+        self.machine.step(&self.own, Event::Met(&meeting))
+    }
+
+    fn meets_so(&mut self, other: &Introduction, change: impl FnOnce(&mut Meeting<'_>)) -> Verdict {
+        match self.actions(other, change).pop() {
+            Some(Action::Answer(verdict, _)) => verdict,
+            last => panic!("a meeting ends with its answer, not with {last:?}"),
+        }
+    }
+
+    fn meets(&mut self, other: &Introduction) -> Verdict {
+        self.meets_so(other, |_| {})
+    }
+
+    fn says(&self) -> String {
+        format!("{:?}", self.machine.findings(&self.own, Setting { dir: Path::new("/data"), has_list: true }))
+    }
+}
+
+fn against_itself() -> Proof {
+    Proof { node_id: NodeId(1), starts: 1, boot: 1, known_boot: 9, witness: NodeId(3) }
+}
+
+#[test]
+fn a_proof_is_stored_before_the_refusal_and_lasts_when_the_log_has_caught_up() {
+    let mut node = Node::new();
+    let actions = node.actions(&introduction(2, 8).restarted(20), |_| {});
+    let refusal = Verdict::Refuse(Refusal::RolledBack(NodeId(2)));
+    assert!(
+        matches!(&actions[..], [Action::Store, Action::Ask, Action::Report(_), Action::Answer(it, _)] if *it == refusal)
+    );
+    assert!(node.machine.is_untold(&key(3)));
+    node.restart();
+    assert_eq!(node.meets(&introduction(2, 10).restarted(20).restarted(21)), refusal);
+    assert_eq!(
+        node.meets(&introduction(2, 10).restarted(22)),
+        Verdict::Accept,
+        "the right volume lacks the refused start"
+    );
+}
+
+#[test]
+fn a_node_that_is_shown_a_proof_never_takes_part_again() {
+    let mut node = Node::new();
+    let actions = node.actions(&introduction(3, 12).with(|it| it.proofs = [against_itself()].into()), |_| {});
+    assert_eq!(actions[..2], [Action::Store, Action::Disconnect(key(2))]);
+    node.restart();
+    node.own.has_caught_up = true;
+    assert_eq!(node.after(SECOND * 100, Event::Asked), Stage::Barred);
+    assert!(!node.machine.supports(&node.own, Some(entry(9, 99))));
+    node.own.introduction.cluster_id = Some(cluster(2));
+    node.restart();
+    assert_eq!(node.after(SECOND, Event::Asked), Stage::Member, "a recovery ends the proof");
+}
+
+#[test]
+fn a_node_of_another_cluster_changes_nothing() {
+    let mut node = Node::new();
+    let foreign = introduction(2, 3).restarted(20).with(|it| it.proofs = [against_itself()].into());
+    let actions = node
+        .actions(&Introduction { cluster_id: Some(cluster(2)), ..foreign }, |it| it.incarnation = Some(7));
+    assert!(matches!(&actions[..], [Action::Answer(Verdict::Refuse(Refusal::OtherCluster { .. }), _)]));
+    node.after(SECOND, Event::Foreign(key(2), NodeId(2), cluster(2)));
+    assert!(node.says().contains("other_cluster"));
+    assert_eq!(node.after(SECOND * 5, Event::Asked), Stage::Member);
+    assert_eq!(node.says(), "[]");
+}
+
+#[test]
+fn a_witness_that_the_others_have_left_behind_bars_nobody_and_stops() {
+    let mut node = Node::new();
+    let serving = |id| introduction(id, 9).restarted(20).with(|it| it.prospect = Prospect::Serves);
+    assert_eq!(
+        node.meets_so(&serving(2), |it| it.relation = Some(Relation::Twin)),
+        Verdict::Refuse(Refusal::Differs)
+    );
+    assert!(node.says().contains("members_differ") && !node.machine.stage().is_excluded());
+    node.meets_so(&serving(3), |it| it.relation = Some(Relation::Twin));
+    assert_eq!((node.machine.stage(), node.machine.proofs().known.len()), (Stage::Diverged, 0));
+    assert!(node.says().contains("revision 10") && node.says().contains("mv /data /data.old"));
+
+    let mut later = introduction(2, 500).restarted(20);
+    later.process.starts = 1;
+    assert_eq!(Node::new().meets(&later), Verdict::Accept, "it has forgotten a start, and has gone on since");
+}
+
+#[test]
+fn the_proof_of_a_witness_that_this_log_has_left_behind_is_ignored() {
+    let mut node = Node::new();
+    node.own.end = Some(entry(3, 11));
+    let witness = introduction(3, 12).with(|it| it.proofs = [against_itself()].into());
+    node.meets_so(&witness, |it| it.relation = Some(Relation::Lacks));
+    assert_eq!(node.after(SECOND, Event::Asked), Stage::Member);
+}
+
+#[test]
+fn a_starting_node_defers_to_a_longer_log_while_that_answers_and_can_win() {
+    let mut node = Node::new();
+    assert!(!node.machine.supports(&node.own, Some(entry(9, 99))), "it has not asked yet");
+    node.meets(&introduction(3, 12));
+    assert_eq!(node.after(SECOND, Event::Asked), Stage::Deferring);
+    assert_eq!([11, 12].map(|index| node.machine.supports(&node.own, Some(entry(2, index)))), [false, true]);
+    assert_eq!(node.after(SECOND * 5, Event::Tick), Stage::Member, "it no longer answers");
+    for expected in [Stage::Deferring, Stage::Member] {
+        node.meets(&introduction(3, 12).with(|it| it.prospect = Prospect::NoQuorum));
+        assert_eq!(node.after(SECOND, Event::Tick), expected);
+    }
+}
+
+#[test]
+fn a_leader_ends_the_asking_unless_a_voter_may_know_better() {
+    let led = |lead| {
+        introduction(2, 10)
+            .with(|it| it.response = Some(Response { lead: Some(lead), ..Response::default() }))
+    };
+    for (lead, stage) in [
+        (Lead::HasQuorum, Stage::Member),
+        (Lead::Awaits(BTreeSet::new()), Stage::Member),
+        (Lead::Awaits([NodeId(3)].into()), Stage::Asking),
+    ] {
+        let mut node = Node::new();
+        node.meets(&led(lead));
+        assert_eq!(node.after(TIMING.heartbeat, Event::Tick), stage);
+    }
+    let mut leader = Node::new();
+    (leader.own.leads, leader.own.has_caught_up) = (true, true);
+    let began = leader.own.now;
+    leader.after(SECOND * 10, Event::Asked);
+    let mut lead = |seconds: [u32; 2]| {
+        leader.own.heard_at =
+            [2, 3].map(NodeId).into_iter().zip(seconds.map(|it| began + SECOND * it)).collect();
+        leader.machine.lead(&leader.own, NodeId(2)).unwrap()
+    };
+    assert_eq!(lead([9, 10]), Lead::HasQuorum);
+    assert_eq!(lead([9, 5]), Lead::Awaits(BTreeSet::new()), "node 3 was down before");
+    assert_eq!(lead([5, 5]), Lead::Awaits([NodeId(3)].into()), "the two may have elected another leader");
+}
+
+#[test]
+fn a_copy_waits_while_its_original_answers() {
+    let (mut witness, copy) =
+        (Node::new(), introduction(2, 10).restarted(20).with(|it| it.stage = Stage::Asking));
+    witness.own.heard_at.insert(NodeId(2), witness.own.now);
+    assert!(matches!(witness.meets_so(&copy, |it| it.is_connected = true), Verdict::Wait(_)));
+    let waited = |it: &mut Meeting<'_>| (it.is_connected, it.has_waited) = (true, true);
+    assert_eq!(witness.meets_so(&copy, waited), Verdict::Refuse(Refusal::Copy));
+    witness.own.now += SECOND;
+    assert_eq!(witness.meets_so(&copy, waited), Verdict::Accept, "it was an ordinary restart");
+
+    let mut node = Node::new();
+    let response = Response { hears_predecessor: true, ..Response::default() };
+    node.meets(&introduction(3, 10).with(|it| it.response = Some(response)));
+    assert_eq!(node.after(SECOND, Event::Asked), Stage::Disputed);
+    assert_eq!(node.after(SECOND * 5, Event::Tick), Stage::Member);
+}
+
+#[test]
+fn a_sole_voter_stops_only_for_a_node_from_its_own_future() {
+    let stage = |other: Introduction, relation, is_unknown| {
+        let mut node = Node::among(&[1]);
+        node.meets_so(&other, |it| {
+            (it.admitted, it.relation, it.is_unknown) = (None, Some(relation), is_unknown)
+        });
+        node.after(SECOND, Event::Asked)
+    };
+    assert_eq!(stage(introduction(3, 30), Relation::Lacks, true), Stage::Barred);
+    assert_eq!(stage(introduction(3, 5), Relation::Twin, true), Stage::Barred, "it has written since");
+    assert_eq!(
+        stage(introduction(3, 9), Relation::Contains, true),
+        Stage::Member,
+        "its addition was never committed"
+    );
+    assert_eq!(
+        stage(introduction(3, 5), Relation::Twin, false),
+        Stage::Member,
+        "a former member has diverged"
+    );
+}
+
+#[test]
+fn the_newest_directory_is_named_when_proofs_leave_no_majority() {
+    let mut node = Node::new();
+    node.meets(&introduction(2, 8).restarted(20));
+    assert_eq!(node.says(), "[]");
+    let proof = Proof { node_id: NodeId(3), starts: 1, boot: 3, known_boot: 3, witness: NodeId(2) };
+    node.meets(&introduction(3, 9).with(|it| it.proofs = [proof].into()));
+    assert!(
+        node.says().contains("no majority: 2, 3") && node.says().contains("`aspen-node recover` on node 1")
+    );
+}

@@ -1,0 +1,131 @@
+//! What a node says about itself in each hello and in each statement.
+//!
+//! These types travel between nodes: fields and variants are only added at the end.
+
+use std::collections::BTreeSet;
+
+use aspen_model::{ClusterId, NodeId, Revision};
+use aspen_store::history::Position;
+use aspen_store::metadata::proofs::Proof;
+use aspen_store::metadata::rollback::Process;
+use aspen_store::types::LogId;
+use serde::{Deserialize, Serialize};
+
+/// A process of a node, as it introduces itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    /// The node.
+    pub node_id: NodeId,
+    /// Its cluster, if it belongs to one.
+    pub cluster_id: Option<ClusterId>,
+    /// The process, and its data directory.
+    pub process: Process,
+    /// The numbers of its last starts, the newest first.
+    pub boots: Vec<u64>,
+    /// Absent if it has no log, or runs a release before 0.1.4.
+    pub testimony: Option<Testimony>,
+}
+
+impl Introduction {
+    /// Whether a proof binds its data directory: that has the refused start, and not the known one after it.
+    pub(super) fn is_bound_by(&self, proof: &Proof) -> bool {
+        let mut boots = [self.process.boot].into_iter().chain(self.boots.iter().copied());
+        let newest = boots.find(|boot| [proof.boot, proof.known_boot].contains(boot));
+        proof.node_id == self.node_id && newest == Some(proof.boot)
+    }
+}
+
+/// What a node holds, and what part it takes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Testimony {
+    /// Its state.
+    pub stage: Stage,
+    /// Whether it can become the leader.
+    pub prospect: Prospect,
+    /// The last entry of its log.
+    pub end: Option<LogId>,
+    /// The last entry that it knows to be committed.
+    pub committed: Option<Position>,
+    /// The entry of its last committed membership.
+    pub membership: Option<LogId>,
+    /// The revision of its state.
+    pub revision: Revision,
+    /// The proofs that it knows.
+    pub proofs: BTreeSet<Proof>,
+    /// What it makes of the node that it answers. A caller has none.
+    pub response: Option<Response>,
+}
+
+/// The states of [`super::participation::Participation`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// It has just started, and asks the others. It neither votes, campaigns nor acknowledges entries.
+    Asking,
+    /// A member objects to it without a proof. It waits as if it were asking.
+    Disputed,
+    /// A voter with a longer log can win the election. It follows a leader, but does not campaign.
+    Deferring,
+    /// It takes part.
+    Member,
+    /// Its data directory was rolled back.
+    Barred,
+    /// It holds writes that its cluster lacks.
+    Diverged,
+}
+
+impl Stage {
+    /// The name that `aspen status` prints.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Asking => "asking",
+            Self::Disputed => "disputed",
+            Self::Deferring => "deferring",
+            Self::Member => "member",
+            Self::Barred => "barred",
+            Self::Diverged => "diverged",
+        }
+    }
+
+    /// Whether the node neither votes nor acknowledges entries yet.
+    pub fn waits(self) -> bool {
+        matches!(self, Self::Asking | Self::Disputed)
+    }
+
+    /// Whether the node never takes part again under its ID.
+    pub fn is_excluded(self) -> bool {
+        matches!(self, Self::Barred | Self::Diverged)
+    }
+}
+
+/// Whether a node can become the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Prospect {
+    /// It has no vote, or its disk or its state keeps it out of elections.
+    None,
+    /// It has not reached a majority that would elect it.
+    NoQuorum,
+    /// It has.
+    CanWin,
+    /// It leads a majority, or follows a leader.
+    Serves,
+}
+
+/// What a node makes of its caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response {
+    /// Whether the two have committed different entries.
+    pub differs: bool,
+    /// Whether an earlier process of the caller's node still answers.
+    pub hears_predecessor: bool,
+    /// Present if this node leads, and accepts the caller.
+    pub lead: Option<Lead>,
+}
+
+/// Whom a starting node must hear before it follows the leader that says this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lead {
+    /// Nobody: a majority follows the leader without it.
+    HasQuorum,
+    /// These voters. The others were unresponsive already while its previous process followed this leader.
+    Awaits(BTreeSet<NodeId>),
+}

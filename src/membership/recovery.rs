@@ -1,0 +1,14 @@
+//! Keeps `aspen-node recover` from leaving two clusters that both acknowledge writes.
+//!
+//! The recovered node and the old members exchange [`notices`]. Each old member then decides whether to stop (`decision`), and
+//! stores that in its [`record`]. [`watch`] is the state machine around these.
+//!
+//! # Invariants
+//! - Only a member's key can stop a node, or make it serve again.
+//! - A stopped node changes none of its data.
+
+mod decision;
+mod findings;
+pub mod notices;
+pub mod record;
+pub mod watch;

@@ -1,0 +1,258 @@
+//! The state machine that says whether a recovery has replaced this node's cluster.
+//!
+//! # Invariants
+//! No decision waits for the disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use aspen_model::{ClusterId, Finding, NodeId, PublicKey};
+
+use super::decision::{Decision, Evidence, decide};
+use super::findings;
+pub use super::findings::CLUSTER_REPLACED;
+use super::notices::Notices;
+use super::record::{Heard, Record, Recovery};
+
+/// Time without an exchange after which the other side is no longer reported. Two rounds may fail.
+const GONE_AFTER: Duration = Duration::from_secs(7);
+
+/// How far the stored time of the last quorum may lag while a member is away, and so could be recovered.
+const SAVE_DEGRADED_INTERVAL_MS: u64 = 2_000;
+
+/// The same while only a copy could be recovered.
+const SAVE_INTERVAL_MS: u64 = 60_000;
+
+/// The states of a [`Watch`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// No recovery concerns its cluster.
+    #[default]
+    Serving,
+    /// It grants no vote until it has asked the other members about a recovery.
+    Asking,
+    /// A recovery has replaced its cluster.
+    Stopped,
+}
+
+/// What a node knows at the moment of an event.
+pub struct Own {
+    /// That moment.
+    pub now: Instant,
+    /// The same in milliseconds since 1970.
+    pub now_ms: u64,
+    /// Its key.
+    pub key: PublicKey,
+    /// The other members in its log.
+    pub members: BTreeMap<PublicKey, NodeId>,
+    /// Those of [`Watch::recovered_keys`] that have been members.
+    pub past_members: BTreeSet<PublicKey>,
+    /// Whether its settings list the members.
+    pub has_list: bool,
+}
+
+/// What happens to a node.
+pub enum Event<'a> {
+    /// It has checked its connections and its leader.
+    Checked {
+        /// The time of the check before. A connection that is new was made after it.
+        since_ms: u64,
+        /// The process of each member that is connected.
+        connected: Vec<(PublicKey, u64)>,
+        /// The time since a majority last followed its leader.
+        quorum_age_ms: Option<u64>,
+    },
+    /// The owner of a key has stated these notices to this node of that cluster.
+    Stated(PublicKey, &'a Notices, ClusterId),
+    /// All members have answered a round that began when these recoveries were known, or their time is over.
+    Asked(&'a Round),
+}
+
+/// The decisions with which a round of questions begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Round(BTreeMap<Recovery, Heard>);
+
+/// See the module.
+pub struct Watch {
+    record: Record,
+    started_at: Instant,
+    /// Time for the members to answer, and for an original to connect.
+    ask: Duration,
+    /// Time without a leader after which a quorum counts as lost.
+    election_ms: u64,
+    /// The last quorum that this process has seen.
+    quorum_at_ms: Option<u64>,
+    /// The process of each member that this one was last connected to.
+    boots: BTreeMap<PublicKey, u64>,
+    asked: Round,
+    recovered_nodes: BTreeMap<Recovery, Instant>,
+    /// When each was last met, and whether it had stopped.
+    old_members: BTreeMap<NodeId, (Instant, bool)>,
+}
+
+impl Watch {
+    /// Begins with the stored record of a node in this cluster.
+    pub fn new(
+        mut record: Record,
+        cluster_id: Option<ClusterId>,
+        started_at: Instant,
+        ask: Duration,
+        election_ms: u64,
+    ) -> Self {
+        record.own.retain(|recovery, _| cluster_id.is_some_and(|own| own != recovery.from));
+        record.heard.retain(|recovery, _| cluster_id == Some(recovery.from));
+        let (boots, asked, recovered_nodes, old_members) = Default::default();
+        Self {
+            record,
+            started_at,
+            ask,
+            election_ms,
+            quorum_at_ms: None,
+            boots,
+            asked,
+            recovered_nodes,
+            old_members,
+        }
+    }
+
+    /// Takes an event. Returns whether a decision has changed, which the members must hear.
+    pub fn step(&mut self, own: &Own, event: Event<'_>) -> bool {
+        match event {
+            Event::Checked { since_ms, connected, quorum_age_ms } => {
+                self.note_members(own, since_ms, connected);
+                self.note_quorum(own, quorum_age_ms);
+            }
+            Event::Stated(author, notices, cluster_id) if own.members.contains_key(&author) => {
+                let left = notices.note_in(&mut self.record, cluster_id, author, own.now_ms);
+                self.recovered_nodes.extend(left.map(|recovery| (recovery, own.now)));
+            }
+            Event::Stated(author, notices, _) => {
+                let old = notices.old_member(&self.record, author);
+                self.old_members.extend(old.map(|(node_id, has_stopped)| (node_id, (own.now, has_stopped))));
+            }
+            Event::Asked(round) => self.asked = round.clone(),
+        }
+        let record = &mut self.record;
+        record.has_list = own.has_list;
+        self.recovered_nodes.retain(|_, met_at| own.now - *met_at < GONE_AFTER);
+        self.old_members.retain(|id, (met_at, _)| {
+            own.now - *met_at < GONE_AFTER && record.lost().any(|it| it.node_id == *id)
+        });
+        self.decide(own)
+    }
+
+    /// The current state.
+    pub fn stage(&self) -> Stage {
+        match (self.record.with(Decision::Stop), self.record.with(Decision::Ask)) {
+            (Some(_), _) => Stage::Stopped,
+            (None, Some(_)) => Stage::Asking,
+            (None, None) => Stage::Serving,
+        }
+    }
+
+    /// What must be on disk.
+    pub fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// The keys of the nodes that were recovered from this cluster.
+    pub fn recovered_keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.record.heard.keys().map(|recovery| recovery.key)
+    }
+
+    /// The decisions for a round of questions that begins now.
+    pub fn round(&self) -> Round {
+        Round(self.record.heard.clone())
+    }
+
+    /// Whether the record differs enough from the `saved` one. `is_complete` says whether all members are connected.
+    pub fn is_save_due(&self, saved: &Record, own: &Own, is_complete: bool) -> bool {
+        let interval_ms = if is_complete { SAVE_INTERVAL_MS } else { SAVE_DEGRADED_INTERVAL_MS };
+        let (now, end_ms) =
+            (&self.record, |record: &Record| record.quorum_ms.last().map_or(0, |span| *span.end()));
+        (&now.own, &now.heard, &now.seen_at_ms) != (&saved.own, &saved.heard, &saved.seen_at_ms)
+            || !own.members.is_empty() && end_ms(now).abs_diff(end_ms(saved)) >= interval_ms
+    }
+
+    /// Why this node has stopped, if it has, and what it reports about the other side of a recovery. `label` names a node.
+    pub fn findings(
+        &self,
+        own: NodeId,
+        dir: &Path,
+        label: impl Fn(NodeId) -> String,
+    ) -> (Option<Finding>, Vec<Finding>) {
+        let record = &self.record;
+        let stopped = record.with(Decision::Stop);
+        let stopped =
+            stopped.map(|it| findings::stopped(&label(own), &label(it.node_id), dir, record.has_list));
+        let is_kept =
+            |it: &&Recovery| record.heard.get(*it).is_some_and(|heard| heard.decision == Decision::Keep);
+        let kept = self
+            .recovered_nodes
+            .keys()
+            .filter(is_kept)
+            .map(|it| findings::recovered_node(&label(it.node_id)));
+        let old = self
+            .old_members
+            .iter()
+            .map(|(id, (_, has_stopped))| findings::old_member(&label(own), *id, *has_stopped));
+        (stopped, kept.chain(old).collect())
+    }
+
+    fn note_members(&mut self, Own { members, .. }: &Own, since_ms: u64, connected: Vec<(PublicKey, u64)>) {
+        for (key, boot) in connected {
+            if self.boots.insert(key, boot) != Some(boot) {
+                self.record.seen_at_ms.insert(key, since_ms);
+            }
+        }
+        self.boots.retain(|key, _| members.contains_key(key));
+        self.record.seen_at_ms.retain(|key, _| members.contains_key(key));
+        for lost in self.record.own.values_mut() {
+            lost.retain(|peer| members.get(&peer.info.public_key).is_none_or(|now| *now <= peer.node_id));
+        }
+    }
+
+    fn note_quorum(&mut self, own: &Own, age_ms: Option<u64>) {
+        let Some(age_ms) = age_ms.filter(|age_ms| *age_ms < self.election_ms) else { return };
+        let at_ms = own.now_ms.saturating_sub(age_ms);
+        match self.quorum_at_ms.replace(at_ms) {
+            Some(before_ms) if before_ms.abs_diff(at_ms) < self.election_ms => {
+                self.record.extend_quorum(at_ms)
+            }
+            _ => self.record.begin_quorum(at_ms),
+        }
+    }
+
+    fn decide(&mut self, own: &Own) -> bool {
+        let (record, running_for) = (&mut self.record, own.now - self.started_at);
+        let mut has_changed = false;
+        for (recovery, heard) in &mut record.heard {
+            let is_original = recovery.key == own.key;
+            let evidence = Evidence {
+                recovered_at_ms: heard.at_ms,
+                stated_at_ms: recovery.at_ms,
+                was_running: own
+                    .now_ms
+                    .checked_sub(heard.at_ms)
+                    .is_some_and(|age_ms| Duration::from_millis(age_ms) < running_for),
+                has_seen_original: self.boots.contains_key(&recovery.key),
+                quorum_ms: &record.quorum_ms,
+                is_quorum_recent: self
+                    .quorum_at_ms
+                    .is_some_and(|at_ms| at_ms.abs_diff(own.now_ms) < self.election_ms),
+                original_seen_at_ms: is_original
+                    .then_some(u64::MAX)
+                    .or(record.seen_at_ms.get(&recovery.key).copied()),
+                is_removed: !is_original
+                    && !own.members.contains_key(&recovery.key)
+                    && own.past_members.contains(&recovery.key),
+                // An original of an earlier release sends no statement, and needs time to connect.
+                has_asked_members: self.asked.0.contains_key(recovery) && running_for >= self.ask,
+            };
+            let decision = decide(heard.decision, evidence);
+            has_changed |= std::mem::replace(&mut heard.decision, decision) != decision;
+        }
+        has_changed
+    }
+}

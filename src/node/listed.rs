@@ -1,0 +1,51 @@
+//! Finds the machines that the settings name and the membership lacks. A node that was rolled back may have forgotten them.
+
+use aspen_model::NodeInfo;
+use aspen_store::metadata::Metadata;
+use aspen_transport::Dialer;
+use aspen_transport::bootstrap::by_name::Standing;
+use aspen_transport::bootstrap::by_name::caller::Caller;
+use aspen_transport::split::watch::Listed;
+use futures::FutureExt;
+use futures::future::ready;
+use tokio::sync::watch;
+
+use crate::bootstrap::by_name::poll::{self, Reached};
+use crate::declaration::MemberSettings;
+
+pub(crate) fn machines(
+    dialer: Dialer,
+    metadata: Metadata,
+    settings: watch::Receiver<MemberSettings>,
+) -> Listed {
+    Box::new(move |members| {
+        let (settings, recorded) = (settings.borrow(), metadata.roster().keys);
+        let is_other = |key| key != metadata.public_key() && !members.contains_key(&key);
+        let by_key = settings.peers.iter().filter(|peer| is_other(peer.info.public_key));
+        let by_key = by_key.map(|peer| {
+            // The address book has the addresses that its host names resolve to.
+            let known = dialer.book().admitted(&peer.info.public_key).and_then(|id| dialer.book().lookup(id));
+            ready(vec![known.unwrap_or_else(|| peer.clone()).info]).boxed()
+        });
+        let by_name = settings.names.iter().flat_map(|names| {
+            let caller = Caller::new(&dialer.endpoint, names.secret.clone());
+            let unknown = names
+                .polled()
+                .into_iter()
+                .filter(|it| recorded.get(&it.name.to_string()).copied().is_none_or(is_other));
+            unknown.map(move |mut name| {
+                let caller = caller.clone();
+                async move { poll::one(&caller, &mut name).await.1.into_iter().filter_map(member).collect() }
+                    .boxed()
+            })
+        });
+        by_key.chain(by_name).collect()
+    })
+}
+
+fn member(reached: Reached) -> Option<NodeInfo> {
+    match reached {
+        Reached::Other(info, Standing::Member { .. }) => Some(info),
+        _ => None,
+    }
+}

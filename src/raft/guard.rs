@@ -1,0 +1,451 @@
+//! Drives the state machine that keeps a cluster to one history ([`aspen_membership::history`]).
+//!
+//! It reads what this node holds, passes that to the state machine with each event, and carries out the actions. The transport
+//! and the simulated network call it for each hello and statement, and before each of Raft's messages (`inbound`).
+//!
+//! # Invariants
+//! - What this node holds is read before the other node's entry is looked up, so a log that grows meanwhile shows no conflict.
+//! - No lock is held across a wait for the disk or for a peer.
+
+mod inbound;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use aspen_membership::history::comparison::{Question, Reply};
+use aspen_membership::history::findings::rolled_back;
+use aspen_membership::history::participation::{
+    Action, Event, Meeting, Own, Participation, Refusal, Timing, Verdict,
+};
+use aspen_membership::history::testimony::{Introduction, Response, Stage};
+use aspen_membership::recovery;
+use aspen_model::{ClusterId, ClusterVersion, NodeId, PublicKey};
+use aspen_store::history::{History, Position};
+use aspen_store::metadata::Metadata;
+use aspen_store::metadata::proofs::Proof;
+use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::runtime;
+use aspen_store::state::StateReader;
+use aspen_store::types::LogId;
+use aspen_store::wal::DiskLogReader;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use openraft::ServerState;
+use tokio::sync::{Notify, watch};
+
+pub use self::inbound::{LeaderCheck, Withheld};
+pub use self::upkeep::REACHED_TELL_INTERVAL_MS;
+use crate::RaftHandle;
+use crate::consensus::observe::{self, Metrics, Route};
+use crate::consensus::staleness::Freshness;
+use crate::consensus::timings::RaftTimings;
+
+/// The calls that a guard makes.
+#[async_trait]
+pub trait Wire: Send + Sync {
+    /// The members to which a connection is open.
+    fn connected(&self) -> Vec<(NodeId, PublicKey)>;
+
+    /// Whether a key is a member's or a declared one.
+    fn admits(&self, key: &PublicKey) -> bool;
+
+    /// Says how far this process has got, and returns the furthest that the member has heard of it.
+    async fn tell(&self, member: NodeId, boot: u64, reached: Reached) -> Option<Reached>;
+
+    /// Has a leader or a candidate compare this node's entries with its own.
+    async fn compare(&self, leader: NodeId, question: Question) -> Option<Reply>;
+}
+
+/// The node's storage, as its introductions describe it.
+#[derive(Clone)]
+pub struct OpenedStorage {
+    /// The state, which has the data directories that members are known by.
+    pub reader: StateReader,
+    /// The durable position when this process started.
+    pub found: Reached,
+    /// The log, which has the position since.
+    pub log: DiskLogReader,
+}
+
+/// What a guard is built from.
+pub struct GuardParts {
+    /// The node's identity, and what it has stored about others.
+    pub metadata: Metadata,
+    /// Its log and its state.
+    pub storage: OpenedStorage,
+    /// The random number of this process.
+    pub boot: u64,
+    /// The newest cluster version that its build supports.
+    pub supports: ClusterVersion,
+    /// Raft, which was started with [`RaftSettings::is_guarded`](crate::consensus::start::RaftSettings::is_guarded).
+    pub raft: RaftHandle,
+    /// What it knows of its leader.
+    pub freshness: Arc<Freshness>,
+    /// Raft's timings.
+    pub timings: RaftTimings,
+    /// For how long the node waits for the answers of the others.
+    pub ask_timeout: Duration,
+    /// Closes all connections of a key.
+    pub disconnect: Box<dyn Fn(PublicKey) + Send + Sync>,
+}
+
+/// What the network knows about a node that introduces itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// Its key.
+    pub key: PublicKey,
+    /// The ID under which that is admitted.
+    pub admitted: Option<NodeId>,
+    /// Whether an earlier connection of the key is still open.
+    pub is_connected: bool,
+    /// It made its introduction after this moment.
+    pub began: Instant,
+    /// Whether that answers a statement of this node.
+    pub is_answer: bool,
+}
+
+/// See the module.
+pub struct Guard {
+    parts: GuardParts,
+    history: History,
+    machine: Mutex<Participation>,
+    stages: watch::Sender<(Stage, recovery::watch::Stage)>,
+    /// Counts accepted hellos. A comparison with a leader holds until the next one.
+    hellos: AtomicU64,
+    compared: tokio::sync::Mutex<Option<inbound::Compared>>,
+    /// Held while the proofs are written, so that older ones never replace newer ones.
+    storing: tokio::sync::Mutex<()>,
+    ask: Notify,
+}
+
+impl Guard {
+    /// Puts what the node has stored into effect. It must not have answered peers or clients yet.
+    pub fn new(parts: GuardParts) -> Arc<Self> {
+        let GuardParts { metadata, storage, timings, raft, freshness, .. } = &parts;
+        let history = History::new(storage.log.clone(), storage.reader.clone());
+        let timing = Timing {
+            ask: parts.ask_timeout,
+            heartbeat: Duration::from_millis(timings.heartbeat_interval_ms),
+            lease: Duration::from_millis(timings.election_timeout_max_ms),
+        };
+        let machine =
+            Participation::new(&own(&parts, &history), timing, metadata.proofs(), metadata.processes());
+        freshness.gate.set_stage(raft, machine.stage());
+        Arc::new(Self {
+            stages: watch::Sender::new((machine.stage(), Default::default())),
+            machine: Mutex::new(machine),
+            history,
+            parts,
+            hellos: AtomicU64::new(0),
+            compared: Default::default(),
+            storing: Default::default(),
+            ask: Notify::new(),
+        })
+    }
+
+    /// This node's log and state.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// This node's part in its cluster.
+    pub fn stage(&self) -> Stage {
+        self.stages.borrow().0
+    }
+
+    /// Why this node serves no request, if it is excluded or a member objects to it.
+    pub fn reason(&self) -> Option<String> {
+        self.lock().reason(self.parts.metadata.node_id())
+    }
+
+    /// The last accepted process of a key, which may be this node's.
+    pub fn process_of(&self, key: &PublicKey) -> Option<Process> {
+        if *key == self.parts.metadata.public_key() {
+            Some(process(&self.parts))
+        } else {
+            self.lock().process_of(key)
+        }
+    }
+
+    /// The position of the last entry that this node knows to be committed. It lacks the hash if the disk is slow.
+    pub async fn committed(&self) -> Option<Position> {
+        let committed =
+            self.history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied))?;
+        Some(self.in_time(self.history.position(committed)).await.unwrap_or(committed.into()))
+    }
+
+    /// What this node says about itself. `response` is what it makes of the node that it answers.
+    pub fn introduce(&self, response: Option<Response>) -> BoxFuture<'_, Introduction> {
+        Box::pin(async move {
+            let (committed, own) = (self.committed().await, self.own());
+            Introduction { testimony: self.lock().testimony(&own, committed, response), ..own.introduction }
+        })
+    }
+
+    /// Takes the introduction of a member, or of a machine that the settings name. Any proof is on disk when it returns.
+    pub fn meet<'a>(
+        &'a self,
+        caller: Caller,
+        other: &'a Introduction,
+    ) -> BoxFuture<'a, (Result<(), Refusal>, Response)> {
+        Box::pin(async move {
+            let mut has_waited = false;
+            loop {
+                let before = self.own();
+                let meeting = Meeting { has_waited, ..self.meeting(caller, other).await };
+                let own = Own { now: Instant::now(), ..before };
+                match self.step_with(&own, Event::Met(&meeting)).await {
+                    Some(Action::Answer(Verdict::Accept, response)) => return (Ok(()), response),
+                    Some(Action::Answer(Verdict::Refuse(refusal), response)) => {
+                        return (Err(refusal), response);
+                    }
+                    Some(Action::Answer(Verdict::Wait(time), _)) => tokio::time::sleep(time).await,
+                    last => panic!("a meeting ends with its answer, and not with {last:?}"),
+                }
+                has_waited = true;
+            }
+        })
+    }
+
+    /// [`Self::meet`] for a hello, after which a connection carries Raft's messages.
+    ///
+    /// # Errors
+    /// Why it must not.
+    pub async fn greet(&self, caller: Caller, other: &Introduction) -> Result<Response, Refusal> {
+        let (verdict, response) = self.meet(caller, other).await;
+        if let Err(Refusal::OtherCluster { theirs, .. }) = verdict {
+            self.note_foreign(caller.key, caller.admitted.unwrap_or(other.node_id), theirs).await;
+        }
+        verdict?;
+        self.hellos.fetch_add(1, Ordering::AcqRel);
+        Ok(response)
+    }
+
+    /// Whether no proof has come since the last accepted hello of a key. Its connection may not have been open to be closed.
+    pub fn still_accepts(&self, key: &PublicKey) -> bool {
+        self.lock().still_accepts(key)
+    }
+
+    /// Notes that the machine of a node has answered for another cluster.
+    pub async fn note_foreign(&self, key: PublicKey, node_id: NodeId, cluster_id: ClusterId) {
+        self.step(Event::Foreign(key, node_id, cluster_id)).await;
+    }
+
+    /// Notes that a member of a release before 0.1.4 has refused this node as rolled back.
+    pub async fn note_refusal(&self, by: NodeId) {
+        self.step(Event::Refused(by)).await;
+    }
+
+    /// Notes how far a member has got, and returns the furthest that it has said.
+    pub async fn hear_reached(&self, key: PublicKey, boot: u64, reached: Reached) -> Reached {
+        match self.step(Event::Told { key, boot, reached }).await {
+            Some(Action::Remind(furthest)) => furthest,
+            last => panic!("a position is answered with one, and not with {last:?}"),
+        }
+    }
+
+    /// Notes that a round of questions has ended.
+    pub async fn has_asked(&self) {
+        self.step(Event::Asked).await;
+    }
+
+    /// Whether a round of questions must include the listed machines that are not members.
+    pub fn asks_listed(&self) -> bool {
+        self.lock().asks_all()
+    }
+
+    /// Whether it must include this member although that is connected.
+    pub fn is_untold(&self, key: &PublicKey) -> bool {
+        let machine = self.lock();
+        machine.asks_all() || machine.is_untold(key)
+    }
+
+    /// Begins the next round early.
+    pub fn ask_now(&self) {
+        self.ask.notify_one();
+    }
+
+    /// Waits for a reason to do that.
+    pub async fn is_to_ask(&self) {
+        self.ask.notified().await;
+    }
+
+    /// Sets what a recovery means for this node, and returns what it meant before.
+    pub fn set_recovery(&self, mut stage: recovery::watch::Stage) -> recovery::watch::Stage {
+        self.stages.send_if_modified(|(_, recovery)| {
+            std::mem::swap(recovery, &mut stage);
+            *recovery != stage
+        });
+        stage
+    }
+
+    /// Whether a recovery has replaced this node's cluster.
+    pub fn is_replaced(&self) -> bool {
+        self.stages.borrow().1 == recovery::watch::Stage::Stopped
+    }
+
+    /// Stores whether the members reject this node as a removed one.
+    pub(crate) async fn note_removed(&self, is_removed: bool) {
+        self.step(Event::Removed(is_removed)).await;
+    }
+
+    /// Whether they did before this process started, and no node has accepted it since.
+    pub(crate) fn was_removed(&self) -> bool {
+        self.hellos.load(Ordering::Acquire) == 0 && self.lock().proofs().is_removed
+    }
+
+    async fn meeting<'a>(&self, caller: Caller, other: &'a Introduction) -> Meeting<'a> {
+        let GuardParts { metadata, storage: OpenedStorage { reader, .. }, raft, .. } = &self.parts;
+        let Caller { key, admitted, is_connected, began, is_answer } = caller;
+        let acknowledged = observe::look(raft, |metrics| observe::acknowledged_by(metrics, other.node_id));
+        let committed = other.testimony.as_ref().and_then(|testimony| testimony.committed);
+        let relation = match committed.filter(|_| other.cluster_id == metadata.cluster_id()) {
+            Some(committed) => self.in_time(self.history.relation(&committed)).await,
+            None => None,
+        };
+        let recorded = reader.admitted().unwrap_or_default();
+        let known = recorded.iter().find(|(id, known)| (*id, known.public_key) == (other.node_id, key));
+        // Until the state has any member, the bootstrap has them, for its own cluster.
+        let founding = metadata.founding().filter(|founding| {
+            recorded.is_empty() && other.cluster_id.is_none_or(|theirs| theirs == founding.cluster_id)
+        });
+        let incarnation =
+            known.map(|(_, it)| it.incarnation).or_else(|| founding?.incarnation_of(other.node_id, &key));
+        let is_member = observe::look(raft, |it| {
+            it.membership_config.get_node(&other.node_id).is_some_and(|it| it.public_key == key)
+        });
+        let was_member = || reader.former_ids().is_ok_and(|former| former.get(&key) >= Some(&other.node_id));
+        Meeting {
+            key,
+            other,
+            began,
+            is_answer,
+            admitted,
+            incarnation,
+            is_unknown: known.is_none() && !is_member && !was_member(),
+            version: reader.cluster_version().unwrap_or_default(),
+            acknowledged,
+            relation,
+            is_connected,
+            has_waited: false,
+        }
+    }
+
+    /// A read that a hello waits for. A slow disk must not keep the node from connecting.
+    async fn in_time<T>(&self, read: impl Future<Output = std::io::Result<T>>) -> Option<T> {
+        tokio::time::timeout(self.parts.ask_timeout / 4, read).await.ok()?.ok()
+    }
+
+    async fn step(&self, event: Event<'_>) -> Option<Action> {
+        self.step_with(&self.own(), event).await
+    }
+
+    /// Carries out the actions for an event, and returns the one that answers it.
+    async fn step_with(&self, own: &Own, event: Event<'_>) -> Option<Action> {
+        let actions = {
+            let mut machine = self.lock();
+            let actions = machine.step(own, event);
+            let stage = machine.stage();
+            self.parts.freshness.gate.set_stage(&self.parts.raft, stage);
+            self.stages.send_if_modified(|(before, _)| std::mem::replace(before, stage) != stage);
+            actions
+        };
+        // The caller may give up while the disk is slow, and the connections must close all the same.
+        actions.iter().for_each(|action| {
+            if let Action::Disconnect(key) = action {
+                (self.parts.disconnect)(*key);
+            }
+        });
+        let mut answer = None;
+        for action in actions {
+            match action {
+                Action::Store => self.store().await,
+                Action::Disconnect(_) => {}
+                Action::Ask => self.ask_now(),
+                Action::Report(Proof { node_id, witness, .. }) => tracing::warn!(
+                    peer = %node_id,
+                    "{}: node {witness} has seen more of it. The members refuse that directory from now on",
+                    rolled_back(node_id)
+                ),
+                Action::Answer(..) | Action::Remind(_) => answer = Some(action),
+            }
+        }
+        answer
+    }
+
+    /// If this fails, the proofs hold in memory, and the upkeep tries again.
+    async fn store(&self) {
+        let _turn = self.storing.lock().await;
+        let (metadata, proofs) = (self.parts.metadata.clone(), self.lock().proofs().clone());
+        if let Ok(Err(error)) = runtime::blocking(move || metadata.save_proofs(proofs)).await {
+            tracing::warn!("could not store the proofs of rollbacks, retrying: {error}");
+        }
+    }
+
+    fn own(&self) -> Own {
+        own(&self.parts, &self.history)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Participation> {
+        self.machine.lock().expect("no code panics while it holds this lock")
+    }
+}
+
+fn process(GuardParts { metadata, storage, boot, supports, .. }: &GuardParts) -> Process {
+    Process {
+        incarnation: metadata.incarnation(),
+        starts: metadata.starts(),
+        boot: *boot,
+        supports: *supports,
+        reached: storage.found.or_further(storage.log.end()),
+    }
+}
+
+fn own(parts: &GuardParts, history: &History) -> Own {
+    let GuardParts { metadata, storage: OpenedStorage { reader, log, .. }, freshness, timings, .. } = parts;
+    let (metrics, now) = (observe::metrics(&parts.raft), Instant::now());
+    let leads = metrics.state == ServerState::Leader;
+    let has_quorum = observe::route(&metrics, timings) == Route::Local
+        && is_of_this_leader(metrics.last_applied, &metrics);
+    let follows =
+        freshness.last_heard().is_some_and(|it| it < Duration::from_millis(timings.quorum_lost_after_ms()));
+    let heard_at: BTreeMap<NodeId, Instant> = match &metrics.heartbeat {
+        Some(followers) if leads => {
+            let heard = followers.iter().filter(|(id, _)| **id != metrics.id);
+            heard
+                .filter_map(|(id, at)| {
+                    Some((*id, now.checked_sub(openraft::Instant::elapsed(&**at.as_ref()?))?))
+                })
+                .collect()
+        }
+        _ => metrics.current_leader.zip(freshness.heard_at()).into_iter().collect(),
+    };
+    let committed = history.committed(metrics.last_applied);
+    Own {
+        now,
+        introduction: Introduction {
+            node_id: metadata.node_id(),
+            cluster_id: metadata.cluster_id(),
+            process: process(parts),
+            boots: metadata.boots(),
+            testimony: None,
+        },
+        end: log.last().max(committed),
+        committed,
+        revision: reader.revision(),
+        committed_membership: *metrics.committed_membership_config.log_id(),
+        leads,
+        has_leader: has_quorum || follows,
+        has_caught_up: has_quorum || follows && freshness.fresh_at(reader.applied_index()).is_some(),
+        is_fit: freshness.gate.is_fit(),
+        heard_at,
+        membership: metrics.membership_config,
+    }
+}
+
+fn is_of_this_leader(entry: Option<LogId>, metrics: &Metrics) -> bool {
+    entry.is_some_and(|entry| entry.leader_id == *metrics.vote.leader_id())
+}

@@ -1,0 +1,214 @@
+//! Checks each vote, append and snapshot before it reaches Raft, and answers the comparisons of followers.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aspen_membership::history::comparison::{self, Checked, Outcome, Question, Reply, is_contradicted};
+use aspen_membership::history::participation::Event;
+use aspen_membership::history::testimony::Stage;
+use aspen_membership::recovery;
+use aspen_model::PublicKey;
+use aspen_store::history::Relation;
+use aspen_store::metadata::rollback::Reached;
+use aspen_store::types::{SnapshotMeta, TypeConfig, Vote};
+use futures::future::BoxFuture;
+use openraft::ServerState;
+use openraft::alias::LeaderIdOf;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+
+use super::{Guard, Wire};
+use crate::consensus::observe;
+
+/// A leader whose log continues this node's, and the count of hellos before the two were compared.
+pub(super) type Compared = (LeaderIdOf<TypeConfig>, u64);
+
+/// Why a message does not reach Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Withheld {
+    /// The node takes no part now.
+    #[error("the node takes no part in elections and replication, because its state is {}", .0.name())]
+    Stage(Stage),
+    /// It has stopped.
+    #[error("the node has stopped serving, because `aspen-node recover` replaced its cluster")]
+    Replaced,
+    /// The candidate's log is too short.
+    #[error("the node has just started, and supports a voter with a longer log")]
+    LongerLog,
+    /// The leader's history is not known to be this node's.
+    #[error("the leader's log is not known to continue that of the node")]
+    OtherHistory,
+}
+
+impl Guard {
+    /// Whether this node may vote for a candidate. While the node asks the others, this waits, which has a timeout.
+    ///
+    /// # Errors
+    /// Why it may not.
+    pub async fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Withheld> {
+        self.stages
+            .subscribe()
+            .wait_for(|(_, recovery)| *recovery != recovery::watch::Stage::Asking)
+            .await
+            .ok();
+        self.takes_part().await?;
+        let own = self.own();
+        self.lock().supports(&own, request.last_log_id).then_some(()).ok_or(Withheld::LongerLog)
+    }
+
+    /// Compares histories with the candidate that has this node's vote, so that its first entries need not wait.
+    pub fn prepare_for(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey, vote: Vote) {
+        let guard = self.clone();
+        tokio::spawn(async move { guard.continues(&*wire, key, &vote).await });
+    }
+
+    /// The check for one stream of a leader with this key.
+    pub fn check_leader(self: &Arc<Self>, wire: Arc<dyn Wire>, key: PublicKey) -> LeaderCheck {
+        let committed =
+            self.history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied));
+        // The vote is read last, so that it is at least that of the leader who committed the entry.
+        let own = Reached { log: committed, ..self.parts.storage.log.reached() };
+        LeaderCheck { guard: self.clone(), wire, key, own, passed: None }
+    }
+
+    /// Compares a follower's entries with this node's. There is no reply if the log cannot be read, or the vote changes.
+    pub fn compare(&self, question: Question) -> BoxFuture<'_, Option<Reply>> {
+        Box::pin(async move {
+            let leads = |vote: &Vote| {
+                observe::look(&self.parts.raft, |it| it.state == ServerState::Leader && it.vote == *vote)
+            };
+            let before = self.parts.storage.log.reached().vote?;
+            let (mut relations, mut shorter) = (Vec::new(), Vec::new());
+            for position in [&question.committed].into_iter().chain(&question.tail) {
+                relations.push(self.history.relation(position).await.ok()?);
+                if relations.last() == Some(&Relation::Lacks)
+                    && let Some(last) = self.history.last_up_to(position.log_id).await.ok()?
+                {
+                    shorter.push(self.history.position(last).await.ok()?);
+                }
+            }
+            let (committed, vote) = (self.committed().await, self.parts.storage.log.reached().vote?);
+            let reply = Reply { vote, leads: leads(&before), committed, relations, shorter };
+            (vote.leader_id() == before.leader_id()).then_some(reply)
+        })
+    }
+
+    /// Whether this node follows a leader, and takes the leadership over from it. This waits like [`Self::may_vote`].
+    ///
+    /// # Errors
+    /// Why it does not.
+    pub async fn takes_part(&self) -> Result<(), Withheld> {
+        self.stages.subscribe().wait_for(|(stage, _)| *stage != Stage::Asking).await.ok();
+        match self.stage() {
+            _ if self.is_replaced() => Err(Withheld::Replaced),
+            Stage::Member | Stage::Deferring => Ok(()),
+            stage => Err(Withheld::Stage(stage)),
+        }
+    }
+
+    /// Whether the log of the node with this vote continues this node's.
+    async fn continues(&self, wire: &dyn Wire, key: PublicKey, vote: &Vote) -> bool {
+        let mut compared = self.compared.lock().await;
+        let current = (*vote.leader_id(), self.hellos.load(Ordering::Acquire));
+        if *compared == Some(current) {
+            return true;
+        }
+        match self.compare_with(wire, vote).await {
+            Ok(Outcome::Same) => *compared = Some(current),
+            Ok(outcome) => drop(self.step(Event::Compared(key, vote.leader_id().node_id, outcome)).await),
+            Err(error) => tracing::debug!("the log was not compared with the leader's: {error}"),
+        }
+        *compared == Some(current)
+    }
+
+    async fn compare_with(&self, wire: &dyn Wire, vote: &Vote) -> io::Result<Outcome> {
+        let history = &self.history;
+        let committed = history.committed(observe::look(&self.parts.raft, |metrics| metrics.last_applied));
+        let Some(committed) = committed.filter(|_| self.has_lineage()) else { return Ok(Outcome::Same) };
+        let question =
+            Question { committed: history.position(committed).await?, tail: history.tail(committed).await? };
+        // A later leader may have replaced entries meanwhile, and this one need not have those.
+        if self.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
+            return Ok(Outcome::Inconclusive);
+        }
+        let Some(reply) = wire.compare(vote.leader_id().node_id, question.clone()).await else {
+            return Ok(Outcome::Inconclusive);
+        };
+        let mut checked = Checked { twin: None, has_leaders_commits: true };
+        for position in &reply.shorter {
+            if history.relation(position).await? == Relation::Twin {
+                checked.twin = Some(position.log_id);
+            }
+        }
+        if let Some(committed) = &reply.committed {
+            checked.has_leaders_commits = history.relation(committed).await? == Relation::Contains;
+        }
+        Ok(comparison::decide(vote, &question, &reply, checked))
+    }
+
+    fn has_lineage(&self) -> bool {
+        #[cfg(madsim)]
+        if aspen_store::testing::planted::has(aspen_store::testing::planted::Bug::LogIdIsIdentity) {
+            return false;
+        }
+        let version = self.parts.storage.reader.cluster_version();
+        version.is_ok_and(|version| version >= aspen_model::ClusterVersion::FIFTH)
+    }
+}
+
+/// Checks the messages of one stream from a leader. One that fails must not reach Raft, and ends the stream.
+pub struct LeaderCheck {
+    guard: Arc<Guard>,
+    wire: Arc<dyn Wire>,
+    key: PublicKey,
+    /// The committed entry and the vote when the stream began.
+    own: Reached,
+    /// The vote whose history this stream has checked.
+    passed: Option<Vote>,
+}
+
+impl LeaderCheck {
+    /// Checks entries or a heartbeat.
+    ///
+    /// # Errors
+    /// Why they are withheld.
+    pub async fn append(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Withheld> {
+        let ids = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
+        self.check(request.vote, is_contradicted(&self.own, &request.vote, ids)).await
+    }
+
+    /// Checks a snapshot, which would replace all that this node holds.
+    ///
+    /// # Errors
+    /// Why it is withheld.
+    pub async fn snapshot(&mut self, vote: Vote, meta: &SnapshotMeta) -> Result<(), Withheld> {
+        self.check(vote, is_contradicted(&self.own, &vote, meta.last_log_id.into_iter())).await
+    }
+
+    async fn check(&mut self, vote: Vote, is_contradicted: bool) -> Result<(), Withheld> {
+        let is_excluded = self.guard.parts.freshness.gate.is_excluded();
+        if self.passed == Some(vote) && !is_contradicted && !is_excluded {
+            return Ok(());
+        }
+        // On the heap, because the future of each append would otherwise have its size.
+        Box::pin(self.check_history(vote, is_contradicted)).await
+    }
+
+    async fn check_history(&mut self, vote: Vote, is_contradicted: bool) -> Result<(), Withheld> {
+        let Self { guard, wire, key, .. } = &*self;
+        guard.takes_part().await?;
+        // Raft tells a deposed leader about the newer vote.
+        if guard.parts.storage.log.reached().vote.is_some_and(|own| own.leader_id() > vote.leader_id()) {
+            return Ok(());
+        }
+        if !guard.continues(&**wire, *key, &vote).await {
+            return Err(Withheld::OtherHistory);
+        }
+        if is_contradicted {
+            guard.step(Event::Compared(*key, vote.leader_id().node_id, Outcome::Diverged)).await;
+            return Err(Withheld::OtherHistory);
+        }
+        self.passed = Some(vote);
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! The guard's periodic work: it tells the members how far this node has got, stores what they tell, and publishes findings.
+//!
+//! # Invariants
+//! - One message to each member in `REACHED_TELL_INTERVAL_MS`, and none while nothing changes. Reads and writes never wait for it.
+//! - What others tell is written to disk at most once in `REACHED_SAVE_INTERVAL_MS`, and when a member has started again.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use aspen_membership::history::findings::Setting;
+use aspen_membership::history::participation::Event;
+use aspen_membership::history::testimony::Stage;
+use aspen_model::{Finding, NodeId, PublicKey};
+use aspen_store::metadata::PEERS_MAX_COUNT;
+use aspen_store::metadata::rollback::{Process, Reached};
+use aspen_store::runtime;
+use futures::future::{BoxFuture, join_all};
+
+use super::{Guard, Wire};
+use crate::service::replica::{HISTORY_FINDINGS, Replica};
+
+/// Pause between two messages to a member about how far this node's log is on disk. If the leader is lost, the others cannot
+/// prove that a member was rolled back by less than this time.
+pub const REACHED_TELL_INTERVAL_MS: u64 = 1_000;
+
+/// Pause between two writes to disk of what members have reported. It changes with every write of a client, and is only needed
+/// after a restart.
+const REACHED_SAVE_INTERVAL_MS: u64 = 60_000;
+
+impl Guard {
+    /// Runs until it is dropped. `dir` is the data directory, which the findings name.
+    pub fn run<'a>(&'a self, wire: &'a dyn Wire, replica: &'a Replica, dir: &'a Path) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            futures::join!(self.keep_time(replica, dir), self.keep_telling(wire), self.keep_stored(wire));
+        })
+    }
+
+    /// Puts what an operator must know into this node's report, and logs what is new.
+    pub fn publish(&self, replica: &Replica, dir: &Path) {
+        let (own, mut has_list) = (self.own(), false);
+        replica.declarations.change(|own| has_list = own.list.is_some());
+        let findings = self.lock().findings(&own, Setting { dir, has_list });
+        for Finding { message, action, .. } in replica.findings.set(HISTORY_FINDINGS, findings) {
+            tracing::error!("{message}; {action}");
+        }
+    }
+
+    async fn keep_time(&self, replica: &Replica, dir: &Path) {
+        let (began, mut stages, mut before) = (Instant::now(), self.stages.subscribe(), Stage::Asking);
+        loop {
+            self.step(Event::Tick).await;
+            let stage = stages.borrow_and_update().0;
+            self.publish(replica, dir);
+            if std::mem::replace(&mut before, stage) != stage && self.parts.freshness.gate.may_campaign() {
+                self.campaign_if_overdue(began.elapsed()).await;
+            }
+            let is_starting = self.lock().asks_all() && !stage.is_excluded();
+            let pause_ms =
+                if is_starting { self.parts.timings.heartbeat_interval_ms } else { REACHED_TELL_INTERVAL_MS };
+            tokio::select! {
+                biased;
+                _ = stages.changed() => {}
+                () = crate::ticks::pause(Duration::from_millis(pause_ms)) => {}
+            }
+        }
+    }
+
+    /// Raft would notice only at its next tick that the election timer has expired while the node waited.
+    async fn campaign_if_overdue(&self, waited: Duration) {
+        let own = self.own();
+        let (node_id, lease) = (own.introduction.node_id, self.parts.timings.election_timeout_max_ms);
+        let is_overdue = own.membership.voter_ids().eq([node_id]) || waited >= Duration::from_millis(lease);
+        let follows = |state: &openraft::RaftState<_>| state.server_state == openraft::ServerState::Follower;
+        if is_overdue && !own.has_leader && self.parts.raft.with_raft_state(follows).await.unwrap_or(false) {
+            let with_pre_vote = true;
+            // If Raft has stopped, its actor reports that.
+            self.parts.raft.trigger().elect(with_pre_vote).await.ok();
+        }
+    }
+
+    async fn keep_telling(&self, wire: &dyn Wire) {
+        // With the process that was told: another one may have forgotten it.
+        let mut told: BTreeMap<NodeId, (u64, Reached)> = BTreeMap::new();
+        loop {
+            // Being told makes a member take this process for the node's current one.
+            self.stages.subscribe().wait_for(|(stage, _)| !stage.waits()).await.ok();
+            let reached = self.parts.storage.log.reached();
+            let members =
+                wire.connected().into_iter().filter_map(|(id, key)| Some((id, self.process_of(&key)?.boot)));
+            let due = members.filter(|(id, boot)| told.get(id) != Some(&(*boot, reached)));
+            let answers = due.map(|(id, boot)| async move {
+                Some((id, boot, wire.tell(id, self.parts.boot, reached).await?))
+            });
+            for (member, boot, furthest) in join_all(answers).await.into_iter().flatten() {
+                self.step(Event::Reminded(member, furthest)).await;
+                told.insert(member, (boot, reached));
+            }
+            crate::ticks::pause(Duration::from_millis(REACHED_TELL_INTERVAL_MS)).await;
+        }
+    }
+
+    /// A disk that takes nothing costs the memory of others, and not the node.
+    async fn keep_stored(&self, wire: &dyn Wire) {
+        let metadata = &self.parts.metadata;
+        let (mut saved, mut saved_at) = (metadata.processes(), Instant::now());
+        let boots =
+            |all: &[(PublicKey, Process)]| Vec::from_iter(all.iter().map(|(key, it)| (*key, it.boot)));
+        loop {
+            crate::ticks::pause(Duration::from_millis(REACHED_TELL_INTERVAL_MS)).await;
+            let proofs = self.lock().proofs().clone();
+            if proofs.owner.is_some() && proofs != metadata.proofs() {
+                self.store().await;
+            }
+            let mut known: Vec<_> = self.lock().processes().collect();
+            known.retain(|(key, _)| wire.admits(key));
+            known.truncate(PEERS_MAX_COUNT);
+            let is_old = saved_at.elapsed() >= Duration::from_millis(REACHED_SAVE_INTERVAL_MS);
+            if known != saved && (is_old || boots(&known) != boots(&saved)) {
+                let (metadata, processes) = (metadata.clone(), known.clone());
+                if let Ok(Err(error)) = runtime::blocking(move || metadata.save_processes(&processes)).await {
+                    tracing::warn!("could not store the log positions of the other members: {error}");
+                }
+                (saved, saved_at) = (known, Instant::now());
+            }
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Says whether an entry of another node is part of this node's history, by the log and the state's lineage (ADR 0064).
+//!
+//! # Invariants
+//! - An answer rests on one version of the log. If entries are truncated or purged while it reads them, it fails.
+//! - It never says [`Relation::Twin`] without two hashes that differ.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use aspen_model::limits;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+pub use crate::mvcc::lineage::Anchor;
+use crate::mvcc::lineage::{Fingerprint, Lineage};
+use crate::state::StateReader;
+use crate::types::LogId;
+use crate::wal::{DiskLogReader, Slot};
+
+/// Hashes of applied entries that are remembered. Each member that lags needs one.
+const REMEMBERED_MAX_COUNT: usize = 64;
+
+/// Leaders whose uncommitted entries are compared. More failed leaders in a row leave only their blank entries.
+const TAIL_LEADERS_MAX_COUNT: usize = 16;
+
+/// An entry, with what identifies the history that leads to it. It is sent, and must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The entry.
+    pub log_id: LogId,
+    /// The running hash up to it, and the last anchor. There are none below cluster version 5.
+    pub lineage: Option<(u64, Anchor)>,
+}
+
+impl From<LogId> for Position {
+    fn from(log_id: LogId) -> Self {
+        Self { log_id, lineage: None }
+    }
+}
+
+/// Whether a history has an entry. It is sent, and must stay stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Relation {
+    /// It has it. For a purged entry, that is all that the anchors and the order of log IDs can tell.
+    Contains,
+    /// It ends before it, or has another ID at its index.
+    Lacks,
+    /// It has the same ID, but other entries lead to it.
+    Twin,
+}
+
+/// The last applied entry, with the lineage up to it.
+pub(crate) struct Applied {
+    pub(crate) last: Option<LogId>,
+    pub(crate) lineage: Option<Lineage>,
+    pub(crate) anchors: Vec<Anchor>,
+}
+
+impl Applied {
+    fn anchor_at(&self, index: u64) -> Option<Anchor> {
+        self.anchors.iter().rev().find(|anchor| anchor.log_id.index <= index).copied()
+    }
+
+    /// The relation to an entry that the log no longer has. `later` is an entry of this history that is not before it.
+    fn relation_to_purged(&self, other: &Position, later: LogId) -> Relation {
+        let anchors = self.anchor_at(other.log_id.index).zip(other.lineage.map(|(_, anchor)| anchor));
+        match anchors {
+            Some((own, other)) if own.log_id != other.log_id => Relation::Lacks,
+            Some((own, other)) if own.hash != other.hash => Relation::Twin,
+            _ if other.log_id > later => Relation::Lacks,
+            _ => Relation::Contains,
+        }
+    }
+}
+
+/// The log and the state of one node, as one history. Clones share it.
+#[derive(Clone)]
+pub struct History {
+    log: DiskLogReader,
+    state: StateReader,
+    /// Held while the log is read backwards, which may take seconds.
+    remembered: Arc<Mutex<BTreeMap<u64, u64>>>,
+}
+
+impl History {
+    /// Joins the two.
+    pub fn new(log: DiskLogReader, state: StateReader) -> Self {
+        Self { log, state, remembered: Arc::default() }
+    }
+
+    /// The last entry that this node has, and knows to be committed.
+    pub fn committed(&self, applied: Option<LogId>) -> Option<LogId> {
+        self.log.committed().filter(|committed| self.log_reaches(*committed)).max(applied)
+    }
+
+    /// The position of an entry that this node has. It has no lineage if the entry is purged.
+    ///
+    /// # Errors
+    /// If the log or the state cannot be read, or the log has changed meanwhile.
+    pub async fn position(&self, log_id: LogId) -> io::Result<Position> {
+        let truncations = self.log.truncations();
+        let applied = self.state.lineage().await?;
+        let is_logged =
+            applied.last == Some(log_id) || self.log.slot(log_id.index).await? == Slot::Entry(log_id);
+        let lineage = if is_logged { self.lineage_at(log_id.index, &applied).await? } else { None };
+        self.ensure_untruncated(truncations)?;
+        Ok(Position { log_id, lineage })
+    }
+
+    /// Whether this history has the entry of another node.
+    ///
+    /// # Errors
+    /// Those of [`Self::position`].
+    pub async fn relation(&self, other: &Position) -> io::Result<Relation> {
+        let (truncations, index) = (self.log.truncations(), other.log_id.index);
+        let applied = self.state.lineage().await?;
+        let slot = match applied.last {
+            Some(last) if last.index == index => Slot::Entry(last),
+            // A snapshot replaces the state before the log is purged.
+            Some(last) if last.index > index && !self.log_reaches(last) => Slot::Before(last),
+            _ => self.log.slot(index).await?,
+        };
+        let relation = match (slot, other.lineage) {
+            (Slot::Entry(own), _) if own != other.log_id => Relation::Lacks,
+            (Slot::Entry(_), None) => Relation::Contains,
+            (Slot::Entry(_), Some((hash, _))) => match self.lineage_at(index, &applied).await? {
+                Some((own, _)) if own != hash => Relation::Twin,
+                _ => Relation::Contains,
+            },
+            (Slot::Before(later), _) => applied.relation_to_purged(other, later),
+            (Slot::Beyond, _) => Relation::Lacks,
+        };
+        self.ensure_untruncated(truncations)?;
+        Ok(relation)
+    }
+
+    /// The last entry of each leader that the log has after `committed`, the newest first.
+    ///
+    /// # Errors
+    /// Those of [`Self::position`].
+    pub async fn tail(&self, committed: LogId) -> io::Result<Vec<Position>> {
+        let (mut tail, mut last) = (Vec::new(), self.log.last());
+        while let Some(log_id) = last.filter(|last| last.index > committed.index)
+            && tail.len() < TAIL_LEADERS_MAX_COUNT
+        {
+            tail.push(self.position(log_id).await?);
+            if log_id.leader_id == committed.leader_id {
+                break;
+            }
+            last = self.last_up_to(LogId { index: 0, ..log_id }).await?;
+        }
+        Ok(tail)
+    }
+
+    /// The last entry of the log whose ID is not greater than `limit`, unless that is purged.
+    ///
+    /// # Errors
+    /// If the log cannot be read.
+    pub async fn last_up_to(&self, limit: LogId) -> io::Result<Option<LogId>> {
+        let (mut from, mut to) = (0, self.log.last().map_or(0, |last| last.index + 1));
+        let mut found = None;
+        while from < to {
+            let middle = from.midpoint(to);
+            match self.log.slot(middle).await? {
+                Slot::Entry(log_id) if log_id <= limit => (found, from) = (Some(log_id), middle + 1),
+                Slot::Before(purged) => from = purged.index,
+                Slot::Entry(_) | Slot::Beyond => to = middle,
+            }
+        }
+        Ok(found)
+    }
+
+    async fn lineage_at(&self, index: u64, applied: &Applied) -> io::Result<Option<(u64, Anchor)>> {
+        let Some((last, mut lineage)) = applied.last.zip(applied.lineage) else { return Ok(None) };
+        if index >= last.index {
+            self.visit(last.index + 1..=index, |entry| lineage = lineage.then(entry)).await?;
+            return Ok(Some((lineage.hash, lineage.anchor)));
+        }
+        let Some(anchor) = applied.anchor_at(index) else { return Ok(None) };
+        // In a task, so that a caller that gives up leaves the result to the next one.
+        let (history, newest) = (self.clone(), (last.index, lineage.hash));
+        let hash = tokio::spawn(async move { history.applied_hash(index, newest).await });
+        Ok(Some((hash.await.map_err(|error| io::Error::other(error.to_string()))??, anchor)))
+    }
+
+    /// The hash at an applied index, from the nearest one that is known.
+    async fn applied_hash(&self, index: u64, newest: (u64, u64)) -> io::Result<u64> {
+        let mut remembered = self.remembered.lock().await;
+        let purged = self.log.purged_index();
+        remembered.retain(|known, _| Some(*known) > purged);
+        let known = remembered.iter().map(|(index, hash)| (*index, *hash)).chain([newest]);
+        let (nearest, hash) = known.min_by_key(|(known, _)| known.abs_diff(index)).unwrap_or(newest);
+        let mut between = 0_u64;
+        let entries = nearest.min(index) + 1..=nearest.max(index);
+        self.visit(entries, |entry| between = between.wrapping_add(entry.hash)).await?;
+        let hash = if nearest < index { hash.wrapping_add(between) } else { hash.wrapping_sub(between) };
+        if remembered.len() >= REMEMBERED_MAX_COUNT {
+            remembered.pop_first();
+        }
+        remembered.insert(index, hash);
+        Ok(hash)
+    }
+
+    async fn visit(&self, indexes: RangeInclusive<u64>, mut each: impl FnMut(Fingerprint)) -> io::Result<()> {
+        let (mut next, last) = indexes.into_inner();
+        while next <= last {
+            let entries = self.log.read(next..last + 1, limits::APPEND_BATCH_MAX_BYTES).await?;
+            if entries.first().is_none_or(|first| first.log_id.index != next) {
+                return Err(changed());
+            }
+            entries.iter().map(Fingerprint::of).for_each(&mut each);
+            next += entries.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn log_reaches(&self, log_id: LogId) -> bool {
+        self.log.last().is_some_and(|last| last >= log_id && last.index >= log_id.index)
+    }
+
+    fn ensure_untruncated(&self, truncations: u64) -> io::Result<()> {
+        if self.log.truncations() == truncations { Ok(()) } else { Err(changed()) }
+    }
+}
+
+fn changed() -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, "the log has changed while it was compared")
+}

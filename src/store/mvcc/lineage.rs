@@ -1,0 +1,121 @@
+//! What tells two histories apart whose entries have the same log IDs, in the table `meta` (ADR 0064).
+//!
+//! A leader that was rolled back can write other entries under IDs that it has used before. So the state keeps a running hash
+//! of all entries. It is a sum, so the hash at any index follows from the entries between that index and the state. For
+//! purged entries, the state keeps anchors: the hash at the first entry of each leader, and at that leader's first request,
+//! which carries a random number.
+//!
+//! ```text
+//! "lineage"   Lineage { hash: 0x91c4.., anchor: (T3-N1.42, 0x07be..), has_request: true }
+//! "anchors"   [(T2-N2.17, 0x5d10..), (T3-N1.41, 0xe2a9..), (T3-N1.42, 0x07be..)]
+//! ```
+//!
+//! # Invariants
+//! - There are no rows below cluster version 5. They begin with the entry that raises the version.
+//! - The types and the hash are on disk, and must stay stable.
+
+use openraft::EntryPayload;
+use serde::{Deserialize, Serialize};
+
+use super::error::StateError;
+use super::head;
+use super::table::Table;
+use super::tables::{TableWriter, Tables};
+use crate::types::{Entry, LogId};
+
+// The keys must stay stable.
+const LINEAGE: &[u8] = b"lineage";
+const ANCHORS: &[u8] = b"anchors";
+
+/// Anchors that are kept, two for each election. Of older entries, only the order is known.
+const ANCHORS_MAX_COUNT: usize = 1_024;
+
+/// An entry with the running hash up to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Anchor {
+    /// The entry.
+    pub log_id: LogId,
+    /// The hash.
+    pub hash: u64,
+}
+
+/// What one entry adds to the running hash.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fingerprint {
+    pub(crate) log_id: LogId,
+    pub(crate) hash: u64,
+    is_request: bool,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        let checksum = match &entry.payload {
+            EntryPayload::Blank => 0,
+            EntryPayload::Normal(proposal) => crc32c::crc32c(&proposal.0),
+            EntryPayload::Membership(membership) => {
+                crc32c::crc32c(&postcard::to_stdvec(membership).expect("the log encodes memberships alike"))
+            }
+        };
+        let LogId { leader_id, index } = entry.log_id;
+        let words = [leader_id.term, leader_id.node_id.0, index, checksum.into()];
+        let hash = words.into_iter().fold(0, |hash, word| mix(hash ^ word));
+        Self { log_id: entry.log_id, hash, is_request: matches!(entry.payload, EntryPayload::Normal(_)) }
+    }
+}
+
+/// One step of SplitMix64. Without it, two changes of a sum of checksums could cancel each other.
+fn mix(word: u64) -> u64 {
+    let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    word ^ (word >> 31)
+}
+
+/// The running hash at one entry, with the last anchor up to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    pub(crate) hash: u64,
+    pub(crate) anchor: Anchor,
+    /// Whether the leader of the anchor has logged a request.
+    has_request: bool,
+}
+
+impl Lineage {
+    /// The lineage that begins with this entry.
+    pub(crate) fn begin(Fingerprint { log_id, hash, .. }: Fingerprint) -> Self {
+        Self { hash, anchor: Anchor { log_id, hash }, has_request: true }
+    }
+
+    /// The lineage after the next entry.
+    pub(crate) fn then(self, Fingerprint { log_id, hash, is_request }: Fingerprint) -> Self {
+        let hash = self.hash.wrapping_add(hash);
+        if log_id.leader_id != self.anchor.log_id.leader_id || is_request && !self.has_request {
+            return Self { hash, anchor: Anchor { log_id, hash }, has_request: is_request };
+        }
+        Self { hash, ..self }
+    }
+
+    /// The lineage at the last applied entry.
+    pub(crate) fn load(tables: &Tables) -> Result<Option<Self>, StateError> {
+        head::load(tables, LINEAGE)
+    }
+
+    pub(crate) fn store(self, tables: &mut TableWriter) {
+        tables.put_header(Table::Meta, LINEAGE, &Some(self));
+    }
+}
+
+/// The anchors, the oldest first.
+pub(crate) fn anchors(tables: &Tables) -> Result<Vec<Anchor>, StateError> {
+    head::load(tables, ANCHORS)
+}
+
+/// Keeps an anchor, and forgets the oldest one beyond the limit.
+pub(crate) fn add_anchor(tables: &mut TableWriter, anchor: Anchor) -> Result<(), StateError> {
+    let mut anchors = anchors(tables)?;
+    assert!(anchors.last().is_none_or(|last| last.log_id < anchor.log_id), "anchors follow the log's order");
+    anchors.push(anchor);
+    anchors.drain(..anchors.len().saturating_sub(ANCHORS_MAX_COUNT));
+    tables.put_header(Table::Meta, ANCHORS, &anchors);
+    Ok(())
+}

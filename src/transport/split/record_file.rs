@@ -1,0 +1,37 @@
+//! The file with a node's [`Record`] of recoveries. It is one checksummed record, which is replaced atomically.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use aspen_membership::recovery::record::Record;
+use aspen_store::disk;
+use aspen_store::format::record::{seal, unseal};
+
+/// Its name in the data directory. Must stay stable.
+pub const RECORD_FILE: &str = "quorum-history";
+
+/// Reads the record of a data directory. It is empty if there is no file.
+///
+/// # Errors
+/// If the file is unreadable or corrupt.
+pub fn load(dir: &Path) -> io::Result<Record> {
+    match fs::read(dir.join(RECORD_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Record::default()),
+        read => unseal(RECORD_FILE, &read?).map_err(io::Error::other),
+    }
+}
+
+/// Replaces the file durably.
+///
+/// # Errors
+/// Those of the disk.
+pub fn save(record: &Record, dir: &Path) -> io::Result<()> {
+    let path = dir.join(RECORD_FILE);
+    let unfinished = path.with_extension("new");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(&seal(record))?;
+    file.sync_all()?;
+    fs::rename(&unfinished, &path)?;
+    File::open(disk::parent(&path))?.sync_all()
+}
