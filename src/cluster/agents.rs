@@ -12,7 +12,8 @@ use aspen_model::{
     NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
-use aspen_raft::doctor::{self, ClockOffset};
+use aspen_raft::clock_offset::ClockOffset;
+use aspen_raft::doctor;
 use aspen_raft::service::membership::reconciler::Poll;
 use aspen_raft::service::replica::Replica;
 use async_trait::async_trait;

@@ -15,8 +15,8 @@ use aspen_model::{
     ClusterStatus, Diagnosis, Loss, Member, MemberCheck, NodeId, NodeReport, NodeView, Severity,
 };
 
-pub use self::topology::ClockOffset;
 use self::topology::{Node, Outage, Topology};
+use crate::clock_offset::ClockOffset;
 
 /// Diagnoses the cluster from node `own`. A member without an answer in `answers` counts as down, unless only the leader reaches it.
 pub fn diagnose(

@@ -6,6 +6,7 @@
 #[cfg(not(madsim))]
 pub mod actor;
 pub mod backend;
+pub mod clock_offset;
 pub mod consensus;
 pub mod doctor;
 pub mod forward;

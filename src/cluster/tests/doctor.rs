@@ -4,7 +4,8 @@ use aspen_model::{
     Declaration, Diagnosis, DiskState, Finding, Listed, Member, NodeId, NodeState, NodeView, PathType,
     PublicKey, Role, Severity,
 };
-use aspen_raft::doctor::{ClockOffset, diagnose};
+use aspen_raft::clock_offset::ClockOffset;
+use aspen_raft::doctor::diagnose;
 
 use crate::test_reports::{healthy, report, vitals};
 

@@ -12,6 +12,7 @@ use aspen_model::{
 };
 use aspen_store::durability::fsync_monitor::SYNC_STALLED_MS;
 
+use crate::clock_offset::ClockOffset;
 use crate::service::membership::applicant::WAITS_TO_JOIN;
 
 /// Committed entries that a healthy member may still have to apply. Reports are not taken at the same instant, so a busy
@@ -44,22 +45,6 @@ const OCCUPANTS: [(&str, Occupant); 6] = [
     ("it refused the connection", Occupant::Refusing),
     ("data directory", Occupant::Refusing),
 ];
-
-/// How far a member's clock is ahead of this node's.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClockOffset {
-    pub ahead_ms: i64,
-    /// The most by which that can be wrong.
-    pub error_ms: u64,
-}
-
-impl ClockOffset {
-    /// From a member's reading of its clock during a call that this node began at `sent_ms`.
-    pub fn measure(sent_ms: u64, took_ms: u64, read_ms: u64) -> Self {
-        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        Self { ahead_ms: signed(read_ms) - signed(sent_ms + took_ms / 2), error_ms: took_ms.div_ceil(2) }
-    }
-}
 
 /// A member and its answer.
 pub(super) struct Node<'a> {

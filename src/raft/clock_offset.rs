@@ -1,0 +1,17 @@
+//! The difference between two members' clocks, as one call shows it.
+
+/// How far a member's clock is ahead of this node's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockOffset {
+    pub ahead_ms: i64,
+    /// The most by which that can be wrong.
+    pub error_ms: u64,
+}
+
+impl ClockOffset {
+    /// From a member's reading of its clock during a call that this node began at `sent_ms`.
+    pub fn measure(sent_ms: u64, took_ms: u64, read_ms: u64) -> Self {
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        Self { ahead_ms: signed(read_ms) - signed(sent_ms + took_ms / 2), error_ms: took_ms.div_ceil(2) }
+    }
+}
