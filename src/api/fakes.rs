@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use aspen_model::json::{Connection, FinalizedForm, KnownPeer};
 use aspen_model::{
@@ -294,7 +295,7 @@ impl NodeAgents for FakeAgents {
         vec![NodeView { node_id: NodeId(2), reachable: false, unreachable_since_ms, reason, report: None }]
     }
 
-    async fn diagnose(&self) -> Result<aspen_model::Diagnosis, AgentError> {
+    async fn diagnose(&self, _: Duration) -> Result<aspen_model::Diagnosis, AgentError> {
         Err(AgentError::UnsupportedByBackend { backend: "fake".to_owned() })
     }
 

@@ -1,8 +1,9 @@
-//! The agents of all members, as one node calls them.
+//! The agents of all members, as one node calls them, and the poller that fills its table of their reports.
 //!
 //! # Invariants
 //! A call ends within the time for its kind of request. Calls to different nodes never wait for each other.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,21 +17,25 @@ use aspen_raft::clock_offset::ClockOffset;
 use aspen_raft::doctor;
 use aspen_raft::service::membership::reconciler::Poll;
 use aspen_raft::service::replica::Replica;
+use aspen_raft::service::reports::{Answer, Call};
 use async_trait::async_trait;
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 
-use super::clocks::Clocks;
+use super::clocks;
 use super::control_plane::ActorCluster;
 use super::handler::timeout_of;
 use super::legacy::REQUEST_MAX_BYTES;
 use super::messages::AgentAnswer;
 use super::reachability::Lost;
 
-/// Pause between two updates of the cluster's time. A node that has just started uses its own clock for so long.
-const CLOCK_INTERVAL_MS: u64 = 250;
+/// Pause between two checks for members that are new or have not answered. A node that has just started uses its own
+/// clock for so long.
+const CHECK_INTERVAL_MS: u64 = 250;
 
-/// The same once this node serves and has read all voters. The time advances by itself in between.
-const CLOCK_SETTLED_INTERVAL_MS: u64 = 1_000;
+/// The same once this node serves and has read the clocks of all voters.
+const CHECK_SETTLED_INTERVAL_MS: u64 = 1_000;
 
 /// Longest log filter that can be set.
 const LOG_FILTER_MAX_BYTES: usize = 1_024;
@@ -42,13 +47,12 @@ pub struct Agents {
     actors: ActorCluster,
     cluster: Arc<dyn ClusterController>,
     replica: Arc<Replica>,
-    clocks: Clocks,
 }
 
 impl Agents {
     /// Calls the agents through the control actors of their nodes.
     pub fn new(actors: ActorCluster, cluster: Arc<dyn ClusterController>, replica: Arc<Replica>) -> Self {
-        Self { actors, cluster, replica, clocks: Clocks::default() }
+        Self { actors, cluster, replica }
     }
 
     /// The reconciler's way to the members.
@@ -62,17 +66,30 @@ impl Agents {
         })
     }
 
-    /// Keeps the cluster's time. It asks each voter once, and the periodic diagnosis renews the readings. It never ends.
-    pub fn keep_time(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    /// Makes the calls that the table of reports asks for, and derives the cluster's time from it. It never ends.
+    pub fn keep_polling(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let (agents, reports) = (&*self, &self.replica.reports);
+            let ask = |call: Call| async move { reports.note(call, agents.view(call.node_id).await) };
+            let mut calls = FuturesUnordered::new();
             loop {
                 let status = self.cluster.status();
-                let unread = self.clocks.unread(&status).into_iter();
-                let is_settled = unread.len() == 0 && status.state == NodeState::Serving;
-                futures::future::join_all(unread.map(|node_id| self.view(node_id))).await;
-                self.replica.reader().clock().confine(self.clocks.range_ms(&status));
-                let pause_ms = if is_settled { CLOCK_SETTLED_INTERVAL_MS } else { CLOCK_INTERVAL_MS };
-                aspen_raft::ticks::pause(Duration::from_millis(pause_ms)).await;
+                let set_time = || self.replica.reader().clock().confine(clocks::range_ms(reports, &status));
+                set_time();
+                reports.schedule();
+                let is_settled = status.state == NodeState::Serving && clocks::are_read(reports, &status);
+                let pause_ms = if is_settled { CHECK_SETTLED_INTERVAL_MS } else { CHECK_INTERVAL_MS };
+                let mut pause = pin!(aspen_raft::ticks::pause(Duration::from_millis(pause_ms)));
+                loop {
+                    tokio::select! {
+                        () = &mut pause => break,
+                        due = reports.due_calls() => calls.extend(due.into_iter().map(ask)),
+                        // The first answer alone could be that of a wrong clock.
+                        Some(()) = calls.next() => if calls.is_empty() {
+                            set_time();
+                        },
+                    }
+                }
             }
         })
     }
@@ -82,15 +99,12 @@ impl Agents {
         self.actors.operate(node_id, request, timeout).await
     }
 
-    async fn view(&self, node_id: NodeId) -> (NodeView, Option<ClockOffset>) {
+    async fn view(&self, node_id: NodeId) -> Answer {
         let (sent_ms, began) = (now_ms(), Instant::now());
         let answer = self.call(node_id, AgentRequest::Report).await;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let is_own = node_id == self.actors.own.node_id();
         let view = view_of(node_id, answer, || (!is_own).then(|| self.actors.lost(node_id)));
-        if let Some(report) = &view.report {
-            self.clocks.note(node_id, report.vitals.as_ref().map(|vitals| vitals.clock_ms));
-        }
         let clock = view.report.as_ref().and_then(|report| report.vitals.as_ref()).map(|vitals| {
             if is_own {
                 ClockOffset::default()
@@ -101,18 +115,15 @@ impl Agents {
         (view, clock)
     }
 
-    /// Asks all members at once for their reports.
-    async fn poll(&self, status: &ClusterStatus) -> Vec<(NodeView, Option<ClockOffset>)> {
-        let views = status.members.iter().map(|member| self.view(member.node_id));
-        let mut views = futures::future::join_all(views).await;
+    /// The rows of all members, as an operator is to see them.
+    async fn answers(&self, status: &ClusterStatus, max_age: Duration) -> Vec<Answer> {
+        let mut views = self.replica.reports.answers(max_age).await;
         if status.state == NodeState::Removed {
             // To one that was removed, members look as if they had lost their data.
             for reason in views.iter_mut().filter_map(|(view, _)| view.reason.as_mut()) {
                 "it no longer admits this node".clone_into(reason);
             }
         }
-        let declared: Vec<_> = views.iter().map(|(view, _)| (view.node_id, declaration_of(view))).collect();
-        self.replica.declarations.note(declared.iter().map(|(node_id, said)| (*node_id, said.as_ref())));
         let committed = views.iter().filter_map(|(view, _)| view.report.as_ref()?.committed_index).max();
         for report in views.iter_mut().filter_map(|(view, _)| view.report.as_mut()) {
             NodeReport::count_lag_from(report, committed);
@@ -162,13 +173,13 @@ fn view_of(node_id: NodeId, answer: AgentAnswer, lost: impl FnOnce() -> Option<L
 #[async_trait]
 impl NodeAgents for Agents {
     async fn overview(&self) -> Vec<NodeView> {
-        self.poll(&self.cluster.status()).await.into_iter().map(|(view, _)| view).collect()
+        self.answers(&self.cluster.status(), Duration::ZERO).await.into_iter().map(|(view, _)| view).collect()
     }
 
-    async fn diagnose(&self) -> Result<Diagnosis, AgentError> {
+    async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError> {
         let mut status = self.cluster.status();
         let (own, joint_voters) = (status.node_id, self.cluster.joint_voters());
-        let mut answers = self.poll(&status).await;
+        let mut answers = self.answers(&status, max_age).await;
         // A node that is no member knows why.
         if status.members.iter().all(|member| member.node_id != own) {
             answers.push(self.view(own).await);

@@ -3,46 +3,26 @@
 //! # Invariants
 //! A member that is down counts with its last reading, so that its failure does not move the cluster's time.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 
 use aspen_model::{ClusterStatus, NodeId, Role};
+use aspen_raft::service::reports::Reports;
 
 /// Difference from the median that is not corrected. A reading is late by the time that its report travels.
 const TOLERANCE_MS: u64 = 1_000;
 
-/// When each member last reported, with its time. The reports of early releases have none.
-type Readings = BTreeMap<NodeId, (Instant, Option<u64>)>;
+/// Whether all other voters have reported.
+pub(crate) fn are_read(reports: &Reports, status: &ClusterStatus) -> bool {
+    other_voters(status).all(|node_id| reports.last(node_id).is_some())
+}
 
-#[derive(Default)]
-pub(crate) struct Clocks(Mutex<Readings>);
-
-impl Clocks {
-    pub fn note(&self, node_id: NodeId, clock_ms: Option<u64>) {
-        self.lock().insert(node_id, (Instant::now(), clock_ms));
-    }
-
-    /// The other voters that have not reported yet.
-    pub fn unread(&self, status: &ClusterStatus) -> Vec<NodeId> {
-        other_voters(status).filter(|node_id| !self.lock().contains_key(node_id)).collect()
-    }
-
-    /// The range into which this node's time must be moved to give the median. It also forgets past members.
-    pub fn range_ms(&self, status: &ClusterStatus) -> RangeInclusive<u64> {
-        let mut readings = self.lock();
-        readings.retain(|node_id, _| status.members.iter().any(|member| member.node_id == *node_id));
-        let now_ms = |node_id: NodeId| {
-            let (at, clock_ms) = *readings.get(&node_id)?;
-            clock_ms?.checked_add(u64::try_from(at.elapsed().as_millis()).ok()?)
-        };
-        median_range(other_voters(status).filter_map(now_ms).collect(), status.role)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Readings> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The range into which this node's time must be moved to give the median.
+pub(crate) fn range_ms(reports: &Reports, status: &ClusterStatus) -> RangeInclusive<u64> {
+    let now_ms = |node_id: NodeId| {
+        let (at, clock_ms) = reports.last(node_id)?.clock?;
+        clock_ms.checked_add(u64::try_from(at.elapsed().as_millis()).ok()?)
+    };
+    median_range(other_voters(status).filter_map(now_ms).collect(), status.role)
 }
 
 fn other_voters(status: &ClusterStatus) -> impl Iterator<Item = NodeId> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aspen_model::{AgentReply, AgentRequest, ClusterError, ClusterStatus, limits};
 use aspen_raft::backend::ClusterController;
 use aspen_raft::forward::{ForwardHandler, ForwardRequest};
+use aspen_raft::service::reports::POLLER_TIMEOUT_MS;
 use async_trait::async_trait;
 
 use super::agent::Agent;
@@ -32,6 +33,7 @@ const AGENT_SLOW_CALL_TIMEOUT_MS: u64 = 30_000;
 const AGENT_ANSWER_MARGIN_MS: u64 = 1_000;
 
 const _: () = assert!(AGENT_REPORT_TIMEOUT_MS < 1_000);
+const _: () = assert!(AGENT_REPORT_TIMEOUT_MS * 2 < POLLER_TIMEOUT_MS);
 const _: () = assert!(AGENT_ELECTION_WAIT_MS + AGENT_ANSWER_MARGIN_MS < AGENT_CALL_TIMEOUT_MS);
 const _: () = assert!(AGENT_CALL_TIMEOUT_MS < AGENT_SLOW_CALL_TIMEOUT_MS);
 const _: () = assert!(AGENT_SLOW_CALL_TIMEOUT_MS < limits::HTTP_REQUEST_TIMEOUT_MS);

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use aspen_model::NodeId;
 use aspen_raft::RaftHandle;
-use aspen_raft::backend::NodeAgents;
 use aspen_raft::consensus::observe;
 use aspen_raft::service::Services;
 use futures::future::BoxFuture;
@@ -25,12 +24,14 @@ const POLL_INTERVAL_MS: u64 = 500;
 /// Pause between two polls otherwise. A changed priority or a returned voter is noticed within this time.
 const IDLE_POLL_INTERVAL_MS: u64 = 5_000;
 
+/// Age up to which a poll takes the reports that another task has asked for.
+const REPORT_MAX_AGE_MS: u64 = 100;
+
+// The policy compares each report with the previous poll, and a pause may last only half of its interval.
+const _: () = assert!(REPORT_MAX_AGE_MS < POLL_INTERVAL_MS / 2);
+
 /// Transfers the leadership whenever the priorities call for it. Runs until it is dropped.
-pub fn keep<'a>(
-    raft: &'a RaftHandle,
-    services: &'a Services,
-    agents: &'a dyn NodeAgents,
-) -> BoxFuture<'a, ()> {
+pub fn keep<'a>(raft: &'a RaftHandle, services: &'a Services) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let mut policy = Policy::default();
         let mut idle: Option<(u64, Instant)> = None;
@@ -43,7 +44,7 @@ pub fn keep<'a>(
             if idle.is_some_and(|(idle_term, until)| idle_term == term && Instant::now() < until) {
                 continue;
             }
-            let views = agents.overview().await;
+            let views = services.replica.reports.views(Duration::from_millis(REPORT_MAX_AGE_MS)).await;
             let poll = Poll { leader: own, term, voters: &voters, views: &views };
             let now = Instant::now();
             idle = (!poll.is_urgent()).then(|| (term, now + Duration::from_millis(IDLE_POLL_INTERVAL_MS)));

@@ -486,7 +486,7 @@ impl NodeAgents for NoAgents {
         Vec::new()
     }
 
-    async fn diagnose(&self) -> Result<aspen_model::Diagnosis, AgentError> {
+    async fn diagnose(&self, _: Duration) -> Result<aspen_model::Diagnosis, AgentError> {
         Err(AgentError::UnsupportedByBackend { backend: BACKEND.to_owned() })
     }
 

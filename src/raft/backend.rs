@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::Duration;
 
 use aspen_model::json::FinalizedForm;
 use aspen_model::{
@@ -66,14 +67,14 @@ pub trait ClusterController: Send + Sync + 'static {
 /// Single nodes, from any of them, through an agent on each. Agents have no part in reads and writes.
 #[async_trait]
 pub trait NodeAgents: Send + Sync + 'static {
-    /// All members, each by its own word; within a second, whatever has become of them.
+    /// All members, each by a report that is asked for now; within a second, whatever has become of them.
     async fn overview(&self) -> Vec<NodeView>;
 
-    /// Which failures the cluster survives, from the same reports and within the same time. It needs no leader.
+    /// Which failures the cluster survives, from reports younger than `max_age` and within the same time. It needs no leader.
     ///
     /// # Errors
     /// [`AgentError::UnsupportedByBackend`].
-    async fn diagnose(&self) -> Result<Diagnosis, AgentError>;
+    async fn diagnose(&self, max_age: Duration) -> Result<Diagnosis, AgentError>;
 
     /// Has the agent of a member do something, within a time that fits what it is.
     ///

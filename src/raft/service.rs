@@ -38,6 +38,7 @@ pub mod reconfiguration;
 pub mod replica;
 pub mod replicated_state;
 pub mod reply_memory;
+pub mod reports;
 mod retry;
 mod router;
 mod served_reads;
@@ -68,10 +69,12 @@ use self::reconfiguration::Reconfiguration;
 use self::replica::Replica;
 use self::replicated_state::ReplicatedState;
 use self::reply_memory::ReplyMemory;
+use self::reports::Reports;
 use self::router::Router;
 use self::served_reads::ServedReads;
 use crate::RaftHandle;
 use crate::consensus::disk_reports::DiskReports;
+use crate::consensus::observe;
 use crate::consensus::operations::Operations;
 use crate::consensus::read_quorum::Voters;
 use crate::consensus::staleness::Freshness;
@@ -156,6 +159,12 @@ impl Services {
             limits,
             compresses_values,
         } = parts;
+        let of_members = raft.clone();
+        let reports = Reports::new(move || {
+            observe::look(&of_members, |metrics| {
+                metrics.membership_config.nodes().map(|(id, _)| *id).collect()
+            })
+        });
         let replica = Arc::new(Replica {
             raft,
             reader,
@@ -171,6 +180,7 @@ impl Services {
             removed: AtomicBool::new(false),
             is_told_removed: AtomicBool::new(false),
             declarations: Default::default(),
+            reports,
             unpolled_ms: 0.into(),
             starts: Default::default(),
             findings: Default::default(),

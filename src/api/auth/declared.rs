@@ -88,7 +88,9 @@ impl Rounds {
             if is_settled && polled_at.elapsed() < poll_interval || !replica.has_leader() {
                 continue;
             }
-            let has_news = self.members.note(self.own, self.api.agents.overview().await).await;
+            // After a change here, the plan needs what the others have reported since.
+            let max_age = Duration::from_millis(if is_settled { CHECK_INTERVAL_MS } else { 0 });
+            let has_news = self.members.note(self.own, replica.reports.views(max_age).await).await;
             polled_at = Instant::now();
             if is_settled && !has_news {
                 continue;

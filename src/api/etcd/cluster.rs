@@ -25,7 +25,8 @@ impl Etcd {
         let own = status.members.iter().find(|member| member.node_id == status.node_id);
         // Programs that discover members must be told an address that works from where they are.
         let client_urls = |member: &aspen_model::Member| {
-            let advertised = self.api.client_urls.of(member.node_id);
+            let advertised = self.api.service.as_ref().map(|it| self.api.client_urls.of(it, member.node_id));
+            let advertised = advertised.unwrap_or_default();
             let addr = wildcard::client_addr(member, own, connection.caller.local_ip());
             let derived = match &connection.channel {
                 // A tunnel leads to this member only; under another's name it would make a dead member look healthy. But clients
@@ -75,7 +76,7 @@ pub(super) async fn list(
         etcd.catch_up().await?;
     }
     let max_age = Duration::from_millis(CLIENT_URLS_MAX_AGE_MS);
-    etcd.api.client_urls.refresh(&*etcd.api.agents, &etcd.api.cluster.status(), max_age).await;
+    etcd.service()?.replica.reports.renew_responsive(max_age).await;
     Ok(MemberListResponse { header: etcd.header(0)?, members: etcd.members(&caller) })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aspen_model::json::{
     AddLearnerForm, ChangeMembershipForm, FinalizedForm, LeaderForm, NewTicket, NewTicketForm,
@@ -137,5 +138,5 @@ pub(crate) async fn cluster(State(shared): State<Arc<Shared>>) -> Json<ClusterOv
 
 /// Which failures the cluster survives, and what to change.
 pub(crate) async fn doctor(State(shared): State<Arc<Shared>>) -> Result<Json<Diagnosis>, ApiError> {
-    Ok(Json(shared.api.agents.diagnose().await?))
+    Ok(Json(shared.api.agents.diagnose(Duration::ZERO).await?))
 }

@@ -14,8 +14,11 @@ use aspen_store::state::StateReader;
 /// Pause between two runs of [`publish`], well below the usual scrape intervals.
 pub(crate) const PUBLISH_INTERVAL_MS: u64 = 2_000;
 
-/// Pause between two diagnoses, each of which asks every member for its report.
+/// Pause between two diagnoses.
 const DIAGNOSIS_INTERVAL_MS: u64 = 10_000;
+
+/// Age up to which a diagnosis takes the reports that another task has asked for.
+const REPORT_MAX_AGE_MS: u64 = 500;
 
 /// The findings that have alerts. Their series exist from the start, and those of others from their first occurrence.
 const ALERTED_CODES: &[&str] = &[
@@ -53,7 +56,7 @@ pub(crate) async fn keep_fault_tolerance(agents: Arc<dyn NodeAgents>) {
     let mut counts: BTreeMap<String, u32> =
         ALERTED_CODES.iter().map(|code| ((*code).to_owned(), 0)).collect();
     loop {
-        let diagnosis = agents.diagnose().await.ok();
+        let diagnosis = agents.diagnose(Duration::from_millis(REPORT_MAX_AGE_MS)).await.ok();
         gauge.set(u8::from(diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_fault_tolerant)));
         for finding in diagnosis.into_iter().flat_map(|diagnosis| diagnosis.findings) {
             *counts.entry(finding.code).or_default() += 1;

@@ -129,12 +129,15 @@ fn membership(tasks: &Tasks<'_>, member: &Member<'_>) {
     });
     tasks.keep("elections", &services.replica, timers::campaign);
     tasks.keep("standby-connections", *started, |started| standby::keep_open(started.raft, started.dialer));
-    let placing = (started.raft.clone(), (*services).clone(), member.api.agents.clone());
-    tasks.keep("leader-placement", &placing, |(raft, services, agents)| async move {
-        placement::keep(&raft, &services, &*agents).await;
-    });
+    tasks.keep(
+        "leader-placement",
+        &(started.raft.clone(), (*services).clone()),
+        |(raft, services)| async move {
+            placement::keep(&raft, &services).await;
+        },
+    );
     tasks.keep("fault-tolerance", &member.api.agents, gauges::keep_fault_tolerance);
-    tasks.keep("cluster-time", &member.agents, Agents::keep_time);
+    tasks.keep("reports", &member.agents, Agents::keep_polling);
     tasks.keep("last-backup", &services.audit, gauges::keep_last_backup);
     tasks.once(
         "rollback-window",
@@ -182,8 +185,8 @@ fn addresses(tasks: &Tasks<'_>, Member { resources, started, services, api, .. }
     tasks.keep_fallible("endpoint-file", &(dialer.clone(), dir.clone()), |(dialer, dir)| {
         peers::write_endpoint_file(dialer, dir)
     });
-    tasks.keep_fallible("client-urls", &((*api).clone(), dir), |(api, dir)| async move {
-        Ok(api.client_urls.keep_known(&*api.agents, &*api.cluster, dir).await?)
+    tasks.keep_fallible("client-urls", &((*api).clone(), (*services).clone(), dir), |(api, services, dir)| async move {
+        Ok(api.client_urls.keep_saved(&services, &*api.cluster, dir).await?)
     });
 }
 

@@ -6,7 +6,6 @@ mod changes;
 mod departures;
 pub(super) mod join;
 mod machines;
-mod rise;
 pub(super) mod version;
 pub mod window;
 
@@ -42,7 +41,7 @@ impl Reconfiguration {
             replica,
             changes: changes.clone(),
             unlogged: Default::default(),
-            rise: Default::default(),
+            rise_turn: Default::default(),
         };
         Self { admissions, changes, applications: Applications::default(), transfer }
     }

@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 
 use super::declarations::Declarations;
 use super::own_findings::OwnFindings;
+use super::reports::Reports;
 use super::{deadline, millis, stopping, unreadable};
 use crate::RaftHandle;
 use crate::consensus::disk_reports::{self, DiskReports, Unwell};
@@ -58,8 +59,10 @@ pub struct Replica {
     pub(super) unpolled_ms: AtomicU64,
     /// The last recorded start of each member, and when this node first saw it.
     pub(super) starts: Mutex<BTreeMap<NodeId, (u64, tokio::time::Instant)>>,
-    /// What the settings of this node and of others declare.
+    /// What the settings of this node declare.
     pub declarations: Declarations,
+    /// What the members have reported.
+    pub reports: Reports,
     /// The problems that only this node can see.
     pub findings: OwnFindings,
 }
@@ -170,7 +173,7 @@ impl Replica {
         let names = [
             (node_id == self.node_id()).then(|| own.name.clone()),
             key.and_then(|key| self.reader.machine(&key).ok()?).map(|machine| machine.name),
-            key.and_then(|_| self.declarations.reported(node_id)).map(|reported| reported.name),
+            key.and_then(|_| self.reports.last(node_id)).map(|reported| reported.name),
             key.and_then(|key| own.listing(key)?.name.clone()),
         ];
         names.into_iter().flatten().find(|name| !name.is_empty())

@@ -89,7 +89,7 @@ impl Upgrade {
             } else if own.is_none() || is_older {
                 (Some(RollbackTerms::default()), true)
             } else {
-                let reported = replica.declarations.reported(node_id).unwrap_or_default();
+                let reported = replica.reports.last(node_id).unwrap_or_default();
                 let terms = reported.rollback.filter(|terms| Some(terms.starts) >= starts);
                 let answers = reported.answers && terms.is_some();
                 (terms, answers)
@@ -97,7 +97,7 @@ impl Upgrade {
             Member { node_id, name: replica.name_of(node_id), supports, starts, terms, answers }
         });
         let (members, version) = (members.collect::<Vec<_>>(), replica.cluster_version()?);
-        let departed = replica.declarations.departed(|id| members.iter().any(|member| member.node_id == id));
+        let departed = replica.reports.departed(|id| members.iter().any(|member| member.node_id == id));
         // Only a cluster at the first version can be new.
         let has_former_members = version == ClusterVersion::FIRST
             && !replica.reader.former_members().map_err(unreadable)?.is_empty();

@@ -84,7 +84,6 @@ struct Tenure {
 impl Reconciler {
     /// A reconciler that has observed nothing yet.
     pub fn new(services: Services, poll: Poll) -> Self {
-        services.reconfiguration.admissions.rise.poll_with(&poll);
         Self { services, poll, tenure: Tenure::default() }
     }
 

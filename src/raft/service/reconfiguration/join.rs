@@ -17,7 +17,6 @@ use aspen_store::mvcc::machine::Machine;
 use bytes::Bytes;
 
 use super::changes::Changes;
-use super::rise::Rise;
 use crate::consensus::observe::{self};
 use crate::forward::ForwardReply;
 use crate::service::replica::Replica;
@@ -32,7 +31,8 @@ pub(crate) struct Admissions {
     pub(crate) changes: Arc<Changes>,
     /// The machines, while the cluster's version has no rows for them.
     pub(super) unlogged: Mutex<BTreeMap<PublicKey, Machine>>,
-    pub(crate) rise: Rise,
+    /// Held from a decision to raise the cluster version until its entry is applied.
+    pub(super) rise_turn: tokio::sync::Mutex<()>,
 }
 
 impl Admissions {

@@ -30,7 +30,7 @@ pub(crate) async fn raise(admissions: &Admissions) {
 
 async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
     let replica = &admissions.replica;
-    let _turn = admissions.rise.turn.lock().await;
+    let _turn = admissions.rise_turn.lock().await;
     // A new leader may not have applied the rise of the last one yet.
     let is_current = admissions.has_applied_an_own_entry();
     let upgrade = Upgrade::of(replica)?;
@@ -39,9 +39,7 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
         admissions.admit(Admission::raise_version(to)).await.into_result(limits::REQUEST_TIMEOUT_MS)?;
         tracing::info!("raised the cluster version to {to}, which all members support");
     } else if is_current {
-        if replica.declarations.own().rollback.is_some() {
-            admissions.rise.poll().await?;
-        }
+        poll_members(replica).await;
         if Upgrade::of(replica)?.due() == Some(to) {
             end_window(admissions, to, "the rollback window has ended").await?;
         }
@@ -53,12 +51,12 @@ async fn raise_if_due(admissions: &Admissions) -> Result<(), ClusterError> {
 pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, ClusterError> {
     let until = Instant::now() + ANSWER_TIMEOUT;
     loop {
-        let turn = admissions.rise.turn.lock().await;
+        let turn = admissions.rise_turn.lock().await;
         if !admissions.has_applied_an_own_entry() {
             return Err(KvError::NoQuorum { waited_ms: 0, reason: JUST_ELECTED.to_owned() }.into());
         }
         admissions.note_members().await;
-        admissions.rise.poll().await?;
+        poll_members(&admissions.replica).await;
         let upgrade = Upgrade::of(&admissions.replica)?;
         match upgrade.finalized() {
             Ok(cluster_version) => {
@@ -72,6 +70,13 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
             Err(_) => drop(turn),
         }
         sleep(ANSWER_POLL_INTERVAL).await;
+    }
+}
+
+/// Renews all reports. Services without a node declare no terms, and have no poller.
+async fn poll_members(replica: &Replica) {
+    if replica.declarations.own().rollback.is_some() {
+        replica.reports.views(Duration::ZERO).await;
     }
 }
 

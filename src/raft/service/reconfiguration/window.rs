@@ -72,9 +72,9 @@ pub fn keep_time(services: Services, metadata: Metadata) -> BoxFuture<'static, (
 
 /// Advances the timer, merges those of the other members into it, and declares it.
 async fn tick(services: &Services, counted_at: &mut Option<Instant>) -> Result<WindowTimer, KvError> {
-    let Services { replica, reconfiguration, state, .. } = services;
+    let Services { replica, state, .. } = services;
     let before = counted_at.take();
-    reconfiguration.admissions.rise.poll().await?;
+    replica.reports.views(POLL_MIN_INTERVAL).await;
     let mut upgrade = Upgrade::of(replica)?;
     if !upgrade.outdated().is_empty() {
         // A member that replays the log must not take the builds of the past for a rollback.

@@ -1,7 +1,4 @@
-use aspen_model::Declaration;
-
 use super::*;
-use crate::service::declarations::Declarations;
 
 const OLD: ClusterVersion = ClusterVersion::THIRD;
 const NEW: ClusterVersion = ClusterVersion::NEWEST;
@@ -81,15 +78,8 @@ fn a_pin_stops_the_timer_and_holds_while_its_machine_heals() {
     terms(&mut upgrade, 3).version_max = Some(OLD);
     assert!(!upgrade.is_timer_running());
 
-    let rollback = upgrade.members.pop().unwrap().terms;
-    let (known, said) = (Declarations::default(), Declaration { rollback, ..Declaration::default() });
-    known.note([(NodeId(3), Some(&said))].into_iter());
-    known.note(std::iter::empty());
-    upgrade.departed = known.departed(|_| false);
+    upgrade.departed.extend(upgrade.members.pop().unwrap().terms);
     assert_eq!((upgrade.due(), upgrade.finalized()), (None, Ok(NEW)));
-
-    known.note([(NodeId(4), Some(&said))].into_iter());
-    assert_eq!(known.departed(|id| id == NodeId(4)), []);
 }
 
 #[test]
