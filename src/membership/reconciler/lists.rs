@@ -76,11 +76,27 @@ impl View {
             && without + itself > self.voters.len() / 2
     }
 
-    /// The length of the longest list among the voters that stay. A declared voter counts itself, even if its list does not.
+    /// How many voters the longest list declares, among those of the voters that stay. A declared voter counts itself, even if
+    /// its list does not.
     pub fn declared_count(&self) -> Option<usize> {
         let staying = self.voting().filter(|voter| !self.is_dropped(voter));
         let itself = |voter: &Seen| usize::from(voter.machine.entry.is_some() && voter.agrees_to_leave());
-        staying.filter_map(|voter| Some(voter.list()?.len() + itself(voter))).max()
+        let to_vote = |list: &[Listed]| list.iter().filter(|listed| !self.names_a_learner(listed)).count();
+        staying.filter_map(|voter| Some(to_vote(voter.list()?) + itself(voter))).max()
+    }
+
+    /// Whether an entry stands for a permanent learner. A machine that has not joined, or joins again, may yet want a vote.
+    fn names_a_learner(&self, listed: &Listed) -> bool {
+        let mut members = self.members.values().filter(|member| member.is(listed)).peekable();
+        members.peek().is_some() && members.all(|member| self.is_permanent_learner(member))
+    }
+
+    /// A voter is a learner for a moment while it is removed or heals, and so is a successor until it gets the vote.
+    fn is_permanent_learner(&self, member: &Seen) -> bool {
+        let is_changing =
+            self.departures.iter().any(|(old, new)| *old == member.id || *new == Some(member.id));
+        let declines_vote = member.admitted.is_some_and(|admitted| !admitted.wants_vote);
+        declines_vote && !self.votes(member) && !is_changing && !member.machine.is_released
     }
 
     /// Brings the machines up to date with the declarations, and returns those that have changed.

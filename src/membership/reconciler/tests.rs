@@ -172,6 +172,25 @@ fn lists_remove_a_declared_member_only_if_all_agree_and_it_is_not_needed() {
 }
 
 #[test]
+fn a_listed_learner_holds_the_place_of_a_voter_unless_it_is_permanent() {
+    let shorter = || {
+        let all = [1, 2, 3, 4, 5];
+        let view = cluster(4, 5).with(5, |it| it.admitted.as_mut().unwrap().wants_vote = false);
+        view.listing(&all, &all).silent(4).listing(&[1, 2, 3, 5], &[1, 2, 3, 5])
+    };
+    shorter().takes("remove 4");
+    for momentary in [
+        shorter().with(5, |it| it.admitted = None),
+        shorter().with(5, |it| it.admitted.as_mut().unwrap().wants_vote = true),
+        shorter().with(5, |it| it.machine.is_released = true),
+        shorter().departing(5, None),
+        shorter().departing(3, Some(5)),
+    ] {
+        assert_eq!(momentary.declared_count(), Some(4));
+    }
+}
+
+#[test]
 fn an_upgrade_removes_nobody() {
     let upgraded = cluster(5, 5).listing(&[1, 2, 3], &[1, 2, 3]).listing(&[4, 5], &[1, 2, 3, 4, 5]);
     upgraded.silent(4).silent(5).waits("node 5 is a member, but is not declared");
