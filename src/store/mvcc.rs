@@ -13,6 +13,7 @@ pub mod listing;
 pub mod logged;
 pub mod machine;
 pub(crate) mod read;
+pub mod release;
 pub(crate) mod sessions;
 pub(crate) mod table;
 pub mod tables;

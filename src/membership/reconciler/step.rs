@@ -6,7 +6,7 @@ use aspen_model::{MembershipChange, NodeId, PublicKey};
 use aspen_store::mvcc::machine::Machine;
 
 use super::view::View;
-use crate::application::Cause;
+use crate::application::{Cause, returns_to_vote};
 
 /// Times of healing that are kept for a machine. The pause between two has reached its limit by then.
 pub(super) const HEALINGS_KEPT_COUNT: usize = 7;
@@ -81,9 +81,10 @@ impl Step {
             healed_at_ms.drain(..healed_at_ms.len().saturating_sub(HEALINGS_KEPT_COUNT));
             match why {
                 // An earlier attempt has counted it, and may have taken the vote.
-                Why::Applied(_) if machine.returns_to_vote.is_some() => {}
+                Why::Applied(_) if returns_to_vote(&machine, view.now_ms).is_some() => {}
                 Why::Applied(_) => {
-                    let returns_to_vote = Some(view.votes(old) || old.wants_vote());
+                    let returns_to_vote =
+                        Some(view.votes(old) || old.wants_vote() || machine.returns_to_vote == Some(true));
                     machine = Machine { returns_to_vote, healed_at_ms, ..machine };
                 }
                 Why::Superseded(new) => {

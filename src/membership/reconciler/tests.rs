@@ -6,9 +6,10 @@ use aspen_model::{
 use aspen_store::mvcc::machine::Machine;
 
 use super::next_step::next_step;
+use super::step::{Step, Why};
 use super::verdict::{Dossier, Verdict, verdict};
 use super::view::{Contact, Seen, View};
-use crate::application::{Application, ApplyCall, Cause, Held, RETURNS_WITHIN_MS};
+use crate::application::{Application, ApplyCall, Cause, Held, RETURNS_WITHIN_MS, returns_to_vote};
 
 fn key(n: u8) -> PublicKey {
     PublicKey([n; 32])
@@ -242,4 +243,21 @@ fn a_removed_key_returns_by_the_lists_only_if_the_leader_has_removed_it() {
     listed.answers(3, Cause::NoLeader, &dropped, "Admit");
     unlisted.answers(3, Cause::NoLeader, &dropped, "NotDeclared");
     unlisted.listing(&[1], &[1, 2, 3]).answers(3, Cause::Empty, &Dossier::default(), "NotDeclared");
+}
+
+#[test]
+fn an_interrupted_release_is_recorded_again_only_after_it_has_run_out() {
+    let view = cluster(2, 3).with(3, |it| {
+        it.admitted = None;
+        it.machine = Machine {
+            is_released: true,
+            returns_to_vote: Some(true),
+            healed_at_ms: vec![0],
+            ..it.machine.clone()
+        };
+    });
+    let step = Step::Remove { old: vec![id(3)], new: None, why: Why::Applied(Cause::Empty) };
+    assert_eq!(step.records(&view), []);
+    let records = step.records(&View { now_ms: RETURNS_WITHIN_MS, ..view });
+    assert_eq!(returns_to_vote(&records[0].1, RETURNS_WITHIN_MS), Some(true));
 }

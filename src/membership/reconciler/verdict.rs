@@ -37,8 +37,6 @@ pub struct Dossier {
     /// Its admission, if it has redeemed a ticket that is not revoked, and is no member yet.
     pub pending: Option<(NodeId, Admitted)>,
     pub has_open_ticket: bool,
-    /// Whether a leader has issued the ticket for its own secret already.
-    pub has_own_ticket: bool,
     /// Whether the leader's log contradicts its last committed entry.
     pub has_diverged: bool,
 }
@@ -164,9 +162,6 @@ fn proof(view: &View, ApplyCall { application, ticket, .. }: &ApplyCall, dossier
         let released = released.or(dossier.machine.as_ref().filter(|_| planted::has(Bug::RemovedKeyReturns)));
         if let Some(votes) = released.and_then(|machine| returns_to_vote(machine, view.now_ms)) {
             return by_key(votes);
-        }
-        if dossier.has_own_ticket {
-            return by_key(joiner.wants_vote);
         }
         // With any data, it would bring that of the cluster from before the recovery.
         let is_lost = cause == Cause::Empty && view.declarations().any(|it| it.lost.contains(&former));

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use aspen_membership::recovery::watch::CLUSTER_REPLACED;
 use aspen_model::request::Op;
-use aspen_model::{Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, Request, limits};
+use aspen_model::{
+    Admitted, AuditRecord, ClusterVersion, Finding, KvError, NodeId, PublicKey, Request, limits,
+};
 use aspen_store::disk_space::NoRoom;
 use aspen_store::mvcc::error::StateError;
 use aspen_store::state::StateReader;
@@ -177,6 +179,17 @@ impl Replica {
             key.and_then(|key| own.listing(key)?.name.clone()),
         ];
         names.into_iter().flatten().find(|name| !name.is_empty())
+    }
+
+    /// Whether an operator has removed a key, and has not admitted it again, as of this node's state.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn is_barred(&self, key: PublicKey) -> Result<bool, StateError> {
+        let Some(former) = self.reader.former_ids()?.remove(&key) else { return Ok(false) };
+        let is_released = self.reader.machine(&key)?.is_some_and(|machine| machine.has_released(former));
+        let is_joining = self.reader.admitted()?.iter().any(|(_, node)| node.public_key == key);
+        Ok(!is_released && !is_joining && !self.declarations.own().lost.contains(&former))
     }
 
     /// Corrects a report of a missing quorum if the cause lies in this node.

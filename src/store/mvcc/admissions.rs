@@ -202,7 +202,7 @@ fn node_id(key: &[u8]) -> Result<NodeId, StateError> {
         .ok_or_else(|| malformed(key, "the row key is not a valid node ID"))
 }
 
-fn ticket_hash(key: &[u8]) -> Result<SecretHash, StateError> {
+pub(super) fn ticket_hash(key: &[u8]) -> Result<SecretHash, StateError> {
     let hash = key.get(1..).and_then(|hash| hash.try_into().ok());
     hash.map(SecretHash).ok_or_else(|| malformed(key, "the row key is not a valid ticket hash"))
 }

@@ -33,6 +33,7 @@ use crate::mvcc::head::{self, AuthMark, Revisions};
 use crate::mvcc::lineage::{self, Lineage};
 use crate::mvcc::listing::Listing;
 use crate::mvcc::machine::Machine;
+use crate::mvcc::release::{self, Release};
 use crate::mvcc::{admissions, audit, read};
 use crate::runtime;
 use crate::snapshot::{Receiving, SnapshotData, SnapshotError};
@@ -160,12 +161,30 @@ impl StateReader {
         Ok(former.into_iter().map(|(key, member)| (key, member.node_id)).collect())
     }
 
-    /// The machine with a key, as of the newest applied state. It never waits for the disk.
+    /// The machine with a key, as of the newest applied state. Below cluster version 4 only its [`Release`] is known. It never
+    /// waits for the disk.
     ///
     /// # Errors
-    /// If its row is corrupt.
+    /// If a row is corrupt.
     pub fn machine(&self, key: &PublicKey) -> Result<Option<Machine>, StateError> {
-        admissions::machine(&self.state.admissions(), key)
+        let tables = self.state.admissions();
+        release::machine(&tables, &release::all(&tables, self.clock().now_ms())?, key)
+    }
+
+    /// The releases that were recorded below cluster version 4 and have not expired, the oldest first.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn releases(&self) -> Result<Vec<Release>, StateError> {
+        release::all(&self.state.admissions(), self.clock().now_ms())
+    }
+
+    /// The machines whose last ID the leader has removed by itself, or has begun to.
+    ///
+    /// # Errors
+    /// If a row is corrupt.
+    pub fn released_machines(&self) -> Result<Vec<Machine>, StateError> {
+        release::released_machines(&self.state.admissions(), self.clock().now_ms())
     }
 
     /// Whether the newest applied state has a ticket with this secret, expired or not.

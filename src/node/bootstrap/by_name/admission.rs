@@ -70,11 +70,7 @@ impl Admission {
     }
 
     fn is_barred(&self, key: PublicKey) -> Result<bool, StateError> {
-        let (replica, reader) = (&self.services.replica, self.services.replica.reader());
-        let Some(former) = reader.former_ids()?.remove(&key) else { return Ok(false) };
-        let is_released = reader.machine(&key)?.is_some_and(|machine| machine.has_released(former));
-        let is_joining = reader.admitted()?.iter().any(|(_, node)| node.public_key == key);
-        Ok(!is_released && !is_joining && !replica.declarations.own().lost.contains(&former))
+        self.services.replica.is_barred(key)
     }
 
     fn ensure_silent(&self, old: &Member, name: &str) -> Result<(), String> {

@@ -202,7 +202,7 @@ impl Reconciler {
     async fn take(&self, view: &View, seen: &Metrics, step: &Step) -> Result<(), ClusterError> {
         let Services { replica, state, reconfiguration, audit, .. } = &self.services;
         let timeout_ms = limits::MEMBERSHIP_TIMEOUT_MS;
-        reconfiguration.admissions.record_machines(step.records(view)).await?;
+        reconfiguration.admissions.release(step.records(view)).await?;
         if observe::look(&replica.raft, |now| {
             now.membership_config != seen.membership_config || now.vote != seen.vote
         }) {

@@ -1,13 +1,14 @@
 //! The leader's records of machines.
 //!
-//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, which is enough for a member to
-//! replace itself under one leader.
+//! From cluster version 4 on they are in the state. Below it the leader keeps them in memory, and the state has only
+//! their releases, without which a removal bars the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;
 
-use aspen_model::{ClusterError, ClusterVersion, KvError, NodeId, PublicKey, limits};
+use aspen_model::{Admission, ClusterError, ClusterVersion, KvError, NodeId, PublicKey, limits};
 use aspen_store::mvcc::machine::Machine;
+use aspen_store::mvcc::release::{RELEASES_MAX_COUNT, Release};
 
 use super::join::Admissions;
 use crate::consensus::observe;
@@ -15,8 +16,10 @@ use crate::service::unreadable;
 
 impl Admissions {
     pub(crate) fn machine(&self, key: &PublicKey) -> Result<Option<Machine>, KvError> {
-        if self.replica.cluster_version()? < ClusterVersion::FOURTH {
-            return Ok(self.unlogged().get(key).cloned());
+        if self.replica.cluster_version()? < ClusterVersion::FOURTH
+            && let Some(machine) = self.unlogged().get(key)
+        {
+            return Ok(Some(machine.clone()));
         }
         self.replica.reader.machine(key).map_err(unreadable)
     }
@@ -29,20 +32,46 @@ impl Admissions {
             self.unlogged().extend(machines);
             return Ok(());
         }
-        self.admit(Machine::record(machines)).await.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
+        self.log(Machine::record(machines)).await
+    }
+
+    /// Records machines before a step of the reconciler, so that every member knows which of them it releases.
+    pub(crate) async fn release(&self, machines: Vec<(PublicKey, Machine)>) -> Result<(), ClusterError> {
+        let (reader, has_rows) =
+            (&self.replica.reader, self.replica.cluster_version()? >= ClusterVersion::FOURTH);
+        for (key, machine) in machines.iter().filter(|(_, machine)| machine.is_released && !has_rows) {
+            let earlier = reader.releases().map_err(unreadable)?;
+            if earlier.len() >= RELEASES_MAX_COUNT {
+                self.log(earlier[0].revoke()).await?;
+            }
+            // It must override the earlier ones of its ID, even if another leader's clock was ahead.
+            let last = earlier.iter().rfind(|it| it.node_id == machine.node_id);
+            let at_ms = reader.clock().now_ms().max(last.map_or(0, |last| last.at_ms.saturating_add(1)));
+            self.log(Release::new(key, machine, at_ms).record()).await?;
+        }
+        self.record_machines(machines).await
     }
 
     /// Makes the removal of these members an operator's, even if the reconciler has begun it.
     pub(super) async fn bar(&self, members: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
         let membership = observe::look(&self.replica.raft, |metrics| metrics.membership_config.clone());
+        let releases = self.replica.reader.releases().map_err(unreadable)?;
         let mut barred = Vec::new();
-        for key in members.iter().filter_map(|id| membership.get_node(id)).map(|info| info.public_key) {
+        for (id, info) in membership.nodes().filter(|(id, _)| members.contains(id)) {
+            let key = info.public_key;
             let released = self.machine(&key)?.filter(|machine| machine.is_released);
             barred.extend(
                 released.map(|it| (key, Machine { is_released: false, returns_to_vote: None, ..it })),
             );
+            if let Some(release) = releases.iter().find(|release| release.node_id == *id) {
+                self.log(release.revoke()).await?;
+            }
         }
         self.record_machines(barred).await
+    }
+
+    async fn log(&self, admission: Admission) -> Result<(), ClusterError> {
+        self.admit(admission).await.into_result(limits::REQUEST_TIMEOUT_MS).map(drop)
     }
 
     pub(crate) fn unlogged(&self) -> MutexGuard<'_, BTreeMap<PublicKey, Machine>> {

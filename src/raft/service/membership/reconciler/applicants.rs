@@ -48,15 +48,6 @@ impl Applicants {
             self.waiting.remove(&key);
             let decision = match verdict(view, &call, &dossier) {
                 Verdict::Take(step) => {
-                    if view.version < ClusterVersion::FOURTH && !dossier.has_own_ticket {
-                        // The next leader would not know the record in memory, and would take the key for barred.
-                        let issued = services
-                            .reconfiguration
-                            .admissions
-                            .issue_ticket(call.own_secret, TICKET_TTL_MS, 1)
-                            .await;
-                        issued.into_result(limits::REQUEST_TIMEOUT_MS)?;
-                    }
                     release.get_or_insert(step);
                     services.reconfiguration.applications.push((call, reply));
                     continue;
@@ -156,7 +147,6 @@ async fn dossier(services: &Services, view: &View, call: &ApplyCall) -> Result<D
         pending: pending
             .find(|(_, it)| it.ticket.is_some_and(|hash| reader.knows_ticket(&hash).unwrap_or(false))),
         has_open_ticket: call.ticket.is_some_and(|hash| open.contains(&hash)),
-        has_own_ticket: open.contains(&call.own_secret),
         has_diverged: has_diverged.await.map_err(|fatal| stopping(&fatal.to_string()))?,
     })
 }

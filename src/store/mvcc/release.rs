@@ -1,0 +1,161 @@
+//! The record that the leader itself has removed a member, for cluster versions without rows for machines.
+//!
+//! It is the row of a join ticket with no uses, which all releases apply alike, and which none lists or redeems. In place of a
+//! secret's hash it has these bytes, to which no known secret hashes:
+//!
+//! ```text
+//! 00 00 00 00 00 00 00 03   the node ID. These bytes are the ticket's ID, so one revocation ends all its records
+//! 72 65 6c 65 61 73 65      "release"
+//! 76                        `v` if the machine returns to vote, `l` if as a learner, `-` if it has not asked to return
+//! 00 00 01 a3 18 5c 50 00   the time, in milliseconds since 1970
+//! 9f 41 0c 77 e2 05 b8 d3   the first bytes of its key
+//! ```
+//!
+//! # Invariants
+//! - These bytes are stored, and must stay stable.
+//! - A machine's own row overrides its releases, and a later release overrides an earlier one.
+
+use aspen_model::{Admission, NodeId, PublicKey, SecretHash, TicketId};
+
+use super::admissions;
+use super::error::StateError;
+use super::machine::Machine;
+use super::tables::Tables;
+
+const TAG: &[u8; 7] = b"release";
+
+/// Time for which a release keeps its key from being barred. It covers the repair of a disk, and several rollback windows.
+const RELEASE_KEPT_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
+
+/// Releases that are kept. A machine that loses its key at each boot must not use up the cluster's tickets.
+pub const RELEASES_MAX_COUNT: usize = 256;
+
+/// The leader's removal of a node ID, which does not bar its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// The removed ID.
+    pub node_id: NodeId,
+    /// See [`Machine::returns_to_vote`].
+    pub returns_to_vote: Option<bool>,
+    /// When it was recorded, in milliseconds since 1970 by the leader's clock.
+    pub at_ms: u64,
+    key_prefix: [u8; 8],
+}
+
+impl Release {
+    /// The release of a machine's present ID.
+    pub fn new(key: &PublicKey, machine: &Machine, at_ms: u64) -> Self {
+        let key_prefix = *key.0.first_chunk().expect("a key has 32 bytes");
+        Self { node_id: machine.node_id, returns_to_vote: machine.returns_to_vote, at_ms, key_prefix }
+    }
+
+    /// The request that records it.
+    pub fn record(&self) -> Admission {
+        Admission::issue(&self.encode(), self.at_ms.saturating_add(RELEASE_KEPT_MS), 0)
+    }
+
+    /// The request that deletes all releases of its node ID.
+    pub fn revoke(&self) -> Admission {
+        Admission::revoke(TicketId::of(&self.encode()))
+    }
+
+    fn encode(&self) -> SecretHash {
+        let kind = match self.returns_to_vote {
+            Some(true) => b'v',
+            Some(false) => b'l',
+            None => b'-',
+        };
+        let (node_id, at_ms) = (self.node_id.0.to_be_bytes(), self.at_ms.to_be_bytes());
+        SecretHash::of_message(&[&node_id[..], TAG, &[kind], &at_ms, &self.key_prefix].concat())
+    }
+
+    fn decode(hash: &SecretHash) -> Option<Self> {
+        let (node_id, rest) = hash.0.split_first_chunk()?;
+        let (kind, rest) = rest.strip_prefix(TAG)?.split_first()?;
+        let (at_ms, key_prefix) = rest.split_first_chunk()?;
+        let returns_to_vote = match kind {
+            b'v' => Some(true),
+            b'l' => Some(false),
+            b'-' => None,
+            _ => return None,
+        };
+        Some(Self {
+            node_id: NodeId(u64::from_be_bytes(*node_id)),
+            returns_to_vote,
+            at_ms: u64::from_be_bytes(*at_ms),
+            key_prefix: key_prefix.try_into().ok()?,
+        })
+    }
+
+    fn machine(&self) -> Machine {
+        let Self { node_id, returns_to_vote, at_ms, .. } = *self;
+        let healed_at_ms = returns_to_vote.map(|_| at_ms).into_iter().collect();
+        Machine { node_id, is_released: true, returns_to_vote, healed_at_ms, ..Machine::default() }
+    }
+}
+
+/// The releases that have not expired, the oldest first.
+pub(crate) fn all(tables: &Tables, now_ms: u64) -> Result<Vec<Release>, StateError> {
+    let mut releases = Vec::new();
+    for (key, ticket) in admissions::tickets(tables)? {
+        if ticket.uses_left == 0 && ticket.expires_at_ms > now_ms {
+            releases.extend(Release::decode(&admissions::ticket_hash(&key)?));
+        }
+    }
+    releases.sort_by_key(|release| release.at_ms);
+    Ok(releases)
+}
+
+/// The machine with a key: its row, or else what its last release says.
+pub(crate) fn machine(
+    tables: &Tables,
+    releases: &[Release],
+    key: &PublicKey,
+) -> Result<Option<Machine>, StateError> {
+    let last = || releases.iter().rfind(|release| key.0.starts_with(&release.key_prefix));
+    Ok(admissions::machine(tables, key)?.or_else(|| last().map(Release::machine)))
+}
+
+/// The machines of members and former members whose last ID the leader has removed by itself, or has begun to.
+pub(crate) fn released_machines(tables: &Tables, now_ms: u64) -> Result<Vec<Machine>, StateError> {
+    let releases = all(tables, now_ms)?;
+    let former = admissions::former_members(tables)?.into_iter().map(|(key, former)| (former.node_id, key));
+    let admitted = admissions::nodes(tables)?.into_iter().map(|(node_id, node)| (node_id, node.public_key));
+    let mut machines = Vec::new();
+    for (node_id, key) in former.chain(admitted) {
+        machines.extend(machine(tables, &releases, &key)?.filter(|machine| machine.has_released(node_id)));
+    }
+    Ok(machines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: PublicKey = PublicKey([9; 32]);
+
+    fn release(returns_to_vote: Option<bool>, at_ms: u64) -> Release {
+        Release::new(&KEY, &Machine { node_id: NodeId(3), returns_to_vote, ..Machine::default() }, at_ms)
+    }
+
+    #[test]
+    fn a_release_has_stable_bytes_and_a_hash_is_no_release() {
+        let bytes = b"\0\0\0\0\0\0\0\x03releasev\0\0\0\0\0\0\0\x07\t\t\t\t\t\t\t\t";
+        assert_eq!(&release(Some(true), 7).encode().0, bytes);
+        for kind in [Some(true), Some(false), None] {
+            assert_eq!(Release::decode(&release(kind, 7).encode()), Some(release(kind, 7)));
+            assert_eq!(release(kind, 8).revoke(), release(None, 7).revoke());
+        }
+        assert_eq!(Release::decode(&SecretHash([b'v'; 32])), None);
+    }
+
+    #[test]
+    fn the_last_release_of_a_key_counts() {
+        let tables = Tables::from(&crate::mvcc::tables::TableWriter::default());
+        let releases = [release(None, 1), release(Some(true), 2)];
+        let found = machine(&tables, &releases, &KEY).unwrap().unwrap();
+        assert!(found.has_released(NodeId(3)));
+        assert_eq!((found.returns_to_vote, found.healed_at_ms), (Some(true), vec![2]));
+        assert_eq!(machine(&tables, &releases, &PublicKey([8; 32])).unwrap(), None);
+    }
+}
