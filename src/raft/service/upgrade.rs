@@ -5,9 +5,11 @@
 //!
 //! # Invariants
 //! The version never rises past a pin, nor before this node has a report from each member's last recorded start.
+//! Only `finalize` raises it while a machine heals.
 
 use std::time::Duration;
 
+use aspen_membership::application::returns_to_vote;
 use aspen_model::{
     ClusterError, ClusterVersion, KvError, NodeId, PendingUpgrade, RollbackTerms, WindowTimer,
 };
@@ -34,6 +36,8 @@ pub(super) struct Upgrade {
     members: Vec<Member>,
     /// A machine that heals is no member for a moment. Its settings still count, except against `finalize`.
     departed: Vec<RollbackTerms>,
+    /// The machines that the state shows to be healing, by their last IDs. This process may never have seen their pins.
+    healing: Vec<String>,
     has_former_members: bool,
     /// What is left of `raft.version_raised_after_ms`, if that is set.
     explicit_left: Option<Duration>,
@@ -103,12 +107,14 @@ impl Upgrade {
             && !replica.reader.former_members().map_err(unreadable)?.is_empty();
         let explicit = replica.timings.version_raised_after_ms.map(Duration::from_millis);
         let explicit_left = explicit.map(|wait| wait.saturating_sub(replica.observe_starts()));
-        Ok(Self { version, members, departed, has_former_members, explicit_left })
+        let healing = if version < ClusterVersion::NEWEST { healing(replica, &members)? } else { Vec::new() };
+        Ok(Self { version, members, departed, healing, has_former_members, explicit_left })
     }
 
     /// The version to which the cluster rises now without an operator.
     pub fn due(&self) -> Option<ClusterVersion> {
-        let all_reported = self.members.iter().all(|member| member.terms.is_some());
+        let all_reported =
+            self.healing.is_empty() && self.members.iter().all(|member| member.terms.is_some());
         let has_ended = self.left().is_zero() && (self.explicit_left.is_some() || self.all_answer());
         let is_pinned = |to| self.departed.iter().filter_map(|terms| terms.version_max).any(|pin| pin < to);
         self.allowed().filter(|to| !is_pinned(*to) && all_reported && (self.is_new() || has_ended))
@@ -135,11 +141,14 @@ impl Upgrade {
         let is_counting =
             self.allowed().is_some() && (self.explicit_left.is_some() || self.outdated().is_empty());
         let waiting = FEATURES.iter().filter(|(needs, _)| self.version < *needs && *needs <= version);
+        let healing = self.healing.iter().map(|node| {
+            format!("the machine of node {node} is healing, and may have a pin. It is awaited for up to a day, except by `aspen upgrade finalize`")
+        });
         Some(PendingUpgrade {
             version,
             rollback_until_ms: (is_counting && (left_ms > 0 || self.due().is_some()))
                 .then(|| now_ms.saturating_add(left_ms)),
-            held_by: self.holds(),
+            held_by: self.holds().into_iter().chain(healing).collect(),
             waiting: waiting.map(|(_, feature)| (*feature).to_owned()).collect(),
         })
     }
@@ -201,6 +210,15 @@ impl Upgrade {
     fn terms(&self) -> impl Iterator<Item = &RollbackTerms> {
         self.members.iter().filter_map(|member| member.terms.as_ref())
     }
+}
+
+/// The machines that were removed at their own request, and may still return by their keys.
+fn healing(replica: &Replica, members: &[Member]) -> Result<Vec<String>, KvError> {
+    let now_ms = replica.reader.clock().now_ms();
+    let mut machines = replica.reader.released_machines().map_err(unreadable)?;
+    machines.retain(|machine| members.iter().all(|member| member.node_id != machine.node_id));
+    machines.retain(|machine| returns_to_vote(machine, now_ms).is_some());
+    Ok(machines.iter().map(|machine| machine.node_id.named(Some(&machine.name))).collect())
 }
 
 /// Waits a moment if the cluster is new, and about to get its version.

@@ -20,6 +20,7 @@ fn upgraded(elapsed_ms: u64) -> Upgrade {
         version: OLD,
         members: (1..=3).map(member).collect(),
         departed: Vec::new(),
+        healing: Vec::new(),
         has_former_members: false,
         explicit_left: None,
     }
@@ -80,6 +81,14 @@ fn a_pin_stops_the_timer_and_holds_while_its_machine_heals() {
 
     upgrade.departed.extend(upgrade.members.pop().unwrap().terms);
     assert_eq!((upgrade.due(), upgrade.finalized()), (None, Ok(NEW)));
+}
+
+#[test]
+fn a_healing_machine_whose_pin_is_unknown_holds_the_version_until_finalize() {
+    let upgrade = Upgrade { healing: vec!["4".to_owned()], ..upgraded(WINDOW_MS) };
+    assert_eq!((upgrade.due(), upgrade.finalized()), (None, Ok(NEW)));
+    let pending = upgrade.pending(0).unwrap();
+    assert!(pending.rollback_until_ms.is_none() && pending.held_by[0].contains("node 4 is healing"));
 }
 
 #[test]
