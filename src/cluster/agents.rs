@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, Declaration, Diagnosis, NodeId, NodeReport,
+    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport,
     NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;
 use aspen_raft::doctor;
-use aspen_raft::service::membership::reconciler::Poll;
+use aspen_raft::service::membership::reconciler::{Poll, Report};
 use aspen_raft::service::replica::Replica;
 use aspen_raft::service::reports::{Answer, Call};
 use async_trait::async_trait;
@@ -61,7 +61,7 @@ impl Agents {
             let agents = self.clone();
             Box::pin(async move {
                 let views = agents.overview().await.into_iter();
-                views.filter_map(|view| Some((view.node_id, declaration_of(&view)?))).collect()
+                views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
             })
         })
     }
@@ -136,18 +136,6 @@ impl Agents {
         node_id == self.actors.own.node_id()
             || self.cluster.status().members.iter().any(|member| member.node_id == node_id)
     }
-}
-
-/// What a member has declared in its report. An older version declares nothing.
-fn declaration_of(view: &NodeView) -> Option<Declaration> {
-    Some(
-        view.report
-            .as_ref()?
-            .vitals
-            .as_ref()
-            .and_then(|vitals| vitals.declaration.clone())
-            .unwrap_or_default(),
-    )
 }
 
 /// A member by the answer of its agent. Where there is none, `lost` says since when; this node itself is never lost.

@@ -13,7 +13,6 @@ use aspen_model::{
     OutstandingTicket, Peer, Revision, Role, SecretHash, TicketId, limits,
 };
 use aspen_raft::backend::ClusterController;
-use aspen_raft::consensus::membership::PROMOTION_LAG_MAX_ENTRIES;
 use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::sync::Notify;
@@ -24,6 +23,9 @@ use super::unsupported;
 use crate::connection::{LOOK_INTERVAL_MS, Link, Stage, no_quorum};
 use crate::management::PING_TIMEOUT_MS;
 use crate::raft_metrics::View;
+
+/// Log entries by which a member may be behind and still get a vote.
+const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 
 /// How an embedded node gets to found its cluster.
 pub enum Founding {

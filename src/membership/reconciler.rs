@@ -2,8 +2,10 @@
 //!
 //! Both follow from one [`view::View`] alone, so a new leader continues where the last one stopped.
 
+pub mod contacts;
 mod lists;
 pub mod next_step;
+pub mod report;
 pub mod step;
 #[cfg(test)]
 mod tests;

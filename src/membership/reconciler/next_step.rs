@@ -52,7 +52,11 @@ impl<'a> Plan<'a> {
     }
 
     fn catches_up(&mut self, new: &Seen, then: &str) {
-        let message = format!("{} {then} once it has caught up", new.label());
+        if new.lacks_space {
+            let message = format!("{} {then} once it has enough disk space", new.label());
+            return self.waits(message, "free space on its disk, or give it a larger one");
+        }
+        let message = format!("{} {then} once it has caught up with the leader's data", new.label());
         let action = format!("wait. If that node is gone, run `aspen member remove {}`", new.id);
         self.findings.push(Finding::new(Severity::Note, "membership_changes", message, action));
     }

@@ -25,6 +25,7 @@ fn cluster(voters: u8, members: u8) -> View {
         id: id(n),
         info: NodeInfo { public_key: key(n), ..NodeInfo::default() },
         contact: Contact::Steady,
+        lacks_space: false,
         admitted: Some(Admitted {
             public_key: key(n),
             incarnation: 1,
@@ -132,6 +133,7 @@ fn a_learner_votes_only_if_it_wants_to_and_the_cluster_can_lose_it() {
     cluster(3, 4).takes("promote 4");
     cluster(3, 4).with(4, |it| it.admitted = None).takes("");
     cluster(3, 4).with(4, |it| it.contact = Contact::Answers).waits("once it has caught up");
+    cluster(3, 4).with(4, |it| (it.contact, it.lacks_space) = (Contact::Answers, true)).waits("disk space");
     cluster(3, 4).silent(3).waits("would cost the quorum");
     cluster(3, 5).silent(3).takes("promote 4 and 5");
     cluster(1, 2).takes("promote 2");

@@ -23,6 +23,8 @@ pub struct Seen {
     pub id: NodeId,
     pub info: NodeInfo,
     pub contact: Contact,
+    /// Whether its disk keeps it from catching up.
+    pub lacks_space: bool,
     pub admitted: Option<Admitted>,
     /// The number of its last process that the leader has accepted.
     pub boot: Option<u64>,

@@ -1,7 +1,7 @@
 //! Operations on the membership, on the leader itself.
 //!
 //! # Invariants
-//! - A new voter is one whose log is known to be close behind the leader's: a mistyped address never
+//! - A new voter is one whose log has all that the leader had a few seconds ago: a mistyped address never
 //!   counts towards a quorum.
 //! - Only a committed membership is reported as the result of a change.
 //! - The last voter is never removed, nor so many that too few are left that answer, unless forced.
@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use aspen_membership::reconciler::contacts::CAUGHT_UP_WITHIN;
 use aspen_model::{
     ClusterError, KvError, LeaderHint, MembershipChange, MembershipChanged, NodeId, NodeInfo, Peer, limits,
 };
@@ -18,16 +19,13 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft::raft::ClientWriteResponse;
 
 use super::observe::{self, Metrics};
-use super::start::LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES;
 use crate::RaftHandle;
 
 /// Time for a new member to catch up with the log. It is shorter than the time for the whole change, so that
 /// the error names this reason.
 const CATCH_UP_TIMEOUT_MS: u64 = 20_000;
 
-/// Log entries by which a member may be behind and still count as caught up.
-pub const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
-
+const _: () = assert!(CAUGHT_UP_WITHIN.as_millis() < limits::REQUEST_TIMEOUT_MS as u128);
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS < CATCH_UP_TIMEOUT_MS);
 const _: () = assert!(limits::REQUEST_TIMEOUT_MS + CATCH_UP_TIMEOUT_MS < limits::MEMBERSHIP_TIMEOUT_MS);
 
@@ -139,9 +137,7 @@ pub async fn ensure_possible(
         }
     }
     for node_id in voters.difference(&current_voters) {
-        let last = metrics.last_log_index.unwrap_or(0);
-        let close = last.saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT_ENTRIES);
-        await_log_at(raft, *node_id, close, limits::REQUEST_TIMEOUT_MS).await?;
+        await_log_at(raft, *node_id, metrics.last_log_index.unwrap_or(0), limits::REQUEST_TIMEOUT_MS).await?;
     }
     if voters == current_voters {
         return Ok(None);
@@ -256,19 +252,30 @@ pub fn current(metrics: &Metrics) -> MembershipChanged {
 }
 
 /// Waits until a node is known to have the log up to `index`, and has answered what it was sent since this
-/// began: that it answered a moment ago says nothing about a node that has just gone.
+/// began: that it answered a moment ago says nothing about a node that has just gone. If that takes long, the node must also
+/// get what was written meanwhile.
 async fn await_log_at(
     raft: &RaftHandle,
     node_id: NodeId,
-    index: u64,
+    mut index: u64,
     bound_ms: u64,
 ) -> Result<(), ClusterError> {
-    let wait = raft.wait(Some(Duration::from_millis(bound_ms)));
     let begun = Instant::now();
-    let reached = |metrics: &Metrics| {
-        matched_index(metrics, node_id) >= Some(index) && observe::answers(metrics, node_id, begun.elapsed())
+    let error = loop {
+        let chosen = Instant::now();
+        let wait = raft.wait(Some(Duration::from_millis(bound_ms).saturating_sub(chosen - begun)));
+        let reached = move |metrics: &Metrics| {
+            matched_index(metrics, node_id) >= Some(index)
+                && observe::answers(metrics, node_id, begun.elapsed())
+        };
+        match wait.metrics(reached, "the node catches up").await {
+            Ok(metrics) if chosen.elapsed() > CAUGHT_UP_WITHIN => {
+                index = metrics.last_log_index.unwrap_or(index)
+            }
+            Ok(_) => return Ok(()),
+            Err(error) => break error,
+        }
     };
-    let Err(error) = wait.metrics(reached, "the node catches up").await else { return Ok(()) };
     tracing::debug!("waiting for node {node_id} ended: {error}");
     let metrics = observe::metrics(raft);
     if !observe::answers(&metrics, node_id, answered_within(raft)) {

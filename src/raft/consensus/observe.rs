@@ -73,8 +73,16 @@ pub fn route(metrics: &Metrics, timings: &RaftTimings) -> Route {
 
 /// Whether a member has answered this node, which leads, lately. A leader answers itself.
 pub fn answers(metrics: &Metrics, node_id: NodeId, within: Duration) -> bool {
-    let heard = metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(&node_id)?.as_ref());
-    node_id == metrics.id || heard.is_some_and(|heard| Instant::elapsed(&**heard) <= within)
+    unheard_for(metrics, node_id).is_some_and(|unheard| unheard <= within)
+}
+
+/// The age of a member's last answer to this node, which leads.
+pub fn unheard_for(metrics: &Metrics, node_id: NodeId) -> Option<Duration> {
+    if node_id == metrics.id {
+        return Some(Duration::ZERO);
+    }
+    let heard = metrics.heartbeat.as_ref()?.get(&node_id)?.as_ref()?;
+    Some(Instant::elapsed(&**heard))
 }
 
 /// The last committed entry that a member has acknowledged to this node, if it leads.

@@ -6,13 +6,14 @@ mod changes;
 mod departures;
 pub(super) mod join;
 mod machines;
+pub(super) mod promotion;
 pub(super) mod version;
 pub mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{MembershipChange, Peer};
+use aspen_model::{ClusterError, MembershipChange, Peer};
 use futures::future::BoxFuture;
 
 use self::applications::Applications;
@@ -83,7 +84,7 @@ impl Reconfiguration {
                 Attempt::Done(transfer.hand_over(to).await.map(|node_id| ForwardReply::Leads { node_id }))
             }
             ForwardRequest::Apply(call) => self.applications.decide(*call).await.map(ForwardReply::Decided),
-            ForwardRequest::ChangeMembership(change) => match admissions.bar(&change.remove).await {
+            ForwardRequest::ChangeMembership(change) => match self.prepare(&change).await {
                 Ok(()) => self.change(change, bound).await,
                 Err(error) => Attempt::of_refusal(error),
             },
@@ -94,6 +95,12 @@ impl Reconfiguration {
             },
             other => panic!("{other:?} is no control call"),
         }
+    }
+
+    /// What precedes an operator's change, and none of the reconciler's.
+    async fn prepare(&self, change: &MembershipChange) -> Result<(), ClusterError> {
+        promotion::ensure_caught_up(&self.admissions, change).await?;
+        self.admissions.bar(&change.remove).await
     }
 
     async fn change(&self, change: MembershipChange, bound: Duration) -> Attempt<ForwardReply> {

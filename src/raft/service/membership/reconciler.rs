@@ -12,17 +12,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::reconciler::contacts::Contacts;
 use aspen_membership::reconciler::next_step::next_step;
+pub use aspen_membership::reconciler::report::Report;
 use aspen_membership::reconciler::step::Step;
 use aspen_membership::reconciler::view::{Contact, View};
-use aspen_model::{ClusterError, Declaration, Finding, NodeId, Severity, limits};
+use aspen_model::{ClusterError, Finding, NodeId, Severity, limits};
 use aspen_store::types::LogId;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use self::applicants::Applicants;
-use self::observation::Contacts;
 use crate::consensus::observe::{self, Metrics};
 use crate::consensus::operations::Operation;
 use crate::forward::ForwardRequest;
@@ -47,8 +48,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The source of the reconciler's findings.
 const SOURCE: &str = "reconciler";
 
-/// Asks the members for their declarations, and ends within a second.
-pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Declaration>> + Send + Sync>;
+/// Asks the members for their reports, and ends within a second.
+pub type Poll = Arc<dyn Fn() -> BoxFuture<'static, BTreeMap<NodeId, Report>> + Send + Sync>;
 
 /// Runs a reconciler without an actor, for members that declare nothing, until it is dropped.
 pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
@@ -64,6 +65,7 @@ pub fn reconcile(services: Services) -> BoxFuture<'static, ()> {
 pub struct Reconciler {
     services: Services,
     poll: Poll,
+    started_at: Instant,
     tenure: Tenure,
 }
 
@@ -84,7 +86,7 @@ struct Tenure {
 impl Reconciler {
     /// A reconciler that has observed nothing yet.
     pub fn new(services: Services, poll: Poll) -> Self {
-        Self { services, poll, tenure: Tenure::default() }
+        Self { services, poll, started_at: Instant::now(), tenure: Tenure::default() }
     }
 
     /// Takes the step that is due if this node leads, and waits until the next round is due.
@@ -128,14 +130,14 @@ impl Reconciler {
         } else if self.is_idle() {
             return Ok(());
         }
-        let mut declarations = (self.poll)().await;
-        declarations.insert(replica.node_id(), replica.declarations.own());
-        let (metrics, contacts) = self.observe();
+        let mut reports = (self.poll)().await;
+        reports.entry(replica.node_id()).or_default().declaration = replica.declarations.own();
+        let (metrics, contacts) = self.observe(&reports);
         if !is_settled(&metrics) || metrics.current_term != self.tenure.term {
             pending.into_iter().for_each(|it| reconfiguration.applications.push(it));
             return Ok(());
         }
-        let mut view = observation::view(admissions, &metrics, &contacts, declarations)?;
+        let mut view = observation::view(admissions, &metrics, &contacts, &reports)?;
         view.admitted_by_list.clone_from(&self.tenure.applicants.by_list);
         admissions.record_machines(view.update_machines()).await?;
         let (step, mut findings) = next_step(&view);
@@ -163,16 +165,16 @@ impl Reconciler {
         Ok(())
     }
 
-    fn observe(&mut self) -> (Metrics, BTreeMap<NodeId, Contact>) {
+    fn observe(&mut self, reports: &BTreeMap<NodeId, Report>) -> (Metrics, BTreeMap<NodeId, Contact>) {
         let replica = &self.services.replica;
         let metrics = observe::metrics(&replica.raft);
-        let election_timeout = Duration::from_millis(replica.timings.election_timeout_max_ms);
-        let contacts = self.tenure.contacts.update(&metrics, election_timeout);
+        let sample = observation::sample(replica, &metrics, reports, self.started_at.elapsed());
+        let contacts = self.tenure.contacts.update(&sample);
         (metrics, contacts)
     }
 
     fn is_idle(&mut self) -> bool {
-        let (metrics, contacts) = self.observe();
+        let (metrics, contacts) = self.observe(&BTreeMap::new());
         let Some((membership, seen, until)) = &self.tenure.idle else { return false };
         Instant::now() < *until && metrics.membership_config.log_id() == membership && contacts == *seen
     }

@@ -3,8 +3,11 @@
 //! # Invariants
 //! A rise that ends a rollback window is decided on a poll made for it, and its log entry carries its audit record.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aspen_membership::reconciler::report::Report;
+use aspen_model::NodeId;
 use aspen_model::json::FinalizedForm;
 use aspen_model::request::Op;
 use aspen_model::{Admission, AuditRecord, ClusterError, ClusterVersion, KvError, Noop, Request, limits};
@@ -74,10 +77,12 @@ pub(super) async fn finalize(admissions: &Admissions) -> Result<FinalizedForm, C
 }
 
 /// Renews all reports. Services without a node declare no terms, and have no poller.
-async fn poll_members(replica: &Replica) {
-    if replica.declarations.own().rollback.is_some() {
-        replica.reports.views(Duration::ZERO).await;
+pub(super) async fn poll_members(replica: &Replica) -> BTreeMap<NodeId, Report> {
+    if replica.declarations.own().rollback.is_none() {
+        return BTreeMap::new();
     }
+    let views = replica.reports.views(Duration::ZERO).await.into_iter();
+    views.filter_map(|view| Some((view.node_id, Report::from(view.report.as_ref()?)))).collect()
 }
 
 /// Refuses in place of a leader whose build does not know the call.

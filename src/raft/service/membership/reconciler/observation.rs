@@ -1,42 +1,39 @@
 //! Reads the leader's view from Raft's metrics, the state and the members' reports.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use aspen_membership::reconciler::contacts::{Progress, Sample};
+use aspen_membership::reconciler::report::Report;
 use aspen_membership::reconciler::view::{Contact, Seen, View};
-use aspen_model::{Declaration, KvError, NodeId};
+use aspen_model::{KvError, NodeId};
 use aspen_store::mvcc::machine::Machine;
-use tokio::time::Instant;
 
-use crate::consensus::membership::{PROMOTION_LAG_MAX_ENTRIES, matched_index};
+use crate::consensus::membership::matched_index;
 use crate::consensus::observe::{self, Metrics};
 use crate::service::reconfiguration::join::Admissions;
+use crate::service::reconfiguration::promotion::condition;
+use crate::service::replica::Replica;
 use crate::service::unreadable;
-
-/// Time for which a learner must have been caught up and reachable without a break before it becomes a voter.
-/// A voter that comes and goes would weaken the quorum.
-const PROMOTION_AFTER_MS: u64 = 3_000;
-
-/// Time without an answer after which a member is silent, unless two election timeouts are longer. Silence alone removes nobody.
-const SILENT_AFTER_MS: u64 = 3_000;
 
 pub(super) fn view(
     admissions: &Admissions,
     metrics: &Metrics,
     contacts: &BTreeMap<NodeId, Contact>,
-    mut declarations: BTreeMap<NodeId, Declaration>,
+    reports: &BTreeMap<NodeId, Report>,
 ) -> Result<View, KvError> {
     let (replica, membership) = (&admissions.replica, &metrics.membership_config);
     let recorded: BTreeMap<_, _> = replica.recorded_members().map_err(unreadable)?.into_iter().collect();
-    let mut members = BTreeMap::new();
+    let (mut members, disk) = (BTreeMap::new(), replica.disk.status(Instant::now()));
     for (&id, info) in membership.nodes() {
-        let declaration = declarations.remove(&id);
+        let declaration = reports.get(&id).map(|report| report.declaration.clone());
         let least = if declaration.is_some() { Contact::Doubtful } else { Contact::Silent };
         let unrecorded = || Machine { node_id: id, ..Machine::default() };
         let seen = Seen {
             id,
             info: info.clone(),
             contact: contacts[&id].max(least),
+            lacks_space: condition(replica, reports, id).lacks_space(&disk),
             admitted: recorded.get(&id).copied().flatten(),
             boot: replica.peers.process_of(&info.public_key).map(|process| process.boot),
             declaration,
@@ -56,30 +53,22 @@ pub(super) fn view(
     })
 }
 
-/// Since when this leader has known each member, and since when that has been caught up.
-#[derive(Default)]
-pub(super) struct Contacts(BTreeMap<NodeId, (Instant, Option<Instant>)>);
-
-impl Contacts {
-    pub fn update(&mut self, metrics: &Metrics, election_timeout: Duration) -> BTreeMap<NodeId, Contact> {
-        let now = Instant::now();
-        let close = metrics.last_log_index.unwrap_or(0).saturating_sub(PROMOTION_LAG_MAX_ENTRIES);
-        let silent_after = Duration::from_millis(SILENT_AFTER_MS).max(election_timeout * 2);
-        self.0.retain(|id, _| metrics.membership_config.get_node(id).is_some());
-        let mut contact = |id: NodeId| {
-            let (known, caught_up) = self.0.entry(id).or_insert((now, None));
-            let answers = observe::answers(metrics, id, election_timeout);
-            *caught_up =
-                (answers && matched_index(metrics, id) >= Some(close)).then(|| caught_up.unwrap_or(now));
-            match *caught_up {
-                Some(since) if now - since >= Duration::from_millis(PROMOTION_AFTER_MS) => Contact::Steady,
-                _ if answers => Contact::Answers,
-                _ if now - *known < silent_after || observe::answers(metrics, id, silent_after) => {
-                    Contact::Doubtful
-                }
-                _ => Contact::Silent,
-            }
-        };
-        metrics.membership_config.nodes().map(|(id, _)| (*id, contact(*id))).collect()
+pub(super) fn sample(
+    replica: &Replica,
+    metrics: &Metrics,
+    reports: &BTreeMap<NodeId, Report>,
+    now: Duration,
+) -> Sample {
+    let progress = |id| Progress {
+        unheard_for: observe::unheard_for(metrics, id),
+        matched_index: matched_index(metrics, id),
+        condition: condition(replica, reports, id),
+    };
+    Sample {
+        now,
+        election_timeout: Duration::from_millis(replica.timings.election_timeout_max_ms),
+        committed_index: metrics.local_committed.map_or(0, |committed| committed.index),
+        disk: replica.disk.status(Instant::now()),
+        members: metrics.membership_config.nodes().map(|(id, _)| (*id, progress(*id))).collect(),
     }
 }
