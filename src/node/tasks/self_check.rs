@@ -4,12 +4,14 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aspen_api::Tls;
+use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::clock::now_ms;
-use aspen_model::{Finding, NodeId, Severity};
+use aspen_model::{DiskState, Finding, NodeId, Severity};
 use aspen_raft::service::replica::Replica;
+use aspen_store::disk_space::NoRoom;
 use aspen_store::state::store::SNAPSHOT_DIR;
 use bytesize::ByteSize;
 
@@ -53,11 +55,17 @@ impl SelfCheck {
     fn findings(&self) -> Vec<Finding> {
         let (node, dir) =
             (self.node_id.named(self.replica.name_of(self.node_id).as_deref()), self.data_dir.as_deref());
+        let (disk, now) = (self.replica.disk(), Instant::now());
+        let is_full = matches!(disk.status(now).state, DiskState::Full | DiskState::Exhausted);
         let findings = [
             self.tls.as_ref().and_then(|tls| certificate(&node, tls)),
             self.unix_socket.as_deref().and_then(|path| missing_socket(&node, path)),
             dir.and_then(|dir| volatile(&node, dir)),
-            dir.and_then(|dir| kept_copies(&node, dir)),
+            match disk.refusal(now) {
+                Some(refusal) => Some(no_disk_space(&node, disk.medium(), refusal, dir)),
+                None if is_full => dir.and_then(|dir| kept_copies_on_full_disk(&node, dir)),
+                None => dir.and_then(|dir| kept_copies(&node, dir)),
+            },
         ];
         findings.into_iter().flatten().collect()
     }
@@ -115,6 +123,38 @@ fn kept_copies(node: &str, dir: &Path) -> Option<Finding> {
     Some(Finding::new(Severity::Note, "kept_copies", message, action))
 }
 
+/// A full disk keeps the cluster from becoming healthy, so the operator must not wait for that.
+fn kept_copies_on_full_disk(node: &str, dir: &Path) -> Option<Finding> {
+    let finding = kept_copies(node, dir)?;
+    Some(Finding { action: set_aside_advice(dir).unwrap_or(finding.action), ..finding })
+}
+
+/// The message omits the free space, because each change of it would be logged.
+fn no_disk_space(node: &str, medium: &str, refusal: NoRoom, dir: Option<&Path>) -> Finding {
+    let message = format!(
+        "node {node} cannot take the leader's data, because its {medium} lacks space: it needs up to {}, in addition to {} that are reserved",
+        ByteSize(refusal.needed_bytes),
+        ByteSize(refusal.kept_bytes)
+    );
+    let action = dir.and_then(set_aside_advice);
+    let action =
+        action.unwrap_or_else(|| format!("free or add space on its {medium}. It then catches up by itself"));
+    Finding::new(Severity::Warning, NO_DISK_SPACE, message, action)
+}
+
+/// How to get the space of `set-aside`, if that has files. The files of a repair are left out, because they may hold the only copy
+/// of a write.
+fn set_aside_advice(dir: &Path) -> Option<String> {
+    let copies = dir.join(SET_ASIDE_DIR);
+    let size = ByteSize(entries(&copies).iter().map(|path| bytes_below(path)).sum());
+    (size.0 > 0).then(|| {
+        format!(
+            "move {} ({size}) to another disk, or delete it: the cluster has all that those copies had committed. If that is not enough, add disk space",
+            copies.display()
+        )
+    })
+}
+
 /// The entries of a directory, or none if it cannot be read.
 fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().map_while(Result::ok).map(|entry| entry.path()).collect()
@@ -125,5 +165,22 @@ fn bytes_below(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => entries(path).iter().map(|path| bytes_below(path)).sum(),
         found => found.map_or(0, |found| found.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_advises_deleting_only_the_copies_from_before_a_healing() {
+        let dir = tempfile::tempdir().unwrap();
+        let refusal = NoRoom { free_bytes: 1, kept_bytes: 2, needed_bytes: 3 };
+        let action = || no_disk_space("3", "disk", refusal, Some(dir.path())).action;
+        fs::write(dir.path().join("state.redb.damaged-1"), [0; 7]).unwrap();
+        assert!(!action().contains("delete"), "{}", action());
+        fs::create_dir(dir.path().join(SET_ASIDE_DIR)).unwrap();
+        fs::write(dir.path().join(SET_ASIDE_DIR).join("state.redb"), [0; 100]).unwrap();
+        assert!(action().contains("set-aside (100 B) to another disk, or delete it"), "{}", action());
     }
 }

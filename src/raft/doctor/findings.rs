@@ -154,6 +154,8 @@ fn health(own: &str, topology: &Topology<'_>, node: &Node<'_>) -> Option<Finding
             if state == DiskState::Stalled { "check the disk's health" } else { "free some space" }
                 .to_owned(),
         ),
+        // Its own finding has the remedy.
+        Fault::NoSpace => return None,
         Fault::Lags(entries) => {
             ("member_lags", format!("is {entries} entries behind"), LAG_ACTION.to_owned())
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use aspen_membership::reconciler::report::NO_DISK_SPACE;
 use aspen_model::{
     Declaration, DiskState, Finding, Member, NodeId, NodeReport, NodeState, NodeView, NodeVitals, PathType,
     Role,
@@ -62,6 +63,8 @@ pub(super) enum Fault<'a> {
     Down,
     Stopping,
     Disk(DiskState),
+    /// Its disk is not full, but too small for what the leader sends.
+    NoSpace,
     /// With the member's own description of its state.
     NotServing(&'a str),
     Lags(u64),
@@ -123,6 +126,9 @@ impl<'a> Node<'a> {
         }
         if let Some(disk) = report.disk.filter(|disk| !disk.state.may_lead()) {
             return Some(Fault::Disk(disk.state));
+        }
+        if self.findings().iter().any(|finding| finding.code == NO_DISK_SPACE) {
+            return Some(Fault::NoSpace);
         }
         // A voter without a leader can still elect one.
         if !matches!(report.state, NodeState::Serving | NodeState::NoLeader)

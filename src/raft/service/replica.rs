@@ -115,6 +115,11 @@ impl Replica {
         &self.reader
     }
 
+    /// This node's disk.
+    pub fn disk(&self) -> &DiskHealth {
+        &self.disk
+    }
+
     /// How much older its state is than its newest answer from the leader.
     pub fn lag(&self) -> std::time::Duration {
         self.freshness.lag(self.reader.applied_index())

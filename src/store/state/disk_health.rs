@@ -1,6 +1,6 @@
 //! How a node's disk is: its room, and its speed, in one place for all who must know.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use aspen_model::{DiskState, DiskStatus, limits};
@@ -19,6 +19,9 @@ pub const DISK_WATCH_INTERVAL_MS: u64 = 500;
 /// again. The leader gives up the connection later than that.
 const DISK_APPEND_WAIT_MS: u64 = 2_000;
 
+/// Time for which a refusal of the leader's data counts. A leader that still has that data sends it again much sooner.
+const REFUSAL_VALID: Duration = Duration::from_secs(60);
+
 const _: () = assert!(DISK_WATCH_INTERVAL_MS < HEARTBEAT_GAP_MAX_MS);
 const _: () = assert!(SYNC_STALLED_MS + DISK_WATCH_INTERVAL_MS < limits::REQUEST_TIMEOUT_MS);
 
@@ -30,13 +33,15 @@ pub struct DiskHealth {
     /// Held by the thread that saves, also when nobody waits for it any more: the disk may hang. All others wait for
     /// that, and then likely need no save of their own.
     saving: Arc<tokio::sync::Mutex<()>>,
+    /// The first of the refusals since this node last took the leader's data, and the time of the last one.
+    refused: Mutex<Option<(NoRoom, Instant)>>,
     medium: &'static str,
 }
 
 impl DiskHealth {
     /// Joins room, the syncs of the log and the state, and the state itself, which can be saved.
     pub fn new(space: Arc<Space>, progress: Arc<Progress>, state: StateReader) -> Self {
-        Self { space, progress, state, saving: Arc::default(), medium: "disk" }
+        Self { space, progress, state, saving: Arc::default(), refused: Mutex::default(), medium: "disk" }
     }
 
     /// The same for a node that keeps its data in memory.
@@ -130,12 +135,41 @@ impl DiskHealth {
     /// Waits until there is room for entries from a leader, for a bounded time. Returns whether there is.
     pub async fn room_for_entries(&self, bytes: u64) -> bool {
         let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_REQUEST_BYTE);
-        if self.space.take_entries(needed_bytes) {
-            return true;
-        }
         // A save is within the bound, too: the disk may hang in it.
         let bound = Duration::from_millis(DISK_APPEND_WAIT_MS);
-        tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok()
+        let has_room = self.space.take_entries(needed_bytes)
+            || tokio::time::timeout(bound, self.take_once_there_is_room(needed_bytes)).await.is_ok();
+        self.note_refusal(if has_room { None } else { self.space.fits_now(needed_bytes).err() });
+        has_room
+    }
+
+    /// Checks that a snapshot from a leader fits, which takes `needed_bytes` at most.
+    ///
+    /// # Errors
+    /// [`NoRoom`].
+    pub fn room_for_snapshot(&self, needed_bytes: u64) -> Result<(), NoRoom> {
+        let fits = self.space.fits_now(needed_bytes);
+        self.note_refusal(fits.err());
+        fits
+    }
+
+    /// Why this node refuses the leader's entries or snapshot, if it does. It stays the same while the refusal lasts.
+    pub fn refusal(&self, now: Instant) -> Option<NoRoom> {
+        let mut refused = self.refused();
+        refused.take_if(|(first, last)| {
+            now.saturating_duration_since(*last) >= REFUSAL_VALID
+                || self.space.fits_now(first.needed_bytes).is_ok()
+        });
+        refused.map(|(first, _)| first)
+    }
+
+    fn note_refusal(&self, no_room: Option<NoRoom>) {
+        let mut refused = self.refused();
+        *refused = no_room.map(|no_room| (refused.map_or(no_room, |(first, _)| first), Instant::now()));
+    }
+
+    fn refused(&self) -> MutexGuard<'_, Option<(NoRoom, Instant)>> {
+        self.refused.lock().expect("no code panics while it holds this lock")
     }
 
     async fn take_once_there_is_room(&self, needed_bytes: u64) {

@@ -172,7 +172,12 @@ async fn in_install_time<T, E: ToString>(
 
 /// Receives a snapshot, has Raft install it, and answers the leader.
 pub(crate) async fn serve(handlers: Handlers, mut check: LeaderCheck, request: SnapshotRpcMessage) {
-    let warn = |reason: &String| tracing::warn!("a snapshot from the leader was not installed: {reason}");
+    let warn = |reason: &String| {
+        // A lack of disk space has a finding, which is logged once however often the leader tries.
+        if handlers.disk.refusal(std::time::Instant::now()).is_none() {
+            tracing::warn!("a snapshot from the leader was not installed: {reason}");
+        }
+    };
     let answered = match request {
         SnapshotRpcMessage::Install(WithChannels { inner, tx, mut rx, .. }) => {
             tx.send(receive_all(&handlers, &mut check, inner, &mut rx).await.inspect_err(warn)).await
@@ -239,7 +244,7 @@ async fn receive_rest(
 /// Refuses a snapshot of `len` bytes, of which `received` are on the disk already, if the rest does not fit.
 fn ensure_room(handlers: &Handlers, len: u64, received: u64) -> Result<(), String> {
     let needed = len.saturating_mul(DISK_BYTES_PER_SNAPSHOT_BYTE) - received;
-    handlers.disk.space().fits_now(needed).map_err(|no_room| {
+    handlers.disk.room_for_snapshot(needed).map_err(|no_room| {
         format!(
             "not enough disk space: it needs up to {}, {} are free, and {} are reserved",
             ByteSize(needed),
