@@ -8,6 +8,7 @@ mod priority;
 mod readiness;
 mod removal;
 mod rollback;
+mod small_disk;
 mod static_start;
 mod transfer;
 

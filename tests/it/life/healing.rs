@@ -214,3 +214,68 @@ fn a_wiped_machine_returns_by_a_valid_ticket_or_by_its_key() {
         fleet.settles(&members);
     }
 }
+
+/// Machines that have joined by name one after the other, so that machine N is node N + 1. Returns their secret's setting too.
+fn grown_by_names(count: usize, voters: usize, more: &str) -> (Fleet, String) {
+    let mut fleet = Fleet::new(count as u64);
+    let secret = fleet.secret("cluster_secret", &"a".repeat(32));
+    for last in 0..voters {
+        let list: Vec<usize> = (0..=last).collect();
+        fleet.deploy_hosts(&list, &list, &format!("{secret}{more}"));
+        fleet.settles(&list.iter().map(|n| (*n, *n as u64 + 1)).collect::<Vec<_>>());
+    }
+    (fleet, secret)
+}
+
+#[test]
+fn a_volume_returns_below_cluster_version_4_after_a_boot_without_it() {
+    let (mut fleet, _) = grown_by_names(3, 3, "cluster_version_max=3");
+    let volume = temporary_directory();
+    fleet.nodes[2].kill();
+    copy(&fleet.nodes[2].dir, volume.path());
+    fs::remove_dir_all(&fleet.nodes[2].dir).unwrap();
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 2), (2, 4)]);
+    fleet.nodes[2].kill();
+    put_back(&fleet.nodes[2], volume.path());
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 2), (2, 5)]);
+}
+
+#[test]
+fn a_healing_machine_holds_the_version_across_restarts_of_all_members() {
+    let (mut fleet, secret) = grown_by_names(3, 3, "cluster_version_max=3");
+    println!("phase: a corrupt machine loses its ID, and cannot move its files");
+    fleet.nodes[2].kill();
+    let log = fleet.nodes[2].dir.join("raft-log/1.segment");
+    let mut corrupt = fs::read(&log).unwrap();
+    let at = corrupt.windows(5).position(|bytes| bytes == b"key 0").unwrap();
+    corrupt[at] ^= 1;
+    fs::write(&log, corrupt).unwrap();
+    fs::write(fleet.nodes[2].dir.join("set-aside"), "not a directory").unwrap();
+    fleet.nodes[2].spawn();
+    fleet.settles(&[(0, 1), (1, 2)]);
+
+    println!("phase: the others restart without a pin");
+    fleet.nodes.iter_mut().take(2).for_each(Node::kill);
+    fleet.deploy_hosts(&[0, 1], &[0, 1, 2], &format!("{secret}[raft]\nversion_raised_after_ms=1"));
+    fleet.settles(&[(0, 1), (1, 2)]);
+    wait_until("only the healing machine holds the version", || {
+        let held_by = cluster(&fleet.nodes[0])["upgrade"]["held_by"].clone();
+        held_by[1].is_null() && held_by[0].as_str().is_some_and(|hold| hold.contains("node 3 is healing"))
+    });
+    assert_eq!(fleet.nodes[0].post("/upgrade/finalize", &json!({})).ok()["raised"], true);
+}
+
+#[test]
+fn a_listed_permanent_learner_does_not_keep_a_dropped_voter() {
+    let (mut fleet, secret) = grown_by_names(3, 2, "");
+    let as_learner = format!("{secret}learner=true");
+    fleet.deploy_hosts(&[0, 1], &[0, 1, 2], &secret);
+    fleet.deploy_hosts(&[2], &[0, 1, 2], &as_learner);
+    fleet.nodes[2].await_ports();
+    fleet.nodes[2].wait_until_ready();
+    fleet.deploy_hosts(&[2], &[0, 2], &as_learner);
+    fleet.deploy_hosts(&[1, 0], &[0, 2], &secret);
+    wait_within(PATIENCE * 2, "the dropped voter is removed", || voters(&fleet.nodes[0]) == [1]);
+}
