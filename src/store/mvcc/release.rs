@@ -49,6 +49,11 @@ impl Release {
         Self { node_id: machine.node_id, returns_to_vote: machine.returns_to_vote, at_ms, key_prefix }
     }
 
+    /// Whether it has released an ID of this key.
+    pub fn is_of(&self, key: &PublicKey) -> bool {
+        key.0.starts_with(&self.key_prefix)
+    }
+
     /// The request that records it.
     pub fn record(&self) -> Admission {
         Admission::issue(&self.encode(), self.at_ms.saturating_add(RELEASE_KEPT_MS), 0)
@@ -112,7 +117,7 @@ pub(crate) fn machine(
     releases: &[Release],
     key: &PublicKey,
 ) -> Result<Option<Machine>, StateError> {
-    let last = || releases.iter().rfind(|release| key.0.starts_with(&release.key_prefix));
+    let last = || releases.iter().rfind(|release| release.is_of(key));
     Ok(admissions::machine(tables, key)?.or_else(|| last().map(Release::machine)))
 }
 

@@ -57,13 +57,12 @@ impl Admissions {
         let membership = observe::look(&self.replica.raft, |metrics| metrics.membership_config.clone());
         let releases = self.replica.reader.releases().map_err(unreadable)?;
         let mut barred = Vec::new();
-        for (id, info) in membership.nodes().filter(|(id, _)| members.contains(id)) {
-            let key = info.public_key;
+        for key in members.iter().filter_map(|id| membership.get_node(id)).map(|info| info.public_key) {
             let released = self.machine(&key)?.filter(|machine| machine.is_released);
             barred.extend(
                 released.map(|it| (key, Machine { is_released: false, returns_to_vote: None, ..it })),
             );
-            if let Some(release) = releases.iter().find(|release| release.node_id == *id) {
+            for release in releases.iter().filter(|release| release.is_of(&key)) {
                 self.log(release.revoke()).await?;
             }
         }
