@@ -5,5 +5,7 @@
 
 pub mod application;
 pub mod history;
+pub mod known;
+pub mod members;
 pub mod reconciler;
 pub mod recovery;

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
+use aspen_membership::known::{IgnoredPeer, refuse_contradictions};
 use aspen_model::{NodeId, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
 use aspen_transport::address_book::AddressBook;
-use aspen_transport::address_book::configured::IgnoredPeer;
 use iroh::SecretKey;
 
 use crate::config::{Config, Storage};
@@ -17,7 +17,7 @@ use crate::error::NodeError;
 use crate::healing::stopped::has_new_key;
 use crate::identity::Identity;
 use crate::medium::Medium;
-use crate::startup::peers::{apply_peers, book, check_id, listed_id, refuse_contradictions};
+use crate::startup::peers::{apply_peers, book, check_id, listed_id};
 use crate::startup::resources::{configured_access, load_tls, read_join_ticket};
 use crate::startup::settling::{refuse_missing_metadata, ticket_of};
 

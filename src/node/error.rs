@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use aspen_client::token::HttpTokenError;
+use aspen_membership::known::DeclareError;
 use aspen_model::{ClusterError, NodeId};
 use aspen_raft::consensus::start::RaftStartError;
 use aspen_store::StorageError;
@@ -15,7 +16,6 @@ use aspen_store::mvcc::error::StateError;
 use aspen_store::suggest::offline_command;
 use aspen_store::wal::OpenLogError;
 use aspen_transport::BindError;
-use aspen_transport::address_book::DeclareError;
 use aspen_transport::cause::bind_advice;
 use aspen_transport::ticket::node::ParseTicketError;
 

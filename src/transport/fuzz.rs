@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use aspen_client::Address;
+use aspen_membership::members::Members;
 use aspen_model::{
     ClusterError, ClusterVersion, KeyRange, KvError, LeaderHint, NodeId, NodeInfo, Peer, PublicKey,
     RangeRequest, Reply, Request, TicketId,
@@ -44,7 +45,6 @@ use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::frame::{
     StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_first, read_first_within, read_rest,
 };
-use crate::wire::members::Members;
 use crate::wire::messages::{
     AppendStream, CastVote, ForwardAnswer, ForwardStream, Forwarded, Hello, HelloProtocol, InstallSnapshot,
     OfferAnswer, RaftRpcProtocol, Refusal, SnapshotRpcProtocol, TellMembers, TellReached, VouchTo, Welcome,

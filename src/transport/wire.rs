@@ -2,6 +2,5 @@
 
 pub mod founding;
 pub(crate) mod frame;
-pub mod members;
 pub mod messages;
 pub(crate) mod mux;

@@ -1,11 +1,10 @@
 //! What the setting `peers` means for the address book, the node's ID and the initial members.
 
+use aspen_membership::known::{AppliedPeers, IgnoredPeer, KnownNodes, Origin, PeerList, Stored};
 use aspen_model::{Founders, NodeId, Peer, PublicKey};
 use aspen_store::metadata::{Metadata, MetadataError};
-use aspen_transport::address_book::configured::{AppliedPeers, IgnoredPeer};
-use aspen_transport::address_book::{AddressBook, DeclareError};
+use aspen_transport::address_book::AddressBook;
 
-use crate::bootstrap::by_name::member::declare_initial_members;
 use crate::config::{Bootstrap, Config};
 use crate::error::NodeError;
 
@@ -14,18 +13,19 @@ pub(crate) fn book(
     config: &Config,
     metadata: &Metadata,
 ) -> Result<(AddressBook, Vec<IgnoredPeer>), NodeError> {
-    let book = AddressBook::new(metadata.node_id(), metadata.public_key());
-    for peer in metadata.peers() {
-        if let Err(error) = book.declare(peer) {
-            tracing::warn!("ignoring a peer stored by the previous run: {error}");
-        }
+    let stored = Stored {
+        peers: metadata.peers(),
+        past_members: metadata.once_members(),
+        initial_members: metadata.roster().initial,
+        origin: origin(metadata),
+    };
+    let (known, left_out) = KnownNodes::restore(metadata.node_id(), metadata.public_key(), &stored)?;
+    for error in left_out {
+        tracing::warn!("ignoring a peer stored by the previous run: {error}");
     }
-    declare_initial_members(&book, metadata)?;
-    book.recall_members(&metadata.once_members());
+    let book = AddressBook::from(known);
     let ignored = apply_peers(config, &book, Some(metadata))?.ignored;
-    if metadata.cluster_id().is_none() && metadata.once_members().is_empty() {
-        refuse_contradictions(&ignored)?;
-    }
+    stored.check_list(&ignored)?;
     Ok((book, ignored))
 }
 
@@ -35,24 +35,16 @@ pub(crate) fn apply_peers(
     book: &AddressBook,
     stored: Option<&Metadata>,
 ) -> Result<AppliedPeers, NodeError> {
-    let mut peers = config.listed_peers()?;
+    let peers = config.listed_peers()?;
     for (peer, setting) in peers.iter().zip(&config.peers) {
         book.set_host_names(peer.info.public_key, setting.host_names());
     }
-    book.set_listed(
-        peers.iter().map(|peer| peer.info.public_key).filter(|_| config.declares_members()).collect(),
-    );
-    if let Some(stored) = stored.filter(|stored| stored.cluster_id().is_some()) {
-        book.renumber(&mut peers, stored.came_in());
-    }
-    Ok(book.configure(peers))
+    let list = PeerList { peers, declares_members: config.declares_members() };
+    Ok(book.apply_list(list, stored.map_or(Origin::NoCluster, origin)))
 }
 
-/// Refuses the list of a node that is in no cluster, because no membership decides which entry is right.
-pub(crate) fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
-    // A key may be added again under another ID than the list has for it.
-    let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
-    contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
+fn origin(metadata: &Metadata) -> Origin {
+    Origin::of(metadata.cluster_id(), metadata.came_in())
 }
 
 /// The ID that `peers` lists for a key.

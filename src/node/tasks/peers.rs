@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aspen_membership::members::Members;
 use aspen_raft::RaftHandle;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::ticket::node::NodeTicket;
-use aspen_transport::wire::members::Members;
 use futures::StreamExt;
 use futures::future::pending;
 use openraft::async_runtime::WatchReceiver;

@@ -16,7 +16,7 @@ impl AddressBook {
     /// Records the address on the direct path to the owner of a key.
     pub(crate) fn reached_at(&self, key: PublicKey, addr: SocketAddr) {
         let mut state = self.lock();
-        let Some(node_id) = state.node_of(&key) else { return };
+        let Some(node_id) = state.known.admitted(&key) else { return };
         if state.working.insert(key, addr) != Some(addr) {
             state.publish(node_id);
             drop(state);
@@ -37,15 +37,14 @@ impl AddressBook {
     /// All known nodes.
     pub fn all(&self) -> Vec<Peer> {
         let state = self.lock();
-        state.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
+        state.known.ids().into_iter().filter_map(|id| Some(limited(id, state.merged(id)?))).collect()
     }
 
     /// All known nodes without their unverified addresses, to be stored.
     pub fn to_keep(&self) -> Vec<Peer> {
         let state = self.lock();
-        let known = state.ids().into_iter().filter_map(|id| Some(limited(id, state.joined(id, &[])?)));
-        // The next start may have another list.
-        known.filter(|peer| !state.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
+        let ids = state.known.to_store().into_iter().map(|peer| peer.node_id);
+        ids.filter_map(|id| Some(limited(id, state.joined(id, &[])?))).collect()
     }
 }
 
@@ -57,14 +56,15 @@ fn limited(node_id: NodeId, mut info: NodeInfo) -> Peer {
 impl State {
     /// A node's info with the addresses of all sources.
     pub(super) fn merged(&self, node_id: NodeId) -> Option<NodeInfo> {
-        let resolved: Vec<SocketAddr> = self.resolved(&self.info(node_id)?.public_key).copied().collect();
+        let resolved: Vec<SocketAddr> =
+            self.resolved(&self.known.info(node_id)?.public_key).copied().collect();
         let gossip = self.hearsay.get(&node_id).map(|info| info.addresses.as_slice());
         self.joined(node_id, &[&resolved, gossip.unwrap_or_default()])
     }
 
     fn joined(&self, node_id: NodeId, unverified: &[&[SocketAddr]]) -> Option<NodeInfo> {
-        let mut info = self.info(node_id)?.clone();
-        let known = [self.heard.get(&node_id), self.declared.get(&node_id), self.info(node_id)];
+        let mut info = self.known.info(node_id)?.clone();
+        let known = [self.heard.get(&node_id), self.known.declaration(node_id), self.known.info(node_id)];
         let known = known.into_iter().flatten().map(|known| known.addresses.as_slice());
         let sources = unverified.iter().copied().chain(known);
         let firsts = sources.clone().filter_map(<[_]>::first);

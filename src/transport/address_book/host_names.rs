@@ -91,7 +91,7 @@ impl AddressBook {
     /// The host names of all admitted nodes.
     pub(crate) fn host_names(&self) -> Vec<(PublicKey, HostName)> {
         let state = self.lock();
-        let admitted = state.host_names.iter().filter(|(key, _)| state.node_of(key).is_some());
+        let admitted = state.host_names.iter().filter(|(key, _)| state.known.admitted(key).is_some());
         admitted.flat_map(|(key, names)| names.keys().map(|name| (*key, name.clone()))).collect()
     }
 
@@ -102,7 +102,7 @@ impl AddressBook {
         let known = state.host_names.get_mut(key).and_then(|names| names.get_mut(name));
         let Some(known) = known.filter(|known| **known != addresses) else { return };
         *known = addresses;
-        if let Some(node_id) = state.node_of(key) {
+        if let Some(node_id) = state.known.admitted(key) {
             state.publish(node_id);
         }
         drop(state);

@@ -20,6 +20,7 @@
 
 use std::time::Duration;
 
+use aspen_membership::members::Members;
 use aspen_model::{NodeInfo, Peer, limits};
 use aspen_store::types::StoredMembership;
 use futures::StreamExt;
@@ -30,7 +31,6 @@ use iroh::endpoint::{Connection, VarInt};
 use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::ticket::node::{endpoint_addr, public_key};
-use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, AskMembers, TellMembers, VouchTo, connect};
 
 /// Asks and answers who belongs to the cluster.

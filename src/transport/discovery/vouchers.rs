@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use aspen_access::log_throttle::LogThrottle;
+use aspen_membership::members::Members;
 use aspen_model::{ClusterId, ClusterVersion, NodeId, NodeInfo, PublicKey};
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::vouchers::Voucher;
@@ -29,7 +30,6 @@ use crate::connection::dialer::Dialer;
 use crate::endpoint::NodeEndpoint;
 use crate::ticket::node::{endpoint_addr, endpoint_id, public_key};
 use crate::wire::frame::{read_first_within, write_message};
-use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_VOUCHER, AskVouchers, RaftRpcProtocol, connect};
 
 /// Vouchers that a node keeps. The oldest go first, and are missed only by a member that was away for as many joins.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use aspen_membership::members::Members;
 use aspen_model::{NodeId, RangeRequest, Request, limits};
 use aspen_raft::consensus::observe::Metrics;
 use aspen_store::mvcc::encoding::encode_request;
@@ -11,7 +12,6 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::support::{PATIENCE, TestNode, agree_to_found, introduce, members, nodes as by_id};
-use crate::wire::members::Members;
 
 /// Nodes 1 to 3, of which the first is told that they are a cluster.
 async fn cluster() -> Vec<TestNode> {

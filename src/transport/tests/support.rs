@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aspen_access::{AccessList, Configured};
+use aspen_membership::members::Members;
 use aspen_model::{
     Client, ClusterError, ClusterId, Founders, Founding, JoinCall, JoinRefusal, KvError, NodeId, NodeInfo,
     Peer,
@@ -47,7 +48,6 @@ use crate::raft::forward::Forwarding;
 use crate::raft::start::start_raft;
 use crate::server::Server;
 use crate::ticket::node::{endpoint_id, public_key};
-use crate::wire::members::Members;
 use crate::wire::messages::{ALPN_RAFT, ALPN_SNAPSHOT, Hello, Refusal, Welcome};
 use crate::{Dialer, EndpointSettings, LinkTimeouts, NodeEndpoint, OpenedStorage};
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use aspen_membership::history::comparison::{Question, Reply};
 use aspen_membership::history::testimony::Testimony;
+use aspen_membership::members::Members;
 use aspen_model::{ClusterError, ClusterId, ClusterVersion, Founding, NodeId, NodeInfo, Peer};
 use aspen_raft::forward::{ForwardReply, ForwardRequest};
 use aspen_store::metadata::rollback::{Process, Reached};
@@ -22,7 +23,6 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::founding::{FoundingRefusal, FoundingView};
-use super::members::Members;
 use super::mux::Numbered;
 
 /// Raft's messages and forwarded requests.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aspen_model::{Finding, Peer, PublicKey, Severity};
+use aspen_model::{Finding, PublicKey, Severity};
 use aspen_raft::RaftHandle;
 use aspen_raft::backend::ClusterController;
 use aspen_raft::service::Services;
@@ -16,7 +16,6 @@ use aspen_raft::service::membership::RaftCluster;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::roster::Roster;
 use aspen_transport::Dialer;
-use aspen_transport::address_book::{AddressBook, DeclareError};
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
 use aspen_transport::bootstrap::by_name::server::NameServer;
 use aspen_transport::bootstrap::by_name::{Answer, Request, Standing};
@@ -38,18 +37,6 @@ const LISTS_OTHER_CLUSTER: &str = "other_cluster";
 const MEMBER_POLL_INTERVAL_MS: u64 = 2_000;
 
 const _: () = assert!(4 * MEMBER_POLL_INTERVAL_MS < DIALED_AS_VALID_MS);
-
-/// Declares the initial members to a node that has never known a membership.
-pub(crate) fn declare_initial_members(book: &AddressBook, metadata: &Metadata) -> Result<(), DeclareError> {
-    if !metadata.once_members().is_empty() {
-        return Ok(());
-    }
-    let others = metadata.roster().initial.into_iter().filter(|(node_id, _)| *node_id != metadata.node_id());
-    let others: Vec<Peer> = others.map(|(node_id, info)| Peer { node_id, info }).collect();
-    // The peers of the last run may have keys that were replaced since.
-    others.iter().for_each(|peer| book.forget(peer.node_id));
-    others.into_iter().try_for_each(|peer| book.declare(peer))
-}
 
 /// Serves and follows the names in force, which a reload can change. Runs until it is dropped, or until the node must restart.
 pub(crate) async fn keep(

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use aspen_model::{NodeId, NodeInfo};
+use aspen_model::{NodeId, NodeInfo, PublicKey};
 use aspen_store::types::{LogId, StoredMembership};
 use serde::Deserialize;
 use serde::Serialize;
 
-/// Who belongs to the cluster, as of an entry of the log.
+/// Who belongs to the cluster, as of an entry of the log. It is sent, and must stay stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The entry; absent if there is no cluster yet.
@@ -21,5 +21,13 @@ impl Members {
     pub fn of(membership: &StoredMembership) -> Self {
         let nodes = membership.nodes().map(|(node_id, info)| (*node_id, info.clone())).collect();
         Self { log_id: *membership.log_id(), nodes }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.nodes.values().map(|info| info.public_key)
+    }
+
+    pub(crate) fn has_key(&self, key: &PublicKey) -> bool {
+        self.keys().any(|member| member == *key)
     }
 }

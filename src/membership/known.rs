@@ -1,0 +1,295 @@
+//! The nodes that this one knows, and which keys it admits.
+//!
+//! A node is admitted if an operator declared it (`--peer`, `POST /peers`) or if it is a member. The members are those
+//! of this node's log, and those of a newer membership that a member has reported.
+//!
+//! A process begins with [`KnownNodes::restore`], applies the setting `peers` with [`KnownNodes::apply_list`] at its
+//! start and at each reload, and then follows its log with [`KnownNodes::set_members`] and its state with
+//! [`KnownNodes::set_former_members`].
+//!
+//! # Invariants
+//! - A key that is neither declared nor a member's is never admitted.
+//! - A removed member is forgotten as a declared peer too. It stays out if it is in the settings of a node that restarts
+//!   or joins later, because the replicated state records who was removed. Only a declaration at runtime admits it
+//!   again, until the node's next start.
+//! - At most `PEERS_MAX_COUNT` past members are remembered. The one that left first is forgotten first.
+
+mod error;
+mod list;
+mod stored;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::PEERS_MAX_COUNT;
+
+pub use self::error::{DeclareError, IgnoredPeer};
+pub use self::list::{AppliedPeers, Origin, PeerList, refuse_contradictions};
+pub use self::stored::Stored;
+use crate::members::Members;
+
+/// The nodes that this one knows. It is not among them itself.
+#[derive(Clone, Debug)]
+pub struct KnownNodes {
+    own: (NodeId, PublicKey),
+    declared: BTreeMap<NodeId, NodeInfo>,
+    /// The declared keys that the settings name.
+    configured: BTreeSet<PublicKey>,
+    /// The keys that the settings declare as members. They may apply for an ID, whichever one their entries have.
+    listed: BTreeSet<PublicKey>,
+    /// The membership in this node's log.
+    members: Members,
+    /// The membership that a member has reported, if that is newer.
+    vouched: Members,
+    /// Keys that an earlier report admitted and a newer one does not. The next membership in the log disconnects them.
+    lapsed: BTreeSet<PublicKey>,
+    /// All keys that this node has known as members, so that a removed one stays out. The one that left first comes first.
+    past_members: Vec<PublicKey>,
+    /// The removed members, as the state last reported them. It is absent until the state has a cluster.
+    former: Option<BTreeSet<PublicKey>>,
+}
+
+/// What a change of the membership has ended.
+#[derive(Debug, Default)]
+pub struct Dismissed {
+    /// The keys that are no longer admitted, and must be disconnected.
+    pub keys: Vec<PublicKey>,
+    /// The entries of `peers` that name removed members, to be reported.
+    pub removed_entries: Vec<(NodeId, PublicKey)>,
+    /// The entries of `peers` that contradict the membership, to be reported.
+    pub ignored: Vec<IgnoredPeer>,
+}
+
+impl KnownNodes {
+    /// The node with this ID and key knows no other.
+    pub fn new(node_id: NodeId, public_key: PublicKey) -> Self {
+        Self {
+            own: (node_id, public_key),
+            declared: BTreeMap::new(),
+            configured: BTreeSet::new(),
+            listed: BTreeSet::new(),
+            members: Members::default(),
+            vouched: Members::default(),
+            lapsed: BTreeSet::new(),
+            past_members: Vec::new(),
+            former: None,
+        }
+    }
+
+    /// Admits a node that an operator names now. Its addresses replace those of an earlier declaration.
+    ///
+    /// # Errors
+    /// [`DeclareError`] if the ticket contradicts what is known.
+    pub fn declare(&mut self, peer: Peer) -> Result<(), DeclareError> {
+        self.check(&peer)?;
+        let Peer { node_id, info } = peer;
+        if !self.keys_of_members().contains(&info.public_key) {
+            self.past_members.retain(|key| *key != info.public_key);
+        }
+        self.declared.insert(node_id, info);
+        Ok(())
+    }
+
+    /// Whether a node could be declared.
+    ///
+    /// # Errors
+    /// [`DeclareError`] if the ticket contradicts what is known.
+    pub fn check(&self, peer: &Peer) -> Result<(), DeclareError> {
+        let (own_id, own_key) = self.own;
+        let (node_id, given) = (peer.node_id, peer.info.public_key);
+        if given == own_key {
+            return Err(DeclareError::Own(own_id));
+        }
+        if node_id == own_id {
+            return Err(DeclareError::OwnId(own_id));
+        }
+        self.check_others(node_id, given)
+    }
+
+    /// Removes the declaration of a node. A member stays admitted.
+    pub fn forget(&mut self, node_id: NodeId) {
+        self.declared.remove(&node_id);
+    }
+
+    /// Removes the declarations that have only the ID or only the key of a node, and returns their keys.
+    pub fn make_way_for(&mut self, peer: &Peer) -> Vec<PublicKey> {
+        let is_in_the_way = |id: &NodeId, info: &mut NodeInfo| {
+            (*id == peer.node_id) != (info.public_key == peer.info.public_key)
+        };
+        self.declared.extract_if(.., is_in_the_way).map(|(_, info)| info.public_key).collect()
+    }
+
+    /// Follows the membership in this node's log.
+    pub fn set_members(&mut self, mut members: Members) -> Dismissed {
+        let is_member = members.nodes.remove(&self.own.0).is_some_and(|own| own.public_key == self.own.1);
+        let mut before = self.keys_of_members();
+        before.append(&mut self.lapsed);
+        if members.log_id.is_some() {
+            let declared = self.declared.values().map(|info| info.public_key);
+            before.extend(declared.filter(|key| self.past_members.contains(key)));
+        }
+        if members.log_id >= self.vouched.log_id {
+            self.vouched = Members::default();
+        }
+        self.members = members;
+        let after = self.keys_of_members();
+        let mut dismissed = self.undeclare(before.difference(&after).copied().collect());
+        self.remember_members(&Vec::from_iter(after));
+        // A new node first replays memberships from before its time, and its declared peers are newer than those.
+        if is_member {
+            self.undeclare_contradictions(&mut dismissed);
+        }
+        dismissed
+    }
+
+    /// Follows the removed members in this node's state, of which the one that was removed first comes first. Call it
+    /// once the state has applied the membership of the last [`Self::set_members`].
+    ///
+    /// The state also has those that this node never knew as members, because a snapshot caught it up. What it has
+    /// reported before does not count against a node that was declared since.
+    pub fn set_former_members(&mut self, former: &[PublicKey]) -> Dismissed {
+        let before = self.former.replace(former.iter().copied().collect()).unwrap_or_default();
+        let members = self.keys_of_members();
+        let is_new = |key: &&PublicKey| !before.contains(*key) && !members.contains(*key);
+        let new: Vec<PublicKey> = former.iter().filter(is_new).copied().collect();
+        self.remember_members(&new);
+        // The current members are forgotten last.
+        self.remember_members(&Vec::from_iter(members));
+        let declared = self.declared.values().map(|info| info.public_key);
+        self.undeclare(declared.filter(|key| new.contains(key)).collect())
+    }
+
+    /// Takes the membership that a member has reported, and returns whether it is newer than all that was known. A node
+    /// that knows of no cluster believes its declared peers too, because it has no other source.
+    pub fn vouched(&mut self, by: NodeId, mut members: Members) -> bool {
+        members.nodes.remove(&self.own.0);
+        let known = self.members.log_id.max(self.vouched.log_id);
+        let is_believed = self.belongs(by) || known.is_none() && self.declared.contains_key(&by);
+        if !is_believed || members.log_id <= known {
+            return false;
+        }
+        let before = self.keys_of_members();
+        self.vouched = members;
+        let mut lapsed = &before - &self.keys_of_members();
+        self.lapsed.append(&mut lapsed);
+        true
+    }
+
+    /// This node's ID and key.
+    pub fn own(&self) -> (NodeId, PublicKey) {
+        self.own
+    }
+
+    /// The ID of the node with this key, if it is admitted.
+    pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
+        // A key can join again under another ID, and what a member has reported is newer than this node's log.
+        let mut known = self.vouched.nodes.iter().chain(&self.members.nodes).chain(&self.declared);
+        known.find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
+    }
+
+    /// The key of a known node, with the addresses that came with it.
+    pub fn info(&self, node_id: NodeId) -> Option<&NodeInfo> {
+        let Self { declared, members, vouched, .. } = self;
+        members.nodes.get(&node_id).or_else(|| vouched.nodes.get(&node_id)).or_else(|| declared.get(&node_id))
+    }
+
+    /// What each source has about each node. A node may occur several times.
+    pub fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.declared.values().chain(self.members.nodes.values()).chain(self.vouched.nodes.values())
+    }
+
+    /// What a node was declared with.
+    pub fn declaration(&self, node_id: NodeId) -> Option<&NodeInfo> {
+        self.declared.get(&node_id)
+    }
+
+    /// All known nodes.
+    pub fn ids(&self) -> BTreeSet<NodeId> {
+        self.members().into_iter().chain(self.declared.keys().copied()).collect()
+    }
+
+    /// The members, by this node's log or by a report.
+    pub fn members(&self) -> BTreeSet<NodeId> {
+        self.members.nodes.keys().chain(self.vouched.nodes.keys()).copied().collect()
+    }
+
+    /// The membership in this node's log, without this node.
+    pub fn logged_members(&self) -> &Members {
+        &self.members
+    }
+
+    /// Whether the key is a member's, and not only declared.
+    pub fn is_member(&self, key: &PublicKey) -> bool {
+        self.members.has_key(key) || self.vouched.has_key(key)
+    }
+
+    /// Whether the key is or was a member's.
+    pub fn was_member(&self, key: &PublicKey) -> bool {
+        self.past_members.contains(key)
+    }
+
+    /// Whether this node is alone in its cluster, and the key is not that of a past member. Its owner then knows this
+    /// node from elsewhere.
+    pub fn is_alone_and_never_knew(&self, key: &PublicKey) -> bool {
+        self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
+    }
+
+    fn belongs(&self, node_id: NodeId) -> bool {
+        self.members.nodes.contains_key(&node_id) || self.vouched.nodes.contains_key(&node_id)
+    }
+
+    fn keys_of_members(&self) -> BTreeSet<PublicKey> {
+        self.members.keys().chain(self.vouched.keys()).collect()
+    }
+
+    fn check_others(&self, node_id: NodeId, given: PublicKey) -> Result<(), DeclareError> {
+        if let Some(known) = self.info(node_id).filter(|known| known.public_key != given) {
+            return Err(DeclareError::OtherKey { node_id, known: known.public_key, given });
+        }
+        if let Some(known) = self.admitted(&given).filter(|known| *known != node_id) {
+            return Err(DeclareError::OtherId { key: given, known, given: node_id });
+        }
+        Ok(())
+    }
+
+    /// Adds keys to the past members, as the newest ones. Those that the log does not have as members lose their
+    /// declarations at the next [`Self::set_members`].
+    pub fn remember_members(&mut self, keys: &[PublicKey]) {
+        self.past_members.retain(|known| !keys.contains(known));
+        self.past_members.extend(keys);
+        let excess = self.past_members.len().saturating_sub(PEERS_MAX_COUNT);
+        self.past_members.drain(..excess);
+    }
+
+    /// Removes the declarations of removed members.
+    fn undeclare(&mut self, keys: Vec<PublicKey>) -> Dismissed {
+        let removed = self.declared.extract_if(.., |_, info| keys.contains(&info.public_key));
+        let mut removed_entries: Vec<_> = removed.map(|(node_id, info)| (node_id, info.public_key)).collect();
+        removed_entries.retain(|(_, key)| self.is_fixed_entry(key));
+        Dismissed { keys, removed_entries, ignored: Vec::new() }
+    }
+
+    /// Removes the declarations that contradict the membership.
+    fn undeclare_contradictions(&mut self, dismissed: &mut Dismissed) {
+        for (node_id, info) in std::mem::take(&mut self.declared) {
+            let key = info.public_key;
+            let Err(reason) = self.check_others(node_id, key) else {
+                self.declared.insert(node_id, info);
+                continue;
+            };
+            if self.is_fixed_entry(&key) {
+                dismissed.ignored.push(IgnoredPeer { peer: Peer { node_id, info }, reason });
+            }
+            if self.admitted(&key).is_none() {
+                dismissed.keys.push(key);
+            }
+        }
+    }
+
+    /// Whether `peers` ties the key to one ID, so that the operator must correct an outdated entry.
+    fn is_fixed_entry(&self, key: &PublicKey) -> bool {
+        self.configured.contains(key) && !self.listed.contains(key)
+    }
+}

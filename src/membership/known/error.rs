@@ -1,0 +1,62 @@
+//! Why a declared node is not admitted.
+
+use aspen_model::{NodeId, Peer, PublicKey};
+
+/// Why a peer was not taken.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeclareError {
+    /// The ticket is this node's own.
+    #[error("the ticket is this node's own (node {0})")]
+    Own(NodeId),
+    /// Another node has this node's id.
+    #[error(
+        "the ticket names node {0}, which is this node's ID, but has a different key: give one of the two nodes another ID"
+    )]
+    OwnId(NodeId),
+    /// An entry of `peers` has this node's key under another ID.
+    #[error("the entry has this node's own key, but this is node {0}")]
+    EntryOwnKey(NodeId),
+    /// An entry of `peers` has this node's ID with another key.
+    #[error(
+        "the entry names node {0}, which is this node's ID, but has a different key: correct the key, or give one of the two nodes another ID"
+    )]
+    EntryOwnId(NodeId),
+    /// A known node has another key.
+    #[error(
+        "node {node_id} is known with the key {known:?}, not {given:?}: a node that lost its key must join again with a new ID"
+    )]
+    OtherKey {
+        /// The node.
+        node_id: NodeId,
+        /// The key that is known.
+        known: PublicKey,
+        /// The key in the ticket.
+        given: PublicKey,
+    },
+    /// The configuration names a node that was a member and is none.
+    #[error("node {0} ({1}) was removed from the cluster: remove it from `peers`")]
+    Removed(NodeId, PublicKey),
+    /// The configuration names more nodes than can be stored.
+    #[error("this node already knows {0} others, which is the limit")]
+    TooMany(usize),
+    /// A known key has another id.
+    #[error("the key {key:?} belongs to node {known}, not {given}")]
+    OtherId {
+        /// The key.
+        key: PublicKey,
+        /// The id that is known.
+        known: NodeId,
+        /// The id in the ticket.
+        given: NodeId,
+    },
+}
+
+/// An entry of `peers` that was not applied.
+#[derive(Debug, thiserror::Error)]
+#[error("ignoring node {} in `peers`: {reason}. Compare the entry with `aspen member list`", peer.node_id)]
+pub struct IgnoredPeer {
+    /// The entry.
+    pub peer: Peer,
+    /// What it contradicts.
+    pub reason: DeclareError,
+}

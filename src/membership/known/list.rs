@@ -1,0 +1,174 @@
+//! Applies the setting `peers` to the known nodes.
+//!
+//! # Invariants
+//! - The membership overrides the list. An entry that contradicts it is reported and admits no key, whichever came first.
+//! - The list overrides earlier declarations of nodes that are not members, so a wrong entry can be corrected.
+//! - No entry takes away the address at which a member was last reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{ClusterId, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_store::metadata::PEERS_MAX_COUNT;
+
+use super::KnownNodes;
+use super::error::{DeclareError, IgnoredPeer};
+
+/// Known nodes up to which the list adds more. The rest of what can be stored is left to members.
+const CONFIGURED_MAX_COUNT: usize = PEERS_MAX_COUNT / 2;
+
+/// The setting `peers`.
+#[derive(Clone, Debug, Default)]
+pub struct PeerList {
+    /// Its entries, which may include this node.
+    pub peers: Vec<Peer>,
+    /// Whether the settings declare them as the members, which may then apply for an ID.
+    pub declares_members: bool,
+}
+
+/// How a node got into its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// It is in none yet.
+    NoCluster,
+    /// It has the ID that it started with.
+    OwnId,
+    /// The cluster assigned its ID, and named the members.
+    AssignedId,
+}
+
+impl Origin {
+    /// The origin that a node's metadata records.
+    pub fn of(cluster_id: Option<ClusterId>, came_in: bool) -> Self {
+        match cluster_id {
+            None => Self::NoCluster,
+            Some(_) if came_in => Self::AssignedId,
+            Some(_) => Self::OwnId,
+        }
+    }
+}
+
+/// The result of applying the list.
+#[derive(Debug)]
+pub struct AppliedPeers {
+    /// The entries to report.
+    pub ignored: Vec<IgnoredPeer>,
+    /// The keys that have lost their IDs, and must be disconnected.
+    pub replaced: Vec<PublicKey>,
+}
+
+/// Refuses the list of a node that is in no cluster, because no membership decides which entry is right.
+///
+/// # Errors
+/// The first contradiction.
+pub fn refuse_contradictions(ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
+    // A key may be added again under another ID than the list has for it.
+    let contradiction = ignored.iter().find(|entry| !matches!(entry.reason, DeclareError::EntryOwnKey(_)));
+    contradiction.map_or(Ok(()), |entry| Err(entry.reason.clone()))
+}
+
+impl KnownNodes {
+    /// Applies the list, at a start or at a reload.
+    pub fn apply_list(&mut self, list: PeerList, origin: Origin) -> AppliedPeers {
+        let PeerList { mut peers, declares_members } = list;
+        self.set_listed(peers.iter().map(|peer| peer.info.public_key).filter(|_| declares_members).collect());
+        if origin != Origin::NoCluster {
+            self.renumber(&mut peers, origin == Origin::AssignedId);
+        }
+        self.configure(peers)
+    }
+
+    /// Sets the keys that the settings declare as members. A key that leaves the list without having joined is forgotten.
+    pub fn set_listed(&mut self, keys: BTreeSet<PublicKey>) {
+        let mut declared = std::mem::take(&mut self.declared);
+        declared.retain(|id, info| {
+            keys.contains(&info.public_key) || !self.is_only_listed(*id, &info.public_key)
+        });
+        (self.declared, self.listed) = (declared, keys);
+    }
+
+    /// Whether the settings declare the key as a member's.
+    pub fn is_listed(&self, key: &PublicKey) -> bool {
+        self.listed.contains(key)
+    }
+
+    /// Gives the entries of members their current IDs, because a machine that has healed keeps its entry. It drops the
+    /// listed keys that cannot have the ID of their entry, and must apply for one. A node that `came_in` and has no log yet
+    /// takes its stored peers for the members.
+    pub fn renumber(&self, peers: &mut Vec<Peer>, came_in: bool) {
+        let was_member = |key: &PublicKey| self.was_member(key) || came_in && self.past_members.is_empty();
+        peers.retain_mut(|Peer { node_id, info }| {
+            let key = info.public_key;
+            let own = (key == self.own.1).then_some(self.own.0);
+            if let Some(current) = own.or(self.admitted(&key).filter(|_| was_member(&key))) {
+                *node_id = current;
+                return true;
+            }
+            let is_taken =
+                *node_id == self.own.0 || self.info(*node_id).is_some_and(|it| was_member(&it.public_key));
+            !(self.listed.contains(&key) && (is_taken || self.was_member(&key)))
+        });
+    }
+
+    /// Declares the nodes that `peers` lists. Of two entries that contradict only each other, the first counts.
+    pub fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
+        let key_of = |known: &Self, node_id| known.info(node_id).map(|info| info.public_key);
+        let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
+        self.configured.clear();
+        // One list for all nodes names this one as well.
+        peers.retain(|peer| (peer.node_id, peer.info.public_key) != self.own);
+        let mut ignored = Vec::new();
+        for peer in peers {
+            if let Err(reason) = self.declare_configured(peer.clone()) {
+                ignored.push(IgnoredPeer { peer, reason });
+            }
+        }
+        let replaced = before.into_iter().filter(|(node_id, key)| key_of(self, *node_id) != Some(*key));
+        AppliedPeers { ignored, replaced: replaced.map(|(_, key)| key).collect() }
+    }
+
+    pub(super) fn declare_configured(&mut self, mut peer: Peer) -> Result<(), DeclareError> {
+        let (node_id, key) = (peer.node_id, peer.info.public_key);
+        let was_member = self.was_member(&key);
+        if was_member && self.members.log_id.is_some() && !self.keys_of_members().contains(&key) {
+            return Err(DeclareError::Removed(node_id, key));
+        }
+        if self.info(node_id).is_none() && self.ids().len() >= CONFIGURED_MAX_COUNT {
+            return Err(DeclareError::TooMany(CONFIGURED_MAX_COUNT));
+        }
+        let overridden = self.take_overridden(node_id, key);
+        if let Err(error) = self.check(&peer) {
+            self.declared.extend(overridden);
+            return Err(match error {
+                DeclareError::Own(id) => DeclareError::EntryOwnKey(id),
+                DeclareError::OwnId(id) => DeclareError::EntryOwnId(id),
+                other => other,
+            });
+        }
+        // The stored addresses begin with the one that last worked.
+        if was_member
+            && let Some(stored) = self.declared.get(&node_id).and_then(|info| info.addresses.first())
+        {
+            peer.info.addresses.insert(0, *stored);
+        }
+        self.declared.insert(node_id, peer.info);
+        self.configured.insert(key);
+        Ok(())
+    }
+
+    /// Whether a node is known by the list of members alone, although the membership is known.
+    pub(super) fn is_only_listed(&self, node_id: NodeId, key: &PublicKey) -> bool {
+        self.members.log_id.is_some() && self.listed.contains(key) && !self.belongs(node_id)
+    }
+
+    /// Removes the declarations of an ID or a key that are neither a member's nor from the current list.
+    fn take_overridden(&mut self, node_id: NodeId, key: PublicKey) -> BTreeMap<NodeId, NodeInfo> {
+        // Until the log is open, `past_members` shows which of the stored peers are members.
+        let (overridden, kept) = std::mem::take(&mut self.declared).into_iter().partition(|(id, info)| {
+            (*id == node_id || info.public_key == key)
+                && !self.past_members.contains(&info.public_key)
+                && !self.configured.contains(&info.public_key)
+        });
+        self.declared = kept;
+        overridden
+    }
+}

@@ -1,0 +1,77 @@
+//! What a node stores about the others, and what its next start makes of that.
+
+use std::collections::BTreeMap;
+
+use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
+
+use super::KnownNodes;
+use super::error::{DeclareError, IgnoredPeer};
+use super::list::{Origin, refuse_contradictions};
+
+/// What a node's metadata has about the others.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    /// The last run's [`KnownNodes::to_store`], or the members that the cluster named when it assigned the ID.
+    pub peers: Vec<Peer>,
+    /// The last run's [`KnownNodes::past_members`].
+    pub past_members: Vec<PublicKey>,
+    /// The initial members that were found by their names.
+    pub initial_members: BTreeMap<NodeId, NodeInfo>,
+    /// How the node got into its cluster.
+    pub origin: Origin,
+}
+
+impl Stored {
+    /// Checks the entries of `peers` that were ignored at a start.
+    ///
+    /// # Errors
+    /// The first contradiction, if the node has never been in a cluster.
+    pub fn check_list(&self, ignored: &[IgnoredPeer]) -> Result<(), DeclareError> {
+        if self.origin == Origin::NoCluster && self.past_members.is_empty() {
+            refuse_contradictions(ignored)?;
+        }
+        Ok(())
+    }
+}
+
+impl KnownNodes {
+    /// What a node knows at its start, before its list is applied. Also returns why stored peers were left out.
+    ///
+    /// # Errors
+    /// An initial member contradicts this node or a stored peer.
+    pub fn restore(
+        node_id: NodeId,
+        public_key: PublicKey,
+        stored: &Stored,
+    ) -> Result<(Self, Vec<DeclareError>), DeclareError> {
+        let mut known = Self::new(node_id, public_key);
+        let left_out = stored.peers.iter().filter_map(|peer| known.declare(peer.clone()).err()).collect();
+        if stored.past_members.is_empty() {
+            known.declare_initial_members(&stored.initial_members)?;
+        }
+        known.remember_members(&stored.past_members);
+        Ok((known, left_out))
+    }
+
+    /// Admits the initial members that were found by their names, for a node that has not seen a membership yet.
+    fn declare_initial_members(&mut self, initial: &BTreeMap<NodeId, NodeInfo>) -> Result<(), DeclareError> {
+        // The peers of the last run may have keys that were replaced since.
+        self.declared.retain(|node_id, _| !initial.contains_key(node_id));
+        let own_id = self.own.0;
+        let mut others = initial.iter().filter(|(node_id, _)| **node_id != own_id);
+        others.try_for_each(|(node_id, info)| self.declare(Peer { node_id: *node_id, info: info.clone() }))
+    }
+
+    /// The nodes to store for the next start.
+    pub fn to_store(&self) -> Vec<Peer> {
+        let peer = |node_id| Some(Peer { node_id, info: self.info(node_id)?.clone() });
+        let known = self.ids().into_iter().filter_map(peer);
+        // The next start may have another list.
+        known.filter(|peer| !self.is_only_listed(peer.node_id, &peer.info.public_key)).collect()
+    }
+
+    /// All keys that this node has known as members, to be stored. The one that left first comes first.
+    pub fn past_members(&self) -> &[PublicKey] {
+        &self.past_members
+    }
+}
