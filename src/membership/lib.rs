@@ -9,3 +9,4 @@ pub mod known;
 pub mod members;
 pub mod reconciler;
 pub mod recovery;
+pub mod vouchers;

@@ -140,11 +140,19 @@ impl AddressBook {
 
     /// Takes the membership that another node has reported, if [`KnownNodes::vouched`] believes it.
     pub fn vouched(&self, by: NodeId, members: Members) {
+        self.believe(|known| Vec::from_iter(known.vouched(by, members).then_some(by)));
+    }
+
+    /// Takes reports of the membership. `reports` returns the nodes whose reports counted.
+    pub(crate) fn believe(&self, reports: impl FnOnce(&mut KnownNodes) -> Vec<NodeId>) {
         let mut state = self.lock();
-        if !state.known.vouched(by, members) {
+        let believed = reports(&mut state.known);
+        if believed.is_empty() {
             return;
         }
-        tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
+        for by in believed {
+            tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
+        }
         state.forget_what_strangers_said();
         state.publish_members();
         drop(state);

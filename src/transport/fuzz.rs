@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use aspen_client::Address;
 use aspen_membership::members::Members;
+use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 use aspen_model::{
     ClusterError, ClusterVersion, KeyRange, KvError, LeaderHint, NodeId, NodeInfo, Peer, PublicKey,
     RangeRequest, Reply, Request, TicketId,
@@ -36,7 +37,6 @@ use super::tunnel::{self, ClientTicket, Report};
 use crate::bootstrap::apply;
 use crate::bootstrap::by_name::{self, Answer, Proved};
 use crate::bootstrap::join::{JOIN_REQUEST_MAX_BYTES, JoinProtocol, JoinRequest, Welcomed};
-use crate::discovery::vouchers::VOUCHERS_MAX_BYTES;
 use crate::raft::snapshot::take_in;
 use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::join::{JoinSecret, JoinTicket};

@@ -1,0 +1,153 @@
+//! Lets a member prove its membership to one that was away when it joined, without a third member.
+//!
+//! Gossip needs a running member that both know. So each node keeps a voucher from every member: that member's answer to
+//! gossip, signed in advance. It also keeps their vouchers, which lead back to members that it has never met. It shows them
+//! all to a member that rejects it.
+//!
+//! The caller passes in the functions that sign and verify.
+//!
+//! # Invariants
+//! - A voucher counts only if its signer is a member here, and its membership includes this node and is newer than the
+//!   one that is known. So it cannot bring back a node whose removal is known, or that left before this one joined.
+//! - A node keeps at most [`VOUCHERS_MAX_BYTES`], and the first wrong signature of a caller ends the check.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use aspen_model::{ClusterId, ClusterVersion, NodeId, NodeInfo, PublicKey};
+use aspen_store::metadata::vouchers::Voucher;
+use aspen_store::types::LogId;
+
+use crate::known::KnownNodes;
+use crate::members::Members;
+
+/// Vouchers that a node keeps. The oldest go first, and are missed only by a member that was away for as many joins.
+const VOUCHERS_MAX_COUNT: usize = 32;
+
+/// Their length together, which is enough for 25 members each.
+pub const VOUCHERS_MAX_BYTES: u64 = 32 * 1024;
+
+/// Sets these signatures apart from all others by the same key. Must stay stable.
+const CONTEXT: &str = "aspen voucher 1";
+
+/// Whether a signature, the third argument, is that of a key's owner for a message.
+pub type Verify = fn(&PublicKey, &[u8], &[u8]) -> bool;
+
+/// The vouchers that a running node has collected.
+#[derive(Debug, Default)]
+pub struct Collection {
+    /// The newest membership that each member has signed, also if its voucher did not fit.
+    signed: BTreeMap<PublicKey, LogId>,
+    kept: Vec<Voucher>,
+}
+
+impl Collection {
+    /// Adds the stored vouchers at a start, or those that members have answered with.
+    pub fn add(&mut self, received: Vec<Voucher>, cluster_id: Option<ClusterId>, verify: Verify) {
+        // `recover` of an earlier release keeps the vouchers of the lost cluster.
+        let is_valid = |voucher: &Voucher| cluster_id.is_some_and(|id| is_genuine(id, voucher, verify));
+        for voucher in received {
+            if self.signed.get(&voucher.signer) < Some(&voucher.log_id) && is_valid(&voucher) {
+                self.signed.insert(voucher.signer, voucher.log_id);
+                self.kept.push(voucher);
+            }
+        }
+        self.kept = newest(std::mem::take(&mut self.kept));
+    }
+
+    /// The vouchers to store and to show.
+    pub fn kept(&self) -> &[Voucher] {
+        &self.kept
+    }
+
+    /// The members to ask, because they have not signed the membership in this node's log. `connected` returns the highest
+    /// version that a member supports, if there is a connection to it.
+    pub fn due(
+        &self,
+        logged: &Members,
+        connected: impl Fn(NodeId, PublicKey) -> Option<ClusterVersion>,
+    ) -> Vec<NodeId> {
+        let due = logged.nodes.iter().filter(|(node_id, NodeInfo { public_key, .. })| {
+            self.signed.get(public_key) < logged.log_id.as_ref()
+                && connected(**node_id, *public_key) >= Some(ClusterVersion::FOURTH)
+        });
+        due.map(|(node_id, _)| *node_id).collect()
+    }
+}
+
+/// The answer to a member: the voucher of the node `own` for the membership in its log, and those that it keeps.
+pub fn issue(
+    own: (NodeId, PublicKey),
+    cluster_id: Option<ClusterId>,
+    logged: &Members,
+    kept: Vec<Voucher>,
+    sign: impl FnOnce(&[u8]) -> Vec<u8>,
+) -> Vec<Voucher> {
+    let Some((cluster_id, log_id)) = cluster_id.zip(logged.log_id) else { return kept };
+    let members =
+        logged.nodes.iter().map(|(node_id, info)| (*node_id, info.public_key)).chain([own]).collect();
+    let mut voucher = Voucher { signer: own.1, log_id, members, signature: Vec::new() };
+    voucher.signature = sign(&statement(cluster_id, &voucher));
+    [voucher].into_iter().chain(kept).collect()
+}
+
+/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted.
+pub fn accept(
+    known: &mut KnownNodes,
+    cluster_id: ClusterId,
+    shown: Vec<Voucher>,
+    verify: Verify,
+) -> Vec<NodeId> {
+    let mut believed = Vec::new();
+    // An older voucher may introduce the signer of a newer one.
+    for voucher in naming(known.own().0, shown).into_iter().rev() {
+        let Some(signer) = known.admitted(&voucher.signer) else { continue };
+        if !is_genuine(cluster_id, &voucher, verify) {
+            break;
+        }
+        if known.vouched(signer, members_of(&voucher)) {
+            believed.push(signer);
+        }
+    }
+    believed
+}
+
+/// Whether the voucher's signer has signed it, in this cluster.
+pub fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool {
+    verify(&voucher.signer, &statement(cluster_id, voucher), &voucher.signature)
+}
+
+/// The newest voucher of each signer that has a node as a member. The newest of all comes first.
+fn naming(node_id: NodeId, mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
+    vouchers.retain(|voucher| voucher.members.contains_key(&node_id));
+    newest(vouchers)
+}
+
+/// The newest voucher of each signer, within the limits. The newest of all comes first.
+fn newest(mut vouchers: Vec<Voucher>) -> Vec<Voucher> {
+    vouchers.sort_by_key(|voucher| Reverse(voucher.log_id));
+    let mut signers = BTreeSet::new();
+    vouchers.retain(|voucher| signers.insert(voucher.signer));
+    vouchers.truncate(VOUCHERS_MAX_COUNT);
+    while encode(&vouchers).len() as u64 > VOUCHERS_MAX_BYTES {
+        vouchers.pop();
+    }
+    vouchers
+}
+
+fn members_of(voucher: &Voucher) -> Members {
+    let info = |public_key| NodeInfo { public_key, ..NodeInfo::default() };
+    let nodes = voucher.members.iter().map(|(node_id, key)| (*node_id, info(*key))).collect();
+    Members { log_id: Some(voucher.log_id), nodes }
+}
+
+fn statement(cluster_id: ClusterId, voucher: &Voucher) -> Vec<u8> {
+    encode(&(CONTEXT, cluster_id, voucher.log_id, &voucher.members))
+}
+
+fn encode(value: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("all lengths in a voucher are known")
+}
