@@ -1,7 +1,8 @@
 //! The nodes that this one knows, and which keys it admits.
 //!
 //! A node is admitted if an operator declared it (`--peer`, `POST /peers`) or if it is a member. The members are those
-//! of this node's log, and those of a newer membership that a member has reported.
+//! of this node's log, those of a newer membership that a member has reported, and those of a membership that this node
+//! has signed and lost.
 //!
 //! A process begins with [`KnownNodes::restore`], applies the setting `peers` with [`KnownNodes::apply_list`] at its
 //! start and at each reload, and then follows its log with [`KnownNodes::set_members`] and its state with
@@ -16,6 +17,7 @@
 
 mod error;
 mod list;
+mod lost;
 mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -24,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aspen_model::{NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::PEERS_MAX_COUNT;
+use aspen_store::types::LogId;
 
 pub use self::error::{DeclareError, IgnoredPeer};
 pub use self::list::{AppliedPeers, Origin, PeerList, refuse_contradictions};
@@ -43,12 +46,16 @@ pub struct KnownNodes {
     members: Members,
     /// The membership that a member has reported, if that is newer.
     vouched: Members,
+    /// A membership that this node has signed and its history lacks, or a newer one that its members have reported.
+    lost: Members,
     /// Keys that an earlier report admitted and a newer one does not. The next membership in the log disconnects them.
     lapsed: BTreeSet<PublicKey>,
     /// All keys that this node has known as members, so that a removed one stays out. The one that left first comes first.
     past_members: Vec<PublicKey>,
     /// The removed members, as the state last reported them. It is absent until the state has a cluster.
     former: Option<BTreeSet<PublicKey>>,
+    /// Whether the state had applied `members` when it reported them.
+    is_former_current: bool,
 }
 
 /// What a change of the membership has ended.
@@ -72,9 +79,11 @@ impl KnownNodes {
             listed: BTreeSet::new(),
             members: Members::default(),
             vouched: Members::default(),
+            lost: Members::default(),
             lapsed: BTreeSet::new(),
             past_members: Vec::new(),
             former: None,
+            is_former_current: false,
         }
     }
 
@@ -88,6 +97,7 @@ impl KnownNodes {
         if !self.keys_of_members().contains(&info.public_key) {
             self.past_members.retain(|key| *key != info.public_key);
         }
+        self.lost.nodes.retain(|id, lost| *id == node_id || lost.public_key != info.public_key);
         self.declared.insert(node_id, info);
         Ok(())
     }
@@ -134,9 +144,11 @@ impl KnownNodes {
             self.vouched = Members::default();
         }
         self.members = members;
+        self.is_former_current = false;
         let after = self.keys_of_members();
         let mut dismissed = self.undeclare(before.difference(&after).copied().collect());
         self.remember_members(&Vec::from_iter(after));
+        dismissed.keys.extend(self.replace_lost(Members::default()));
         // A new node first replays memberships from before its time, and its declared peers are newer than those.
         if is_member {
             self.undeclare_contradictions(&mut dismissed);
@@ -151,6 +163,7 @@ impl KnownNodes {
     /// reported before does not count against a node that was declared since.
     pub fn set_former_members(&mut self, former: &[PublicKey]) -> Dismissed {
         let before = self.former.replace(former.iter().copied().collect()).unwrap_or_default();
+        self.is_former_current = self.members.log_id.is_some();
         let members = self.keys_of_members();
         let is_new = |key: &&PublicKey| !before.contains(*key) && !members.contains(*key);
         let new: Vec<PublicKey> = former.iter().filter(is_new).copied().collect();
@@ -163,13 +176,25 @@ impl KnownNodes {
 
     /// Takes the membership that a member has reported, and returns whether it is newer than all that was known. A node
     /// that knows of no cluster believes its declared peers too, because it has no other source.
-    pub fn vouched(&mut self, by: NodeId, mut members: Members) -> bool {
-        members.nodes.remove(&self.own.0);
+    pub fn vouched(&mut self, by: NodeId, members: Members) -> bool {
+        self.info(by).map(|info| info.public_key).is_some_and(|key| self.vouched_by_key(&key, members))
+    }
+
+    /// Whether a report by the owner of a key would count, if it is of the membership at `log_id`.
+    pub(crate) fn would_believe(&self, key: &PublicKey, log_id: Option<LogId>) -> bool {
+        self.is_newer_report(key, log_id) || self.lost.has_key(key) && log_id > self.lost.log_id
+    }
+
+    fn is_newer_report(&self, key: &PublicKey, log_id: Option<LogId>) -> bool {
         let known = self.members.log_id.max(self.vouched.log_id);
-        let is_believed = self.belongs(by) || known.is_none() && self.declared.contains_key(&by);
-        if !is_believed || members.log_id <= known {
-            return false;
+        log_id > known && self.recorded_id(key).is_some_and(|by| self.belongs(by) || known.is_none())
+    }
+
+    pub(crate) fn vouched_by_key(&mut self, key: &PublicKey, mut members: Members) -> bool {
+        if !self.is_newer_report(key, members.log_id) {
+            return self.lost.has_key(key) && self.admit_lost(members);
         }
+        members.nodes.remove(&self.own.0);
         let before = self.keys_of_members();
         self.vouched = members;
         let mut lapsed = &before - &self.keys_of_members();
@@ -185,14 +210,12 @@ impl KnownNodes {
     /// The ID of the node with this key, if it is admitted.
     pub fn admitted(&self, key: &PublicKey) -> Option<NodeId> {
         // A key can join again under another ID, and what a member has reported is newer than this node's log.
-        let mut known = self.vouched.nodes.iter().chain(&self.members.nodes).chain(&self.declared);
-        known.find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
+        id_among([&self.vouched.nodes, &self.members.nodes, &self.lost.nodes, &self.declared], key)
     }
 
     /// The key of a known node, with the addresses that came with it.
     pub fn info(&self, node_id: NodeId) -> Option<&NodeInfo> {
-        let Self { declared, members, vouched, .. } = self;
-        members.nodes.get(&node_id).or_else(|| vouched.nodes.get(&node_id)).or_else(|| declared.get(&node_id))
+        self.recorded_info(node_id).or_else(|| self.lost.nodes.get(&node_id))
     }
 
     /// What each source has about each node. A node may occur several times.
@@ -212,7 +235,11 @@ impl KnownNodes {
 
     /// The members, by this node's log or by a report.
     pub fn members(&self) -> BTreeSet<NodeId> {
-        self.members.nodes.keys().chain(self.vouched.nodes.keys()).copied().collect()
+        [&self.members, &self.vouched, &self.lost]
+            .into_iter()
+            .flat_map(|it| it.nodes.keys())
+            .copied()
+            .collect()
     }
 
     /// The membership in this node's log, without this node.
@@ -222,7 +249,7 @@ impl KnownNodes {
 
     /// Whether the key is a member's, and not only declared.
     pub fn is_member(&self, key: &PublicKey) -> bool {
-        self.members.has_key(key) || self.vouched.has_key(key)
+        self.members.has_key(key) || self.vouched.has_key(key) || self.lost.has_key(key)
     }
 
     /// Whether the key is or was a member's.
@@ -236,6 +263,16 @@ impl KnownNodes {
         self.members.log_id.is_some() && self.ids().is_empty() && !self.was_member(key)
     }
 
+    /// [`Self::admitted`] without the lost membership, which may never have been committed.
+    fn recorded_id(&self, key: &PublicKey) -> Option<NodeId> {
+        id_among([&self.vouched.nodes, &self.members.nodes, &self.declared], key)
+    }
+
+    /// [`Self::info`] without the lost membership.
+    fn recorded_info(&self, node_id: NodeId) -> Option<&NodeInfo> {
+        [&self.members.nodes, &self.vouched.nodes, &self.declared].into_iter().find_map(|it| it.get(&node_id))
+    }
+
     fn belongs(&self, node_id: NodeId) -> bool {
         self.members.nodes.contains_key(&node_id) || self.vouched.nodes.contains_key(&node_id)
     }
@@ -245,10 +282,10 @@ impl KnownNodes {
     }
 
     fn check_others(&self, node_id: NodeId, given: PublicKey) -> Result<(), DeclareError> {
-        if let Some(known) = self.info(node_id).filter(|known| known.public_key != given) {
+        if let Some(known) = self.recorded_info(node_id).filter(|known| known.public_key != given) {
             return Err(DeclareError::OtherKey { node_id, known: known.public_key, given });
         }
-        if let Some(known) = self.admitted(&given).filter(|known| *known != node_id) {
+        if let Some(known) = self.recorded_id(&given).filter(|known| *known != node_id) {
             return Err(DeclareError::OtherId { key: given, known, given: node_id });
         }
         Ok(())
@@ -292,4 +329,9 @@ impl KnownNodes {
     fn is_fixed_entry(&self, key: &PublicKey) -> bool {
         self.configured.contains(key) && !self.listed.contains(key)
     }
+}
+
+/// The ID that the first of these sources has for a key.
+fn id_among<const N: usize>(sources: [&BTreeMap<NodeId, NodeInfo>; N], key: &PublicKey) -> Option<NodeId> {
+    sources.into_iter().flatten().find(|(_, info)| info.public_key == *key).map(|(node_id, _)| *node_id)
 }

@@ -7,8 +7,10 @@
 //! The caller passes in the functions that sign and verify.
 //!
 //! # Invariants
-//! - A voucher counts only if its signer is a member here, and its membership includes this node and is newer than the
-//!   one that is known. So it cannot bring back a node whose removal is known, or that left before this one joined.
+//! - Another node's voucher counts only if its signer is a member here, and its membership includes this node and is newer
+//!   than the one that is known. So it cannot bring back a node whose removal is known, or that left before this one joined.
+//! - This node's own voucher counts only if its history lacks that membership. Neither it nor the chain that follows from
+//!   it admits a node that was removed in this history.
 //! - A node keeps at most [`VOUCHERS_MAX_BYTES`], and the first wrong signature of a caller ends the check.
 
 #[cfg(test)]
@@ -94,21 +96,64 @@ pub fn issue(
     [voucher].into_iter().chain(kept).collect()
 }
 
-/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted.
+/// The voucher among a caller's that the node `own` has signed itself, if it is genuine.
+pub fn own_among(
+    own: (NodeId, PublicKey),
+    cluster_id: ClusterId,
+    shown: &[Voucher],
+    verify: Verify,
+) -> Option<Voucher> {
+    let signed = shown.iter().filter(|voucher| voucher.signer == own.1).cloned().collect();
+    naming(own.0, signed).pop().filter(|voucher| is_genuine(cluster_id, voucher, verify))
+}
+
+/// What a node's log has at an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Logged {
+    /// The entry with this ID.
+    Entry(LogId),
+    /// The entry is purged.
+    Purged,
+    /// The log ends before it.
+    Nothing,
+}
+
+/// Whether this node's history lacks the entry of a voucher, judging by what its log has at that index.
+pub fn history_lacks(known: &KnownNodes, voucher: &Voucher, logged: Logged) -> bool {
+    match logged {
+        Logged::Nothing => true,
+        Logged::Entry(log_id) if log_id != voucher.log_id => true,
+        // A rolled-back leader can write another entry under the same ID.
+        Logged::Entry(_) | Logged::Purged => voucher
+            .members
+            .values()
+            .any(|key| *key != known.own().1 && known.never_had_as_member(key, Some(voucher.log_id))),
+    }
+}
+
+/// Admits the nodes that a caller's vouchers prove to be members. Returns the signers whose vouchers counted, which may
+/// include this node.
+///
+/// `lost` is the result of [`own_among`], if this node's history lacks that entry.
 pub fn accept(
     known: &mut KnownNodes,
     cluster_id: ClusterId,
     shown: Vec<Voucher>,
+    lost: Option<&Voucher>,
     verify: Verify,
 ) -> Vec<NodeId> {
-    let mut believed = Vec::new();
+    let (own_id, mut believed) = (known.own().0, Vec::new());
+    if lost.is_some_and(|voucher| known.admit_lost(members_of(voucher))) {
+        believed.push(own_id);
+    }
     // An older voucher may introduce the signer of a newer one.
-    for voucher in naming(known.own().0, shown).into_iter().rev() {
-        let Some(signer) = known.admitted(&voucher.signer) else { continue };
+    for voucher in naming(own_id, shown).into_iter().rev() {
+        let is_of_use = known.would_believe(&voucher.signer, Some(voucher.log_id));
+        let Some(signer) = known.admitted(&voucher.signer).filter(|_| is_of_use) else { continue };
         if !is_genuine(cluster_id, &voucher, verify) {
             break;
         }
-        if known.vouched(signer, members_of(&voucher)) {
+        if known.vouched_by_key(&voucher.signer, members_of(&voucher)) {
             believed.push(signer);
         }
     }
@@ -116,7 +161,7 @@ pub fn accept(
 }
 
 /// Whether the voucher's signer has signed it, in this cluster.
-pub fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool {
+fn is_genuine(cluster_id: ClusterId, voucher: &Voucher, verify: Verify) -> bool {
     verify(&voucher.signer, &statement(cluster_id, voucher), &voucher.signature)
 }
 

@@ -41,6 +41,7 @@ mod whole_range;
 pub use budget::{COPY_CEILING_BYTES, DELETE_CEILING_BYTES};
 pub(crate) use comparison::choose_branches;
 pub(crate) use keys::Run;
+pub use members::FORMER_MEMBERS_MAX_COUNT;
 pub(crate) use restore::with_chunk;
 pub(crate) use sessions::Seen;
 

@@ -151,7 +151,13 @@ impl AddressBook {
             return;
         }
         for by in believed {
-            tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
+            if by == state.known.own().0 {
+                tracing::warn!(
+                    "this node has signed a membership that its log lacks, and now admits those members: either its data directory was rolled back, or the change was never committed"
+                );
+            } else {
+                tracing::info!(peer = %by, "node {by} reported a newer membership than this node's log has");
+            }
         }
         state.forget_what_strangers_said();
         state.publish_members();

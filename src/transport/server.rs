@@ -173,7 +173,7 @@ impl Server {
             };
         }
         if protocol_of(&connection) == ALPN_VOUCHER {
-            vouchers::serve(&self.dialer.endpoint, &connection).await;
+            vouchers::serve(&self.dialer.endpoint, &handlers.raft, &connection).await;
             return match self.dialer.book().admitted(&public_key(&connection.remote_id())) {
                 Some(_) => self.gate.note_admitted(source),
                 None => self.gate.note_stranger(source, Instant::now()),

@@ -99,19 +99,19 @@ impl KnownNodes {
         peers.retain_mut(|Peer { node_id, info }| {
             let key = info.public_key;
             let own = (key == self.own.1).then_some(self.own.0);
-            if let Some(current) = own.or(self.admitted(&key).filter(|_| was_member(&key))) {
+            if let Some(current) = own.or(self.recorded_id(&key).filter(|_| was_member(&key))) {
                 *node_id = current;
                 return true;
             }
-            let is_taken =
-                *node_id == self.own.0 || self.info(*node_id).is_some_and(|it| was_member(&it.public_key));
+            let is_taken = *node_id == self.own.0
+                || self.recorded_info(*node_id).is_some_and(|it| was_member(&it.public_key));
             !(self.listed.contains(&key) && (is_taken || self.was_member(&key)))
         });
     }
 
     /// Declares the nodes that `peers` lists. Of two entries that contradict only each other, the first counts.
     pub fn configure(&mut self, mut peers: Vec<Peer>) -> AppliedPeers {
-        let key_of = |known: &Self, node_id| known.info(node_id).map(|info| info.public_key);
+        let key_of = |known: &Self, node_id| known.recorded_info(node_id).map(|info| info.public_key);
         let before: Vec<_> = self.ids().into_iter().filter_map(|id| Some((id, key_of(self, id)?))).collect();
         self.configured.clear();
         // One list for all nodes names this one as well.
@@ -132,7 +132,7 @@ impl KnownNodes {
         if was_member && self.members.log_id.is_some() && !self.keys_of_members().contains(&key) {
             return Err(DeclareError::Removed(node_id, key));
         }
-        if self.info(node_id).is_none() && self.ids().len() >= CONFIGURED_MAX_COUNT {
+        if self.recorded_info(node_id).is_none() && self.ids().len() >= CONFIGURED_MAX_COUNT {
             return Err(DeclareError::TooMany(CONFIGURED_MAX_COUNT));
         }
         let overridden = self.take_overridden(node_id, key);

@@ -64,7 +64,7 @@ impl KnownNodes {
 
     /// The nodes to store for the next start.
     pub fn to_store(&self) -> Vec<Peer> {
-        let peer = |node_id| Some(Peer { node_id, info: self.info(node_id)?.clone() });
+        let peer = |node_id| Some(Peer { node_id, info: self.recorded_info(node_id)?.clone() });
         let known = self.ids().into_iter().filter_map(peer);
         // The next start may have another list.
         known.filter(|peer| !self.is_only_listed(peer.node_id, &peer.info.public_key)).collect()

@@ -36,7 +36,7 @@ pub(super) const JOIN_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Keys of removed members that the cluster refuses; beyond that the member that was removed first is
 /// forgotten. A cluster that replaces a member every day reaches this number after three years.
-pub(super) const FORMER_MEMBERS_MAX_COUNT: usize = 1_024;
+pub const FORMER_MEMBERS_MAX_COUNT: usize = 1_024;
 
 /// The members of the cluster as of the entry that is applied, whether the tables have it yet or not.
 pub(super) type Members = BTreeMap<NodeId, PublicKey>;

@@ -6,8 +6,9 @@
 use std::time::{Duration, Instant};
 
 use aspen_access::log_throttle::LogThrottle;
-use aspen_membership::vouchers::{self, Collection, VOUCHERS_MAX_BYTES};
+use aspen_membership::vouchers::{self, Collection, Logged, VOUCHERS_MAX_BYTES};
 use aspen_model::{NodeId, PublicKey};
+use aspen_raft::RaftHandle;
 use aspen_store::metadata::Metadata;
 use aspen_store::metadata::vouchers::Voucher;
 use futures::future::{BoxFuture, join_all};
@@ -68,7 +69,7 @@ async fn save(metadata: Metadata, vouchers: Vec<Voucher>, failures: &mut LogThro
 /// The answer to a member: this node's voucher for the membership in its log, and those that it keeps.
 pub(crate) fn issue(endpoint: &NodeEndpoint) -> Vec<Voucher> {
     let NodeEndpoint { iroh, metadata, book, .. } = endpoint;
-    let own = (endpoint.node_id(), public_key(&iroh.id()));
+    let own = own_identity(endpoint);
     let sign = |message: &[u8]| iroh.secret_key().sign(message).to_bytes().to_vec();
     vouchers::issue(own, metadata.cluster_id(), &book.logged_members(), metadata.vouchers(), sign)
 }
@@ -106,20 +107,40 @@ async fn show_to(endpoint: &NodeEndpoint, member: NodeId) -> Option<()> {
 }
 
 /// Takes the vouchers of a caller, and closes its connection.
-pub(crate) async fn serve(endpoint: &NodeEndpoint, connection: &Connection) {
+pub(crate) async fn serve(endpoint: &NodeEndpoint, raft: &RaftHandle, connection: &Connection) {
     if let Ok(Ok((_send, recv))) = timeout(endpoint.timeouts.connect, connection.accept_bi()).await {
-        receive(endpoint, recv).await;
+        receive(endpoint, raft, recv).await;
     }
     connection.close(VarInt::from_u32(0), b"done");
 }
 
 /// Admits the nodes that the vouchers on a stream prove to be members.
-pub(crate) async fn receive(endpoint: &NodeEndpoint, mut recv: RecvStream) {
-    if let Some(cluster_id) = endpoint.metadata.cluster_id()
-        && let Ok(shown) = read_first_within(&mut recv, VOUCHERS_MAX_BYTES).await
-    {
-        endpoint.book.believe(|known| vouchers::accept(known, cluster_id, shown, verify));
-    }
+pub(crate) async fn receive(endpoint: &NodeEndpoint, raft: &RaftHandle, mut recv: RecvStream) {
+    let Some(cluster_id) = endpoint.metadata.cluster_id() else { return };
+    let Ok(shown) = read_first_within::<Vec<Voucher>>(&mut recv, VOUCHERS_MAX_BYTES).await else { return };
+    let own = vouchers::own_among(own_identity(endpoint), cluster_id, &shown, verify);
+    let logged = match &own {
+        Some(own) => timeout(endpoint.timeouts.rpc, logged_at(raft, own.log_id.index)).await.ok().flatten(),
+        None => None,
+    };
+    endpoint.book.believe(|known| {
+        let lost = own.filter(|own| logged.is_some_and(|logged| vouchers::history_lacks(known, own, logged)));
+        vouchers::accept(known, cluster_id, shown, lost.as_ref(), verify)
+    });
+}
+
+/// What the log has at an index. It is unknown if Raft has stopped.
+async fn logged_at(raft: &RaftHandle, index: u64) -> Option<Logged> {
+    let logged = raft.with_raft_state(move |state| match state.log_ids.get(index) {
+        Some(log_id) => Logged::Entry(log_id),
+        None if state.log_ids.purged().is_some_and(|purged| index <= purged.index) => Logged::Purged,
+        None => Logged::Nothing,
+    });
+    logged.await.ok()
+}
+
+fn own_identity(endpoint: &NodeEndpoint) -> (NodeId, PublicKey) {
+    (endpoint.node_id(), public_key(&endpoint.iroh.id()))
 }
 
 #[cfg(test)]

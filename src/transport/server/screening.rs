@@ -88,7 +88,7 @@ impl Screening {
             }
             ALPN_VOUCHER => {
                 if let Ok((_send, recv)) = connection.accept_bi().await {
-                    vouchers::receive(&self.endpoint, recv).await;
+                    vouchers::receive(&self.endpoint, &self.handlers.raft, recv).await;
                 }
                 (!self.endpoint.allowed_keys.knows(&key))
                     .then(|| (0, "no voucher proves that the key is a member's".to_owned()))

@@ -96,6 +96,35 @@ async fn member_with_a_copy_from_before_its_last_start_has_no_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_copy_from_the_time_of_one_voter_admits_the_later_members_and_is_refused_by_them() {
+    let flags = ["--healing", "off", "--log-filter", "info,aspen_transport::discovery::vouchers=debug"];
+    let mut grown = Cluster::start(1, &flags).await;
+    let earlier = temporary_directory();
+    assert!(grown.nodes[0].terminate().success());
+    copy(&grown.nodes[0].dir, earlier.path());
+    grown.nodes[0].start_serving();
+
+    println!("phase: the cluster grows to three");
+    for id in [2, 3] {
+        let mut node =
+            Node::new(id, grown.dir(), &flags).with_flags(["--peer".to_owned(), grown.nodes[0].endpoint()]);
+        node.start();
+        grown.nodes[0].client().add_learner(node.endpoint()).await.unwrap();
+        wait_for_log(&node, &["stored the vouchers"]);
+        grown.nodes.push(node);
+    }
+    grown.nodes[0].client().set_voters((1..=3).map(aspen_model::NodeId).collect()).await.unwrap();
+    wait_until("the others vote", || grown.nodes[1..].iter().all(|node| voters(node).len() == 3));
+
+    println!("phase: the first node returns to the time when it was alone");
+    grown.nodes[0].kill();
+    put_back(&grown.nodes[0], earlier.path());
+    grown.nodes[0].start();
+    wait_for_log(&grown.nodes[0], &["has signed a membership that its log lacks"]);
+    wait_for_log(&grown.nodes[1], &["the data directory of node 1 was rolled back"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_copy_stays_refused_when_it_has_caught_up_in_starts() {
     let mut two = Cluster::start(2, &[]).await;
     let [witness, member] = &mut two.nodes[..] else { unreachable!() };
