@@ -31,6 +31,7 @@ pub mod interfaces;
 mod legacy;
 mod open_sockets;
 pub mod outbound;
+mod protocols;
 pub mod raft;
 pub mod relay;
 mod relay_listener;

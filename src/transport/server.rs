@@ -41,16 +41,13 @@ use crate::discovery::gossip::Gossip;
 use crate::discovery::vouchers;
 use crate::endpoint::quic::{let_loose, quic_of_unknown};
 use crate::handlers::Handlers;
+use crate::protocols::{Handler, Protocol};
 use crate::rollback::Witnesses;
 use crate::split::watch::SplitWatch;
 use crate::ticket::node::public_key;
 use crate::tunnel::{TunnelServer, Tunnels};
 use crate::wire::frame::StreamError;
-use crate::wire::messages::accepted_alpns;
-use crate::wire::messages::{
-    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, HelloMessage, REFUSED,
-    Refusal, protocol_of,
-};
+use crate::wire::messages::{HelloMessage, REFUSED, Refusal, accepted_alpns};
 
 /// Why the transport stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -149,52 +146,64 @@ impl Server {
     async fn serve(self: Arc<Self>, incoming: Incoming, source: Source, held: Place) {
         let (handlers, began) = (&self.handlers, Instant::now());
         let Some(connection) = self.shake_hands(incoming, source).await else { return };
-        if protocol_of(&connection) == ALPN_JOIN {
-            drop(held);
-            if !self.joins.serve_join(&connection, handlers).await {
-                metrics::counter!("aspen_joins_refused_total").increment(1);
-                self.gate.note_stranger(source, Instant::now());
+        let endpoint = &self.dialer.endpoint;
+        match Protocol::accepted(connection.alpn()).handler {
+            Handler::Rpc => {
+                if let Some(connection) = self.admit_node(connection, source, held, began).await {
+                    self.rpc.serve_connection(&connection, handlers).await;
+                }
             }
-            return;
-        }
-        if protocol_of(&connection) == ALPN_NAME {
-            return self.serve_by_name(&connection, source, held).await;
-        }
-        if protocol_of(&connection) == ALPN_APPLY {
-            return match apply::serve(&self.dialer.endpoint, handlers, &connection).await {
+            Handler::Control => {
+                if let Some(protocol) = ControlProtocol::of(connection.alpn())
+                    && let Some(connection) = self.admit_node(connection, source, held, began).await
+                {
+                    ControlConnection::pass_on(&endpoint.book, connection, protocol, &handlers.control);
+                }
+            }
+            Handler::Tunnel => self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await,
+            Handler::Join => {
+                drop(held);
+                if !self.joins.serve_join(&connection, handlers).await {
+                    metrics::counter!("aspen_joins_refused_total").increment(1);
+                    self.gate.note_stranger(source, Instant::now());
+                }
+            }
+            Handler::Name => self.serve_by_name(&connection, source, held).await,
+            Handler::Apply => match apply::serve(endpoint, handlers, &connection).await {
                 true => self.gate.note_admitted(source),
                 false => self.gate.note_stranger(source, Instant::now()),
-            };
-        }
-        if protocol_of(&connection) == ALPN_RECOVERY {
-            return match &self.split {
+            },
+            Handler::Vouchers => {
+                vouchers::serve(endpoint, &handlers.raft, &connection).await;
+                match endpoint.book.admitted(&public_key(&connection.remote_id())) {
+                    Some(_) => self.gate.note_admitted(source),
+                    None => self.gate.note_stranger(source, Instant::now()),
+                }
+            }
+            Handler::Recovery => match &self.split {
                 Some(split) if split.serve(&connection).await => self.gate.note_admitted(source),
                 _ => self.gate.note_stranger(source, Instant::now()),
-            };
+            },
         }
-        if protocol_of(&connection) == ALPN_VOUCHER {
-            vouchers::serve(&self.dialer.endpoint, &handlers.raft, &connection).await;
-            return match self.dialer.book().admitted(&public_key(&connection.remote_id())) {
-                Some(_) => self.gate.note_admitted(source),
-                None => self.gate.note_stranger(source, Instant::now()),
-            };
-        }
-        if protocol_of(&connection) == ALPN_CLIENT {
-            return self.serve_client(&connection, source, held, handlers.tunnels.as_ref()).await;
-        }
+    }
+
+    /// Admits a node by its hello, and keeps its slot among the handshakes until then.
+    async fn admit_node(
+        &self,
+        connection: Connection,
+        source: Source,
+        held: Place,
+        began: Instant,
+    ) -> Option<Connection> {
         if self.dialer.guard().is_replaced() {
-            return connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
+            connection.close(VarInt::from_u32(REFUSED), STOPPED.as_bytes());
+            return None;
         }
-        let Some(connection) = self.welcome(connection, began).await else { return };
+        let connection = self.welcome(connection, began).await?;
         drop(held);
         self.gate.note_admitted(source);
         let_loose(&connection);
-        match ControlProtocol::of(connection.alpn()) {
-            Some(protocol) => {
-                ControlConnection::pass_on(self.dialer.book(), connection, protocol, &handlers.control);
-            }
-            None => self.rpc.serve_connection(&connection, handlers).await,
-        }
+        Some(connection)
     }
 
     /// Serves a caller that must prove the cluster secret, and keeps its slot among the handshakes until it has.

@@ -31,8 +31,8 @@ const REPORT_INTERVAL_MS: u64 = 500;
 /// Time for requests in flight on a member that is stopping.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Largest hello. Strangers may send one.
-pub(crate) const HELLO_MAX_BYTES: u64 = 256;
+/// Largest hello. Unknown callers may send one.
+pub(crate) const HELLO_MAX_BYTES: u64 = crate::protocols::CLIENT_HELLO_MAX_BYTES;
 
 /// The code with which a node closes a connection that may be tried again.
 const NOT_NOW: u32 = 503;

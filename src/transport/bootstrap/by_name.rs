@@ -20,13 +20,11 @@ use aspen_model::{ClusterId, Founders, NodeId, PublicKey};
 use serde::{Deserialize, Serialize};
 
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
+pub(crate) use crate::protocols::NAME_REQUEST_MAX_BYTES;
 use crate::ticket::join::JoinSecret;
 
 /// Names in `initial_cluster`. Raft gains nothing from more voters, and each name is polled.
 pub const INITIAL_CLUSTER_MAX_COUNT: usize = 15;
-
-/// Largest request: one name, and a key from each other name.
-pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
 /// Largest answer: all names with their keys.
 pub(crate) const NAME_ANSWER_MAX_BYTES: u64 = 16 * 1024;

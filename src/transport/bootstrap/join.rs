@@ -30,6 +30,7 @@ use crate::endpoint::reach::Reach;
 use crate::endpoint::{NodeEndpoint, netwatch};
 use crate::handlers::Handlers;
 use crate::outbound::Outbound;
+pub(crate) use crate::protocols::JOIN_REQUEST_MAX_BYTES;
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{endpoint_addr, public_key};
 use crate::wire::frame::{StreamError, WIRE_REQUEST_READ_TIMEOUT_MS};
@@ -39,9 +40,6 @@ use crate::{WIRE_CONNECT_TIMEOUT_MS, cause, legacy};
 
 /// Strangers with a ticket that are served at a time. Further ones are refused and try again.
 pub(crate) const JOIN_RUNNING_MAX_COUNT: usize = 16;
-
-/// Largest request to join: a secret and some addresses.
-pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
 
 const _: () = assert!(JOIN_REQUEST_MAX_BYTES < WIRE_UNKNOWN_WINDOW_BYTES as u64);
 

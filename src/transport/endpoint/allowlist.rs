@@ -13,11 +13,9 @@ use aspen_store::metadata::Metadata;
 use iroh::endpoint::{AfterHandshakeOutcome, Connection, EndpointHooks, Side, VarInt};
 
 use crate::address_book::AddressBook;
+use crate::protocols::{Callers, Protocol};
 use crate::ticket::node::public_key;
-use crate::wire::messages::{
-    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER,
-    REFUSED, protocol_of,
-};
+use crate::wire::messages::REFUSED;
 
 /// Strangers whose attempts are remembered, so that not every attempt is logged. An operator would not read
 /// about more of them.
@@ -50,10 +48,10 @@ impl AllowedKeys {
 
     /// Whether a key may use a protocol of nodes. Only a member may use those of the control plane.
     pub(crate) fn admits(&self, key: &PublicKey, alpn: &[u8]) -> bool {
-        if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) {
-            return self.book.is_members(key);
+        match Protocol::accepted(alpn).callers {
+            Callers::Members => self.book.is_members(key),
+            Callers::MembersAndDeclaredPeers | Callers::Anyone => self.book.admitted(key).is_some(),
         }
-        self.book.admitted(key).is_some()
     }
 
     /// Whether a key may use anything at all.
@@ -146,10 +144,7 @@ impl EndpointHooks for HandshakeCheck {
         if !self.allowed_keys.knows(&key) {
             self.unknown_count.fetch_add(1, Ordering::Relaxed);
         }
-        // Unknown peers may use only these protocols, which ask them for a ticket, a declared key, a signature or the cluster secret.
-        if [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_APPLY, ALPN_VOUCHER, ALPN_RECOVERY]
-            .contains(&protocol_of(connection))
-        {
+        if Protocol::accepted(connection.alpn()).callers == Callers::Anyone {
             return AfterHandshakeOutcome::Accept;
         }
         if self.allowed_keys.admits(&key, connection.alpn()) {
@@ -191,5 +186,5 @@ fn refuse(reason: &'static str) -> AfterHandshakeOutcome {
 }
 
 fn reason(alpn: &[u8]) -> &'static str {
-    if [ALPN_ACTOR, ALPN_AGENT].contains(&alpn) { "the key is not a member's" } else { STRANGER }
+    if Protocol::accepted(alpn).callers == Callers::Members { "the key is not a member's" } else { STRANGER }
 }

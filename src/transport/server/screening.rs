@@ -16,18 +16,19 @@ use aspen_model::{AuthError, PublicKey};
 use iroh::endpoint::{IncomingZeroRttConnection, VarInt};
 
 use crate::bootstrap::by_name::server::{self as by_name, NameServer};
-use crate::bootstrap::join::{BUSY, JOIN_REQUEST_MAX_BYTES, JoinProtocol};
+use crate::bootstrap::join::{BUSY, JoinProtocol};
 use crate::discovery::vouchers;
 use crate::endpoint::NodeEndpoint;
 use crate::endpoint::allowlist::STRANGER;
 use crate::handlers::Handlers;
+use crate::protocols::{Proof, Protocol, RECOVERY_STATEMENT_MAX_BYTES};
 use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::node::public_key;
-use crate::tunnel::{HELLO_MAX_BYTES, Hello};
+use crate::tunnel::Hello;
 use crate::wire::frame::read_first_within;
-use crate::wire::messages::{
-    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, REFUSED, protocol_named,
-};
+use crate::wire::messages::REFUSED;
+
+const _: () = assert!(STATEMENT_MAX_BYTES == RECOVERY_STATEMENT_MAX_BYTES);
 
 /// Connections of unknown keys that iroh is given, which take 4 MB. A flood at the rate limit needs 17 minutes for them.
 pub(crate) const UNSCREENED_MAX_COUNT: u64 = 20_000;
@@ -69,31 +70,34 @@ impl Screening {
         if self.endpoint.allowed_keys.knows(&key) || self.vouched().contains(&key) {
             return true;
         }
-        let refusal = match protocol_named(&alpn) {
-            ALPN_JOIN => match self.shows_join_ticket(connection).await {
+        let Protocol { proof, unadmitted_max_bytes: max_bytes, .. } = *Protocol::accepted(&alpn);
+        let refusal = match proof {
+            Proof::JoinTicket => match self.shows_join_ticket(connection, max_bytes).await {
                 Some(true) => None,
                 // This node may not have applied the ticket yet.
                 _ => Some((BUSY, "this node does not know the ticket".to_owned())),
             },
-            ALPN_APPLY if self.endpoint.book.is_listed(&key) || self.endpoint.book.was_member(&key) => {
+            Proof::MachineKey
+                if self.endpoint.book.is_listed(&key) || self.endpoint.book.was_member(&key) =>
+            {
                 return true;
             }
-            ALPN_CLIENT => self.refusal_of_client(connection, &key).await,
-            ALPN_NAME => {
+            Proof::ClientKeyOrTicket => self.refusal_of_client(connection, &key, max_bytes).await,
+            Proof::ClusterSecret => {
                 by_name::refusal(names, connection).await.map(|(code, reason)| (code, reason.to_owned()))
             }
-            ALPN_RECOVERY => {
-                let is_signed = self.shows_members_signature(connection, key).await == Some(true);
+            Proof::SignedStatement => {
+                let is_signed = self.shows_members_signature(connection, key, max_bytes).await == Some(true);
                 (!is_signed).then(|| (REFUSED, STRANGER.to_owned()))
             }
-            ALPN_VOUCHER => {
+            Proof::Vouchers => {
                 if let Ok((_send, recv)) = connection.accept_bi().await {
                     vouchers::receive(&self.endpoint, &self.handlers.raft, recv).await;
                 }
                 (!self.endpoint.allowed_keys.knows(&key))
                     .then(|| (0, "no voucher proves that the key is a member's".to_owned()))
             }
-            _ => {
+            Proof::KeyAndHello | Proof::MachineKey => {
                 // It may be a member that this node has not heard of yet.
                 self.endpoint.book.have_members_asked();
                 Some((REFUSED, STRANGER.to_owned()))
@@ -118,15 +122,20 @@ impl Screening {
         &self,
         connection: &IncomingZeroRttConnection,
         key: PublicKey,
+        max_bytes: u64,
     ) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
-        let statement: Statement = read_first_within(&mut recv, STATEMENT_MAX_BYTES).await.ok()?;
+        let statement: Statement = read_first_within(&mut recv, max_bytes).await.ok()?;
         Some(self.endpoint.book.is_members(&statement.author(key)?))
     }
 
-    async fn shows_join_ticket(&self, connection: &IncomingZeroRttConnection) -> Option<bool> {
+    async fn shows_join_ticket(
+        &self,
+        connection: &IncomingZeroRttConnection,
+        max_bytes: u64,
+    ) -> Option<bool> {
         let (_send, mut recv) = connection.accept_bi().await.ok()?;
-        let JoinProtocol::Join(request) = read_first_within(&mut recv, JOIN_REQUEST_MAX_BYTES).await.ok()?;
+        let JoinProtocol::Join(request) = read_first_within(&mut recv, max_bytes).await.ok()?;
         self.handlers.reader.knows_ticket(&request.secret.hash()).ok()
     }
 
@@ -135,10 +144,11 @@ impl Screening {
         &self,
         connection: &IncomingZeroRttConnection,
         key: &PublicKey,
+        max_bytes: u64,
     ) -> Option<(u32, String)> {
         let is_known = async {
             let (_send, mut recv) = connection.accept_bi().await.ok()?;
-            let hello: Hello = read_first_within(&mut recv, HELLO_MAX_BYTES).await.ok()?;
+            let hello: Hello = read_first_within(&mut recv, max_bytes).await.ok()?;
             self.handlers.tunnels.as_ref()?.service.leader_reads.refresh().await.ok()?;
             let invited =
                 hello.secret.and_then(|secret| self.endpoint.access.client_with_ticket(&secret.hash()));

@@ -16,8 +16,9 @@ use crate::connection::errors::LinkError;
 use crate::connection::links::ConnectionClass;
 use crate::connection::rate_limit::STRANGERS_OF_SOURCE_MAX_COUNT;
 use crate::discovery::peers::KnownPeers;
+use crate::protocols::PROTOCOLS;
 use crate::wire::messages::{
-    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, ALPNS, Forwarded, Hello,
+    ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RECOVERY, ALPN_VOUCHER, Forwarded, Hello,
     HelloProtocol, REFUSED, RaftRpcProtocol, Refusal,
 };
 
@@ -52,7 +53,8 @@ async fn a_strangers_key_opens_no_protocol_but_those_of_tickets() {
     let node = TestNode::start(1).await;
     let stranger = Caller::start(Identity::of(2)).await;
     let with_tickets = [ALPN_JOIN, ALPN_CLIENT, ALPN_NAME, ALPN_RECOVERY, ALPN_APPLY, ALPN_VOUCHER];
-    let closed_doors = ALPNS.into_iter().filter(|alpn| !with_tickets.contains(alpn));
+    let closed_doors =
+        PROTOCOLS.iter().map(|protocol| protocol.name).filter(|alpn| !with_tickets.contains(alpn));
     for (count, alpn) in (1..).zip(closed_doors) {
         let connection = stranger.connect_for(&node, alpn).await;
         assert_eq!(send_raw(&connection, &read_index()).await, b"");

@@ -24,63 +24,21 @@ use serde::{Deserialize, Serialize};
 
 use super::founding::{FoundingRefusal, FoundingView};
 use super::mux::Numbered;
-
-/// Raft's messages and forwarded requests.
-pub(crate) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
-/// Snapshots, on connections of their own.
-pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
-/// Requests of clients, which are no nodes.
-pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
-/// Strangers that come with a ticket.
-pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
-/// Nodes that know a host name and the cluster secret.
-pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
-/// Machines that apply for a node ID by their key.
-pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
-/// Members that show their vouchers to one that does not know them.
-pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
-/// Statements about runs of `aspen-node recover`, between current and lost members.
-pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
-/// Sessions between the node servers of members.
-pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
-/// Calls to agents, with members that have no control actor.
-pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
-/// All that this node answers.
-pub(crate) const ALPNS: [&[u8]; 10] = [
-    ALPN_RAFT,
-    ALPN_SNAPSHOT,
-    ALPN_CLIENT,
-    ALPN_JOIN,
-    ALPN_NAME,
-    ALPN_APPLY,
-    ALPN_VOUCHER,
-    ALPN_RECOVERY,
-    ALPN_ACTOR,
-    ALPN_AGENT,
-];
-
-/// Protocols that release 7a7473f speaks under the number 1, each with that name. Release 9a7cb37 uses the same names
-/// for other messages, which `legacy.rs` recognizes.
-const ALIASES: [(&[u8], &[u8]); 4] = [
-    (ALPN_RAFT, b"aspen/raft/1"),
-    (ALPN_SNAPSHOT, b"aspen/snapshot/1"),
-    (ALPN_CLIENT, b"aspen/client/1"),
-    (ALPN_JOIN, b"aspen/join/1"),
-];
+pub(crate) use crate::protocols::{
+    ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,
+    ALPN_SNAPSHOT, ALPN_VOUCHER,
+};
+use crate::protocols::{PROTOCOLS, Protocol};
 
 /// The names that a node accepts. The handshake picks the first one that the caller offers too.
 pub(crate) fn accepted_alpns() -> Vec<Vec<u8>> {
-    ALPNS.into_iter().chain(ALIASES.map(|(_, alias)| alias)).map(<[u8]>::to_vec).collect()
+    let aliases = PROTOCOLS.iter().filter_map(|protocol| protocol.alias);
+    PROTOCOLS.iter().map(|protocol| protocol.name).chain(aliases).map(<[u8]>::to_vec).collect()
 }
 
-/// The protocol of a connection, as one of [`ALPNS`].
+/// The name of a connection's protocol, also if the connection uses its alias.
 pub(crate) fn protocol_of(connection: &Connection) -> &[u8] {
-    protocol_named(connection.alpn())
-}
-
-/// The protocol that has this name or alias.
-pub(crate) fn protocol_named(alpn: &[u8]) -> &[u8] {
-    ALIASES.into_iter().find(|(_, alias)| *alias == alpn).map_or(alpn, |(protocol, _)| protocol)
+    Protocol::named(connection.alpn()).map_or(connection.alpn(), |protocol| protocol.name)
 }
 
 /// Whether the other side knows the protocol only under the number 1.
@@ -94,8 +52,8 @@ pub(crate) async fn connect(
     addr: EndpointAddr,
     alpn: &[u8],
 ) -> Result<Connection, ConnectError> {
-    let aliases = ALIASES.iter().filter(|(protocol, _)| *protocol == alpn).map(|(_, alias)| alias.to_vec());
-    let options = ConnectOptions::new().with_additional_alpns(aliases.collect());
+    let alias = Protocol::named(alpn).and_then(|protocol| protocol.alias).map(<[u8]>::to_vec);
+    let options = ConnectOptions::new().with_additional_alpns(Vec::from_iter(alias));
     Ok(endpoint.connect_with_opts(addr, alpn, options).await?.await?)
 }
 

@@ -1,0 +1,227 @@
+//! The protocols of the peer port: their names, who may call each, what proves the caller, and what serves it.
+//!
+//! This table is a security boundary. The check after the handshake, the screening after a flood and the server all read it.
+//!
+//! # Invariants
+//! - A protocol that anyone may call reads one message of limited size before its caller is proven.
+//! - Any other protocol reads nothing from a key that may not call it.
+
+use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
+
+/// Raft's messages and forwarded requests.
+pub(crate) const ALPN_RAFT: &[u8] = b"aspen/raft/2";
+/// Snapshots, on connections of their own.
+pub(crate) const ALPN_SNAPSHOT: &[u8] = b"aspen/snapshot/2";
+/// Requests of clients, which are no nodes.
+pub(crate) const ALPN_CLIENT: &[u8] = b"aspen/client/2";
+/// Strangers that come with a ticket.
+pub(crate) const ALPN_JOIN: &[u8] = b"aspen/join/2";
+/// Nodes that know a host name and the cluster secret.
+pub(crate) const ALPN_NAME: &[u8] = b"aspen/name/1";
+/// Machines that apply for a node ID by their key.
+pub(crate) const ALPN_APPLY: &[u8] = b"aspen/apply/1";
+/// Members that show their vouchers to one that does not know them.
+pub(crate) const ALPN_VOUCHER: &[u8] = b"aspen/voucher/1";
+/// Statements about runs of `aspen-node recover`, between current and lost members.
+pub(crate) const ALPN_RECOVERY: &[u8] = b"aspen/recovery/1";
+/// Sessions between the node servers of members.
+pub(crate) const ALPN_ACTOR: &[u8] = b"aspen/actor/2";
+/// Calls to agents, with members that have no control actor.
+pub(crate) const ALPN_AGENT: &[u8] = b"aspen/agent/1";
+
+/// Largest request to join or to apply: a secret and some addresses.
+pub(crate) const JOIN_REQUEST_MAX_BYTES: u64 = 4 * 1024;
+
+/// Largest request by name: one name, and a key from each other name.
+pub(crate) const NAME_REQUEST_MAX_BYTES: u64 = 4 * 1024;
+
+/// Largest hello of a client.
+pub(crate) const CLIENT_HELLO_MAX_BYTES: u64 = 256;
+
+/// Largest statement about recoveries: 128 bytes for each of 32 recoveries, and 256 for the rest.
+pub(crate) const RECOVERY_STATEMENT_MAX_BYTES: u64 = 128 * 34;
+
+/// One protocol of the peer port.
+#[derive(Debug)]
+pub(crate) struct Protocol {
+    /// Its ALPN.
+    pub name: &'static [u8],
+    /// The ALPN under which release 7a7473f speaks it. Release 9a7cb37 uses the same one for other messages, which
+    /// `legacy.rs` recognizes.
+    pub alias: Option<&'static [u8]>,
+    pub callers: Callers,
+    /// The largest message that is read from a caller that is not admitted.
+    pub unadmitted_max_bytes: u64,
+    pub proof: Proof,
+    pub handler: Handler,
+}
+
+/// Whose connections outlast the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Callers {
+    Members,
+    MembersAndDeclaredPeers,
+    /// The handler must ask for the proof.
+    Anyone,
+}
+
+/// What proves a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// Its key is admitted, and its hello is accepted.
+    KeyAndHello,
+    /// Its key is a client's, or it has a client's ticket.
+    ClientKeyOrTicket,
+    JoinTicket,
+    ClusterSecret,
+    /// Its key is listed or was a member's. Unless callers are screened, a ticket proves it too.
+    MachineKey,
+    /// Its vouchers show that it is a member.
+    Vouchers,
+    /// A member has signed its statement.
+    SignedStatement,
+}
+
+/// What serves a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handler {
+    /// The calls between nodes, after a hello.
+    Rpc,
+    /// The control plane, after a hello.
+    Control,
+    Tunnel,
+    Join,
+    Name,
+    Apply,
+    Vouchers,
+    Recovery,
+}
+
+/// All that this node answers. The handshake prefers earlier rows, and names to aliases.
+pub(crate) static PROTOCOLS: [Protocol; 10] = [
+    Protocol {
+        name: ALPN_RAFT,
+        alias: Some(b"aspen/raft/1"),
+        callers: Callers::MembersAndDeclaredPeers,
+        unadmitted_max_bytes: 0,
+        proof: Proof::KeyAndHello,
+        handler: Handler::Rpc,
+    },
+    Protocol {
+        name: ALPN_SNAPSHOT,
+        alias: Some(b"aspen/snapshot/1"),
+        callers: Callers::MembersAndDeclaredPeers,
+        unadmitted_max_bytes: 0,
+        proof: Proof::KeyAndHello,
+        handler: Handler::Rpc,
+    },
+    Protocol {
+        name: ALPN_CLIENT,
+        alias: Some(b"aspen/client/1"),
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: CLIENT_HELLO_MAX_BYTES,
+        proof: Proof::ClientKeyOrTicket,
+        handler: Handler::Tunnel,
+    },
+    Protocol {
+        name: ALPN_JOIN,
+        alias: Some(b"aspen/join/1"),
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: JOIN_REQUEST_MAX_BYTES,
+        proof: Proof::JoinTicket,
+        handler: Handler::Join,
+    },
+    Protocol {
+        name: ALPN_NAME,
+        alias: None,
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: NAME_REQUEST_MAX_BYTES,
+        proof: Proof::ClusterSecret,
+        handler: Handler::Name,
+    },
+    Protocol {
+        name: ALPN_APPLY,
+        alias: None,
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: JOIN_REQUEST_MAX_BYTES,
+        proof: Proof::MachineKey,
+        handler: Handler::Apply,
+    },
+    Protocol {
+        name: ALPN_VOUCHER,
+        alias: None,
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: VOUCHERS_MAX_BYTES,
+        proof: Proof::Vouchers,
+        handler: Handler::Vouchers,
+    },
+    Protocol {
+        name: ALPN_RECOVERY,
+        alias: None,
+        callers: Callers::Anyone,
+        unadmitted_max_bytes: RECOVERY_STATEMENT_MAX_BYTES,
+        proof: Proof::SignedStatement,
+        handler: Handler::Recovery,
+    },
+    Protocol {
+        name: ALPN_ACTOR,
+        alias: None,
+        callers: Callers::Members,
+        unadmitted_max_bytes: 0,
+        proof: Proof::KeyAndHello,
+        handler: Handler::Control,
+    },
+    Protocol {
+        name: ALPN_AGENT,
+        alias: None,
+        callers: Callers::Members,
+        unadmitted_max_bytes: 0,
+        proof: Proof::KeyAndHello,
+        handler: Handler::Control,
+    },
+];
+
+impl Protocol {
+    /// The protocol that has this name or alias.
+    pub(crate) fn named(alpn: &[u8]) -> Option<&'static Self> {
+        PROTOCOLS.iter().find(|protocol| protocol.name == alpn || protocol.alias == Some(alpn))
+    }
+
+    /// The protocol of an incoming connection. The handshake accepts no name outside the table, and any other one would be
+    /// treated as Raft's, which admits no unknown key.
+    pub(crate) fn accepted(alpn: &[u8]) -> &'static Self {
+        Self::named(alpn).or_else(|| Self::named(ALPN_RAFT)).expect("the table has Raft's protocol")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_admits_exactly_these_callers() {
+        let accepted = crate::wire::messages::accepted_alpns();
+        let rows = accepted.iter().map(|alpn| {
+            let Protocol { callers, unadmitted_max_bytes, proof, handler, .. } = Protocol::accepted(alpn);
+            format!("{} {callers:?} {unadmitted_max_bytes} {proof:?} {handler:?}", alpn.escape_ascii())
+        });
+        let expected = [
+            "aspen/raft/2 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
+            "aspen/snapshot/2 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
+            "aspen/client/2 Anyone 256 ClientKeyOrTicket Tunnel",
+            "aspen/join/2 Anyone 4096 JoinTicket Join",
+            "aspen/name/1 Anyone 4096 ClusterSecret Name",
+            "aspen/apply/1 Anyone 4096 MachineKey Apply",
+            "aspen/voucher/1 Anyone 32768 Vouchers Vouchers",
+            "aspen/recovery/1 Anyone 4352 SignedStatement Recovery",
+            "aspen/actor/2 Members 0 KeyAndHello Control",
+            "aspen/agent/1 Members 0 KeyAndHello Control",
+            "aspen/raft/1 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
+            "aspen/snapshot/1 MembersAndDeclaredPeers 0 KeyAndHello Rpc",
+            "aspen/client/1 Anyone 256 ClientKeyOrTicket Tunnel",
+            "aspen/join/1 Anyone 4096 JoinTicket Join",
+        ];
+        assert_eq!(rows.collect::<Vec<_>>(), expected);
+        assert_eq!(Protocol::accepted(b"aspen/other/1").callers, Callers::MembersAndDeclaredPeers);
+    }
+}
