@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use aspen_model::clock::now_ms;
 use aspen_model::{
-    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport,
-    NodeState, NodeView,
+    AgentError, AgentReply, AgentRequest, ClusterStatus, Diagnosis, NodeId, NodeReport, NodeState, NodeView,
 };
 use aspen_raft::backend::{ClusterController, NodeAgents};
 use aspen_raft::clock_offset::ClockOffset;

@@ -4,6 +4,7 @@
 //! they have observed, and carry out what it returns. It depends on `store` only for the types that are stored.
 
 pub mod application;
+pub mod bootstrap;
 pub mod history;
 pub mod known;
 pub mod members;

@@ -7,6 +7,8 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use aspen_client::Address;
+use aspen_membership::bootstrap::by_name::Standing;
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_membership::members::Members;
 use aspen_membership::vouchers::VOUCHERS_MAX_BYTES;
 use aspen_model::{
@@ -41,7 +43,6 @@ use crate::raft::snapshot::take_in;
 use crate::split::statement::{STATEMENT_MAX_BYTES, Statement};
 use crate::ticket::join::{JoinSecret, JoinTicket};
 use crate::ticket::node::{NodeTicket, endpoint_addr};
-use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::frame::{
     StreamError, WIRE_MESSAGE_MAX_BYTES, next_len, read_first, read_first_within, read_rest,
 };
@@ -434,7 +435,7 @@ pub fn join_seeds() -> Seeds {
     let admit =
         by_name::Request::Admit { name: "berlin:4601".to_owned(), replaces: vec![PublicKey([3; 32])] };
     let keys = [("berlin:4601".to_owned(), PublicKey([3; 32]))].into();
-    let member = by_name::Standing::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
+    let member = Standing::Member { cluster_id: a_cluster(), node_id: NodeId(2), keys };
     let signer = PublicKey([3; 32]);
     let voucher =
         Voucher { signer, log_id: log_id(7), members: [(NodeId(1), signer)].into(), signature: vec![5; 64] };

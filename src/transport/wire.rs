@@ -1,6 +1,5 @@
 //! The messages between nodes, and how they are framed on streams.
 
-pub mod founding;
 pub(crate) mod frame;
 pub mod messages;
 pub(crate) mod mux;

@@ -10,7 +10,6 @@
 //! - The secret admits no key that an operator has removed.
 
 mod admission;
-mod decision;
 pub(crate) mod member;
 pub(crate) mod newcomer;
 pub(crate) mod poll;

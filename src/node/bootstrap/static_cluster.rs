@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aspen_membership::bootstrap::founding::{Answers, Verdict, verdict};
 use aspen_model::{ClusterId, Founders, Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
 use aspen_raft::consensus::observe;
@@ -22,7 +23,6 @@ use aspen_raft::service::replica::Replica;
 use aspen_store::metadata::Metadata;
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::static_cluster::StaticBootstrap;
-use aspen_transport::wire::founding::FoundingView;
 
 /// Pause between two rounds of requests to the other founders, until the cluster is founded.
 const FOUNDING_INTERVAL_MS: u64 = 250;
@@ -38,17 +38,6 @@ pub(crate) struct StaticStart {
     pub founders: Founders,
     pub progress: BootstrapStatus,
     pub replica: Arc<Replica>,
-}
-
-type Answers = BTreeMap<NodeId, Result<FoundingView, String>>;
-
-/// What the answers of the other founders come to.
-#[derive(Debug, PartialEq, Eq)]
-enum Verdict {
-    /// Not yet, or never, for this reason.
-    Wait(String),
-    /// All is as it must be. The cluster keeps the id that somebody has taken for it already.
-    Ready(Option<ClusterId>),
 }
 
 impl StaticStart {
@@ -133,125 +122,5 @@ impl StaticStart {
         let noted = tokio::task::spawn_blocking(move || metadata.agree_to(&agreed)).await;
         noted.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         Ok(founding)
-    }
-}
-
-fn verdict(own: &FoundingView, founders: &Founders, answers: &Answers) -> Verdict {
-    // What will not change by waiting comes first.
-    for (node_id, answer) in answers {
-        let Ok(theirs) = answer else { continue };
-        match &theirs.founders {
-            _ if theirs.has_log && own.agreed.is_some() && theirs.cluster_id == own.agreed => {
-                return Verdict::Wait(format!(
-                    "node {node_id} is already in the bootstrapped cluster; waiting for its leader"
-                ));
-            }
-            _ if theirs.has_log => {
-                let cluster =
-                    theirs.cluster_id.map_or_else(|| "a cluster".to_owned(), |id| format!("cluster {id}"));
-                return Verdict::Wait(format!(
-                    "node {node_id} already belongs to {cluster}, so this node does not bootstrap another one. It asks that cluster for an ID. If it runs in memory, or the members run an older release, run `aspen ticket new` on a member, and start this node on an empty data directory with `--join TICKET`"
-                ));
-            }
-            Some(others) if others != founders => {
-                return Verdict::Wait(format!(
-                    "node {node_id} is configured with the initial members {others}, but this node with {founders}: give all of them the same peers"
-                ));
-            }
-            None => {
-                return Verdict::Wait(format!(
-                    "node {node_id} was not started with `--bootstrap static`, so it cannot be an initial member"
-                ));
-            }
-            Some(_) => {}
-        }
-    }
-    for (node_id, answer) in answers {
-        if let Err(reason) = answer {
-            return Verdict::Wait(format!("waiting for initial member {node_id}: {reason}"));
-        }
-    }
-    // Raft's metrics may not show the log yet right after a start, and `peers` may have been edited since the bootstrap.
-    if own.has_log {
-        return Verdict::Wait("this node already has a log; waiting for its leader".to_owned());
-    }
-    let views = || answers.values().flatten().chain([own]);
-    let mut taken = None;
-    for view in views() {
-        let Some(cluster_id) = view.cluster_id else { continue };
-        // A node that was called by another cluster belongs there, though it has no log of it yet.
-        if view.agreed != Some(cluster_id) || taken.is_some_and(|taken| taken != cluster_id) {
-            return Verdict::Wait(format!(
-                "one of the nodes {founders} already belongs to cluster {cluster_id}: give it an empty data directory"
-            ));
-        }
-        taken = Some(cluster_id);
-    }
-    Verdict::Ready(taken)
-}
-
-#[cfg(test)]
-mod tests {
-    use aspen_model::PublicKey;
-
-    use super::*;
-
-    fn founders(ids: &[u64]) -> Founders {
-        let named = |id: &u64| (NodeId(*id), PublicKey([u8::try_from(*id).unwrap(); 32]));
-        Founders::new(named(&ids[0]), ids[1..].iter().map(named))
-    }
-
-    fn view(ids: &[u64]) -> FoundingView {
-        let founders = Some(founders(ids));
-        FoundingView { founders, cluster_id: None, agreed: None, has_log: false, incarnation: 1 }
-    }
-
-    fn of(own: &FoundingView, answers: &[(u64, Result<FoundingView, String>)]) -> Verdict {
-        let answers = answers.iter().map(|(id, answer)| (NodeId(*id), answer.clone())).collect();
-        verdict(own, &founders(&[1, 2, 3]), &answers)
-    }
-
-    fn reason(verdict: Verdict) -> String {
-        match verdict {
-            Verdict::Wait(reason) => reason,
-            Verdict::Ready(taken) => panic!("it would be founded, with {taken:?}"),
-        }
-    }
-
-    #[test]
-    fn all_must_have_answered_and_name_the_same_founders() {
-        let all = view(&[1, 2, 3]);
-        assert_eq!(of(&all, &[(2, Ok(all.clone())), (3, Ok(all.clone()))]), Verdict::Ready(None));
-        let gone = Err("gone".to_owned());
-        let waits = reason(of(&all, &[(2, Ok(all.clone())), (3, gone.clone())]));
-        assert!(waits.contains("initial member 3") && waits.contains("gone"), "{waits}");
-        let waits = reason(of(&all, &[(2, gone), (3, Ok(view(&[1, 3])))]));
-        assert!(waits.contains("node 3 is configured with") && waits.contains("same peers"), "{waits}");
-        let manual = FoundingView { founders: None, ..all.clone() };
-        assert!(
-            reason(of(&all, &[(2, Ok(all.clone())), (3, Ok(manual))])).contains("node 3 was not started")
-        );
-    }
-
-    #[test]
-    fn nothing_is_founded_where_somebody_has_a_log() {
-        let (all, cluster_id) = (view(&[1, 2, 3]), Some(ClusterId::random()));
-        let old = FoundingView { has_log: true, cluster_id, agreed: cluster_id, ..all.clone() };
-        assert!(reason(of(&old, &[])).contains("this node already has a log"));
-        let waits = reason(of(&all, &[(2, Err("gone".to_owned())), (3, Ok(old))]));
-        assert!(waits.contains("node 3 already belongs to cluster") && waits.contains("--join"), "{waits}");
-    }
-
-    #[test]
-    fn the_id_that_was_agreed_to_is_kept_and_that_of_a_foreign_cluster_is_not() {
-        let (all, id, other) = (view(&[1, 2, 3]), ClusterId::random(), ClusterId::random());
-        let began = FoundingView { cluster_id: Some(id), agreed: Some(id), ..all.clone() };
-        assert_eq!(of(&all, &[(2, Ok(all.clone())), (3, Ok(began.clone()))]), Verdict::Ready(Some(id)));
-        let foreign = FoundingView { cluster_id: Some(other), ..all.clone() };
-        assert!(reason(of(&all, &[(2, Ok(foreign)), (3, Ok(all.clone()))])).contains(&other.to_string()));
-        let others = FoundingView { cluster_id: Some(other), agreed: Some(other), ..all.clone() };
-        assert!(
-            reason(of(&began, &[(2, Ok(others)), (3, Ok(all.clone()))])).contains("empty data directory")
-        );
     }
 }

@@ -1,7 +1,7 @@
 //! The hosts and the secret by which nodes find each other.
 
+use aspen_membership::bootstrap::by_name::Standing;
 use aspen_transport::address_book::host_names::HostName;
-use aspen_transport::bootstrap::by_name::Standing;
 use aspen_transport::bootstrap::by_name::caller::PolledName;
 use aspen_transport::bootstrap::by_name::secret::ClusterSecret;
 

@@ -16,8 +16,9 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::admission::Admission;
 use super::diverged;
-use crate::bootstrap::by_name::poll::{self, Reached};
+use crate::bootstrap::by_name::poll;
 use crate::declaration::MemberSettings;
+use aspen_membership::bootstrap::by_name::Reached;
 
 /// Time for which the other nodes may answer after one member has. They may belong to another cluster.
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(400);

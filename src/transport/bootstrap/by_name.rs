@@ -14,9 +14,8 @@ pub mod secret;
 pub mod server;
 pub mod waiting_port;
 
-use std::collections::BTreeMap;
-
-use aspen_model::{ClusterId, Founders, NodeId, PublicKey};
+use aspen_membership::bootstrap::by_name::Standing;
+use aspen_model::PublicKey;
 use serde::{Deserialize, Serialize};
 
 use crate::endpoint::quic::WIRE_UNKNOWN_WINDOW_BYTES;
@@ -70,27 +69,4 @@ pub enum Answer {
     Admitted(JoinSecret),
     /// Why the caller gets no ticket now.
     Refused(String),
-}
-
-/// Whether a node belongs to a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// It has no log, and is ready to bootstrap a cluster.
-    New {
-        /// Its `initial_cluster`, sorted.
-        names: Vec<String>,
-        /// The initial members, once it has stored them.
-        founders: Option<Founders>,
-    },
-    /// It has no log, and does not bootstrap a cluster by names.
-    Manual,
-    /// It has a log, or was admitted to a cluster.
-    Member {
-        /// Its cluster.
-        cluster_id: ClusterId,
-        /// Its ID.
-        node_id: NodeId,
-        /// The key that it has recorded under each name.
-        keys: BTreeMap<String, PublicKey>,
-    },
 }

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_model::Founders;
 use aspen_model::{Founding, NodeId, Peer};
 use aspen_raft::RaftHandle;
@@ -19,7 +20,6 @@ use crate::connection::call::{Callee, call};
 use crate::connection::dialer::Dialer;
 use crate::connection::links::ConnectionClass;
 use crate::ticket::node::public_key;
-use crate::wire::founding::{FoundingRefusal, FoundingView};
 use crate::wire::messages::{AgreeToFounding, AskFounding, RaftRpcProtocol};
 
 /// Both sides of the static bootstrap.

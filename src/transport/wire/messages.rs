@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use aspen_membership::bootstrap::founding::{FoundingRefusal, FoundingView};
 use aspen_membership::history::comparison::{Question, Reply};
 use aspen_membership::history::testimony::Testimony;
 use aspen_membership::members::Members;
@@ -22,7 +23,6 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::founding::{FoundingRefusal, FoundingView};
 use super::mux::Numbered;
 pub(crate) use crate::protocols::{
     ALPN_ACTOR, ALPN_AGENT, ALPN_APPLY, ALPN_CLIENT, ALPN_JOIN, ALPN_NAME, ALPN_RAFT, ALPN_RECOVERY,

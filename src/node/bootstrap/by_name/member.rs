@@ -18,17 +18,17 @@ use aspen_store::metadata::roster::Roster;
 use aspen_transport::Dialer;
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
 use aspen_transport::bootstrap::by_name::server::NameServer;
-use aspen_transport::bootstrap::by_name::{Answer, Request, Standing};
+use aspen_transport::bootstrap::by_name::{Answer, Request};
 use futures::future::{OptionFuture, try_join_all};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::NAMES_POLL_INTERVAL_MS;
 use super::admission::Admission;
-use super::decision::{Decision, decide};
 use super::newcomer::DIALED_AS_VALID_MS;
-use super::poll::{self, Reached};
+use super::poll;
 use crate::declaration::{InitialCluster, MemberSettings};
+use aspen_membership::bootstrap::by_name::{Decision, Reached, Standing, decide};
 
 /// The source and the code of the findings about listed names.
 const LISTS_OTHER_CLUSTER: &str = "other_cluster";

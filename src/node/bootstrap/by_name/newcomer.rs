@@ -19,10 +19,10 @@ use aspen_transport::bootstrap::by_name::{Answer, Request};
 use aspen_transport::ticket::join::JoinTicket;
 use aspen_transport::{BindError, LinkTimeouts};
 
-use super::decision::{Decision, Existing, decide, disagreeing};
 use super::{NAMES_POLL_INTERVAL_MS, poll};
 use crate::declaration::InitialCluster;
 use crate::identity::Identity;
+use aspen_membership::bootstrap::by_name::{Decision, Existing, decide, disagreeing};
 
 /// Time for which a node believes that a name leads to it, after another node reached it under that name. It is longer
 /// than the pause between two polls of a member.

@@ -1,23 +1,10 @@
 //! Asks the nodes that a name leads to for their standing.
 
+use aspen_membership::bootstrap::by_name::{Polled, Reached};
 use aspen_model::NodeInfo;
 use aspen_transport::bootstrap::by_name::caller::{Caller, PolledName};
-use aspen_transport::bootstrap::by_name::{Answer, Request, Standing};
+use aspen_transport::bootstrap::by_name::{Answer, Request};
 use futures::future::join_all;
-
-/// A node that a name leads to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reached {
-    /// This node.
-    Own,
-    /// A node that has proved the secret.
-    Other(NodeInfo, Standing),
-    /// No such node. The reason is a phrase that follows the name.
-    Failed(String),
-}
-
-/// A name, and the nodes that it leads to. There is at least one entry.
-pub(crate) type Polled = (String, Vec<Reached>);
 
 pub(crate) async fn all(caller: &Caller, names: &mut [PolledName]) -> Vec<Polled> {
     join_all(names.iter_mut().map(|name| one(caller, name))).await

@@ -9,7 +9,9 @@ use std::time::Duration;
 use aspen_membership::reconciler::report::Report;
 use aspen_model::json::FinalizedForm;
 use aspen_model::request::Op;
-use aspen_model::{Admission, AuditRecord, ClusterError, ClusterVersion, KvError, NodeId, Noop, Request, limits};
+use aspen_model::{
+    Admission, AuditRecord, ClusterError, ClusterVersion, KvError, NodeId, Noop, Request, limits,
+};
 use aspen_store::mvcc::encoding::encode_request;
 use tokio::time::{Instant, sleep};
 

@@ -2,15 +2,50 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aspen_model::{ClusterId, NodeId, NodeInfo, Peer, PublicKey};
+use aspen_model::{ClusterId, Founders, NodeId, NodeInfo, Peer, PublicKey};
 use aspen_store::metadata::roster::Roster;
-use aspen_transport::bootstrap::by_name::Standing;
+use serde::{Deserialize, Serialize};
 
-use super::poll::{Polled, Reached};
+/// Whether a node belongs to a cluster. It travels between nodes: variants are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// It has no log, and is ready to bootstrap a cluster.
+    New {
+        /// Its `initial_cluster`, sorted.
+        names: Vec<String>,
+        /// The initial members, once it has stored them.
+        founders: Option<Founders>,
+    },
+    /// It has no log, and does not bootstrap a cluster by names.
+    Manual,
+    /// It has a log, or was admitted to a cluster.
+    Member {
+        /// Its cluster.
+        cluster_id: ClusterId,
+        /// Its ID.
+        node_id: NodeId,
+        /// The key that it has recorded under each name.
+        keys: BTreeMap<String, PublicKey>,
+    },
+}
+
+/// A node that a name leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reached {
+    /// This node.
+    Own,
+    /// A node that has proved the secret.
+    Other(NodeInfo, Standing),
+    /// No such node. The reason is a phrase that follows the name.
+    Failed(String),
+}
+
+/// A name, and the nodes that it leads to. There is at least one entry.
+pub type Polled = (String, Vec<Reached>);
 
 /// What follows from a poll.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub enum Decision {
     /// Nothing yet, for this reason.
     Wait(String),
     /// Every name leads to a new node. They are the initial members, with IDs in the order of the names.
@@ -21,7 +56,7 @@ pub(super) enum Decision {
 
 /// A cluster that a new node has found.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Existing {
+pub struct Existing {
     pub cluster_id: ClusterId,
     pub own_name: String,
     /// The members that answered, each with the name that led to it.
@@ -31,7 +66,7 @@ pub(super) struct Existing {
 }
 
 /// `dialed_as` has the names under which other nodes have lately reached this one.
-pub(super) fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
+pub fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[Polled]) -> Decision {
     let own_name = own_name(dialed_as, poll);
     let clusters: BTreeSet<ClusterId> = members(poll).map(|(_, cluster_id, ..)| cluster_id).collect();
     let decided = match clusters.into_iter().collect::<Vec<_>>()[..] {
@@ -50,7 +85,7 @@ pub(super) fn decide(own_key: PublicKey, dialed_as: &BTreeSet<String>, poll: &[P
 }
 
 /// The name of a node that has stored other initial members than these. It may still bootstrap with them.
-pub(super) fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
+pub fn disagreeing<'p>(roster: &Roster, poll: &'p [Polled]) -> Option<&'p str> {
     let disagrees = |reached: &Reached| matches!(reached, Reached::Other(_, Standing::New { founders, .. }) if founders.is_some() && *founders != roster.founders());
     poll.iter().find(|(_, reached)| reached.iter().any(disagrees)).map(|(name, _)| name.as_str())
 }

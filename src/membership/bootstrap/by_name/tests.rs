@@ -1,5 +1,3 @@
-use aspen_model::Founders;
-
 use super::*;
 
 const NAMES: [&str; 3] = ["a:1", "b:1", "c:1"];
